@@ -151,7 +151,7 @@ impl AgentConfig {
 
     /// Parses and validates a file's text; `file` is only named in errors.
     pub fn parse(file: &Path, text: &str) -> Result<Self, Error> {
-        let fragment: RawAgentConfig = toml::from_str(text).map_err(|e| {
+        let raw: RawAgentConfig = toml::from_str(text).map_err(|e| {
             let line = e.span().map_or(1, |span| line_number(text, &span));
             let (why, letter) = (
                 text::truncate_foreign(e.message()),
@@ -159,7 +159,7 @@ impl AgentConfig {
             );
             Error::Syntax { file: file.to_owned(), line, why: format!("{why}{letter}") }
         })?;
-        ConfigValidator { file, text }.validate(fragment)
+        ConfigValidator { file, text }.validate(raw)
     }
 
     /// Finds the installation of a cluster.
@@ -298,23 +298,23 @@ struct ConfigValidator<'a> {
 }
 
 impl ConfigValidator<'_> {
-    fn validate(&self, fragment: RawAgentConfig) -> Result<AgentConfig, Error> {
-        let host = HostId::new(fragment.host.get_ref().as_str())
-            .map_err(|e| self.invalid_value(&fragment.host.span(), "host", e))?;
-        let state_dir = self.absolute_path("state_dir", &fragment.state_dir)?;
+    fn validate(&self, raw: RawAgentConfig) -> Result<AgentConfig, Error> {
+        let host = HostId::new(raw.host.get_ref().as_str())
+            .map_err(|e| self.invalid_value(&raw.host.span(), "host", e))?;
+        let state_dir = self.absolute_path("state_dir", &raw.state_dir)?;
         check_forbidden_word(
             "`state_dir`",
             &state_dir.to_string_lossy(),
             "choose another directory, such as /var/lib/grayfin-agent",
         )?;
-        let installations = self.installations(fragment.installation.unwrap_or_default())?;
+        let installations = self.installations(raw.installation.unwrap_or_default())?;
         Ok(AgentConfig {
             file: self.file.to_owned(),
             host,
             state_dir,
-            coordinators: self.coordinators(&fragment.coordinators)?,
-            look_interval: self.look_interval(fragment.look_interval_ms.as_ref())?,
-            tls: fragment.tls,
+            coordinators: self.coordinators(&raw.coordinators)?,
+            look_interval: self.look_interval(raw.look_interval_ms.as_ref())?,
+            tls: raw.tls,
             installations,
         })
     }
@@ -365,9 +365,9 @@ impl ConfigValidator<'_> {
                 "is missing: add an `[[installation]]`",
             ));
         }
-        for fragment in fragments {
-            let span = fragment.get_ref().cluster.span();
-            let next = self.installation(fragment.into_inner())?;
+        for raw in fragments {
+            let span = raw.get_ref().cluster.span();
+            let next = self.installation(raw.into_inner())?;
             for other in &found {
                 if other.cluster == next.cluster {
                     return Err(self.invalid_value(&span, "cluster", "is given twice"));
@@ -385,16 +385,16 @@ impl ConfigValidator<'_> {
         Ok(found)
     }
 
-    fn installation(&self, fragment: RawInstallation) -> Result<Installation, Error> {
-        let cluster = ClusterId::new(fragment.cluster.get_ref().as_str())
-            .map_err(|e| self.invalid_value(&fragment.cluster.span(), "cluster", e))?;
-        let server_dir = self.absolute_path("server_dir", &fragment.server_dir)?;
+    fn installation(&self, raw: RawInstallation) -> Result<Installation, Error> {
+        let cluster = ClusterId::new(raw.cluster.get_ref().as_str())
+            .map_err(|e| self.invalid_value(&raw.cluster.span(), "cluster", e))?;
+        let server_dir = self.absolute_path("server_dir", &raw.server_dir)?;
         let inside = |path: Option<PathBuf>, default: &str| {
             server_dir.join(path.unwrap_or_else(|| PathBuf::from(default)))
         };
-        let executable = self.executable(fragment.executable.as_ref())?;
-        let work_dir = inside(fragment.work_dir, "clusterDemo");
-        let upgrade_script = inside(fragment.upgrade_script, "clusterDemo/upgrade.sh");
+        let executable = self.executable(raw.executable.as_ref())?;
+        let work_dir = inside(raw.work_dir, "clusterDemo");
+        let upgrade_script = inside(raw.upgrade_script, "clusterDemo/upgrade.sh");
         let start = |given: &Option<Spanned<Vec<String>>>, key: &str, script: &str| match given {
             Some(command) => self.command(key, command),
             None => Ok(vec!["bash".to_owned(), script.to_owned()]),
@@ -403,25 +403,25 @@ impl ConfigValidator<'_> {
             cluster,
             executable,
             work_dir,
-            package_dir: self.absolute_path("package_dir", &fragment.package_dir)?,
-            backup_dir: self.absolute_path("backup_dir", &fragment.backup_dir)?,
-            credentials_file: self.absolute_path("credentials_file", &fragment.credentials_file)?,
-            upgrade_mode: fragment.upgrade_mode.unwrap_or(UpgradeMode::Native),
+            package_dir: self.absolute_path("package_dir", &raw.package_dir)?,
+            backup_dir: self.absolute_path("backup_dir", &raw.backup_dir)?,
+            credentials_file: self.absolute_path("credentials_file", &raw.credentials_file)?,
+            upgrade_mode: raw.upgrade_mode.unwrap_or(UpgradeMode::Native),
             upgrade_script,
-            path: fragment.path.unwrap_or_else(|| "/usr/local/bin:/usr/bin:/bin".to_owned()),
+            path: raw.path.unwrap_or_else(|| "/usr/local/bin:/usr/bin:/bin".to_owned()),
             start_controller: start(
-                &fragment.start_controller,
+                &raw.start_controller,
                 "start_controller",
                 "startController.sh",
             )?,
-            start_ddb_agent: start(&fragment.start_ddb_agent, "start_ddb_agent", "startAgent.sh")?,
+            start_ddb_agent: start(&raw.start_ddb_agent, "start_ddb_agent", "startAgent.sh")?,
             // The account's existence is checked before a host goes down: the host agent must start while the directory
             // service is down.
-            user: fragment.user.filter(|name| !name.is_empty()),
-            stop: self.stop_method(fragment.stop.as_ref(), fragment.stop_script.as_ref())?,
-            units: parse_units(fragment.units.unwrap_or_default()),
-            database_tls: fragment.database_tls,
-            hooks: self.hooks(fragment.hooks)?,
+            user: raw.user.filter(|name| !name.is_empty()),
+            stop: self.stop_method(raw.stop.as_ref(), raw.stop_script.as_ref())?,
+            units: parse_units(raw.units.unwrap_or_default()),
+            database_tls: raw.database_tls,
+            hooks: self.hooks(raw.hooks)?,
             server_dir,
         })
     }

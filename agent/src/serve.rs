@@ -130,7 +130,7 @@ where
         boot_id,
         passing: link.transient_sender(),
         trust: link.watch_trust(),
-        wish: link.watch_readmission(),
+        readmission_request: link.watch_readmission(),
     };
     let runner = Runner::new(parts, Arc::clone(&link) as Arc<dyn Coordination>)?;
     // In its own task: it waits for its journals, and the link must not.

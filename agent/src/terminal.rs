@@ -63,16 +63,16 @@ fn no_answer_error(error: &io::Error) -> CliError {
 }
 
 /// Asks a yes/no question; the default is yes.
-pub(crate) fn confirm(person: &mut impl Prompter, question: &str) -> Result<bool, CliError> {
-    input::ask_yes_no(question, |question| person.prompt(question, "yes"))
+pub(crate) fn confirm(prompter: &mut impl Prompter, question: &str) -> Result<bool, CliError> {
+    input::ask_yes_no(question, |question| prompter.prompt(question, "yes"))
 }
 
 /// Asks a yes/no question; the default is no.
 pub(crate) fn confirm_default_no(
-    person: &mut impl Prompter,
+    prompter: &mut impl Prompter,
     question: &str,
 ) -> Result<bool, CliError> {
-    input::ask_yes_no(question, |question| person.prompt(question, "no"))
+    input::ask_yes_no(question, |question| prompter.prompt(question, "no"))
 }
 
 /// The error for a certificate and key that do not match.

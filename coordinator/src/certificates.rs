@@ -31,15 +31,15 @@ const LOOK_EVERY: Duration = Duration::from_mins(1);
 const TOLD_EVERY: Duration = Duration::from_hours(24);
 
 /// Keeps the certificate current, forever.
-pub(crate) async fn run(shared: Arc<CoordinatorContext>, server: server::TlsServer) -> Infallible {
+pub(crate) async fn run(ctx: Arc<CoordinatorContext>, server: server::TlsServer) -> Infallible {
     let mut looks = tokio::time::interval(LOOK_EVERY);
     let mut told: Option<(String, Instant)> = None;
     loop {
         looks.tick().await;
-        let (shared, server) = (Arc::clone(&shared), server.clone());
+        let (ctx, server) = (Arc::clone(&ctx), server.clone());
         let looking = tokio::task::spawn_blocking(move || {
-            let state = shared.store.state();
-            check_expiry(&shared.config, &state.coordinators.revoked, &server)
+            let state = ctx.store.state();
+            check_expiry(&ctx.config, &state.coordinators.revoked, &server)
         });
         let looked = looking.await.unwrap_or_else(|error| Err(error.to_string()));
         let Err(trouble) = looked else { continue };
@@ -76,30 +76,31 @@ fn check_expiry(
         reload_tls(config, server).map_err(unusable)?;
         tracing::info!("there is another certificate: new connections get it");
     }
-    let life = config.tls.validity().map_err(|e| unusable(error_chain(&e)))?;
+    let validity = config.tls.validity().map_err(|e| unusable(error_chain(&e)))?;
     let now_ms = system_ms();
     // A certificate that is not valid yet was issued while the clock was ahead.
-    if !life.is_renewal_due(now_ms) && life.from_ms <= now_ms {
+    if !validity.is_renewal_due(now_ms) && validity.from_ms <= now_ms {
         return Ok(());
     }
     // The same key has the same serial number.
     let serial = config.tls.serial().map_err(|e| unusable(error_chain(&e)))?;
     let renewed = renew(config, revoked.contains(&serial));
-    let life = renewed.map_err(|why| format!("{}. {why}", describe_validity(life, now_ms)))?;
+    let validity =
+        renewed.map_err(|why| format!("{}. {why}", describe_validity(validity, now_ms)))?;
     reload_tls(config, server).map_err(unusable)?;
     tracing::info!(
         serial,
-        until = format_day(life.until_ms),
+        until = format_day(validity.until_ms),
         "this coordinator's certificate was renewed"
     );
     Ok(())
 }
 
-fn describe_validity(life: Validity, now_ms: u64) -> String {
-    let (from, until) = (format_day(life.from_ms), format_day(life.until_ms));
-    if now_ms < life.from_ms {
+fn describe_validity(validity: Validity, now_ms: u64) -> String {
+    let (from, until) = (format_day(validity.from_ms), format_day(validity.until_ms));
+    if now_ms < validity.from_ms {
         format!("this coordinator's certificate is not valid before {from}")
-    } else if now_ms < life.until_ms {
+    } else if now_ms < validity.until_ms {
         format!("this coordinator's certificate expires on {until}: then nobody can reach it")
     } else {
         format!("this coordinator's certificate expired on {until}: nobody can reach it")
@@ -193,8 +194,8 @@ mod tests {
             certificates::create_ca(dir).unwrap();
         }
         let identity = Identity::Coordinator(1);
-        let terms = certificates::CertParams { identity: &identity, clusters: &[], life };
-        certificates::issue_with_params(dir, &terms, &dir.join(name)).unwrap();
+        let params = certificates::CertParams { identity: &identity, clusters: &[], life };
+        certificates::issue_with_params(dir, &params, &dir.join(name)).unwrap();
     }
 
     /// Reads a configuration with these lines. Nothing is served.

@@ -270,47 +270,46 @@ impl Config {
     /// Parses and validates the text of `file`, which is not read.
     pub fn parse(file: &Path, text: &str) -> Result<Self, Error> {
         let located = |e: &toml::de::Error| line_error(file, text, e);
-        let fragment: RawConfig = toml::from_str(text).map_err(|e| located(&e))?;
+        let raw: RawConfig = toml::from_str(text).map_err(|e| located(&e))?;
         let document: toml::Table = toml::from_str(text).map_err(|e| located(&e))?;
-        let policies = merged_policies(file, &document, fragment.cluster.keys())?;
+        let policies = merged_policies(file, &document, raw.cluster.keys())?;
         let base = file.parent().unwrap_or_else(|| Path::new("."));
-        let listen = resolve_address(file, "listen", &fragment.listen)?;
-        let notify = fragment.notify.map(|notify| {
+        let listen = resolve_address(file, "listen", &raw.listen)?;
+        let notify = raw.notify.map(|notify| {
             notify.validate(base).map_err(|(field, why)| Error::Value {
                 file: file.to_owned(),
                 field,
                 why,
             })
         });
-        let metrics =
-            fragment.metrics.map(|it| resolve_address(file, "metrics.listen", &it.listen));
+        let metrics = raw.metrics.map(|it| resolve_address(file, "metrics.listen", &it.listen));
         let mut config = Self {
             file: file.to_owned(),
-            id: fragment.id,
-            state_dir: base.join(fragment.state_dir),
+            id: raw.id,
+            state_dir: base.join(raw.state_dir),
             listen,
-            advertise: fragment.advertise.unwrap_or(fragment.listen),
-            join: fragment.join,
-            look_interval: std::time::Duration::from_millis(fragment.look_interval_ms),
-            host_agents_max: fragment.host_agents_max,
-            package_dir: fragment.package_dir.map(|dir| base.join(dir)),
-            packages: fragment.packages,
-            language: fragment.language,
+            advertise: raw.advertise.unwrap_or(raw.listen),
+            join: raw.join,
+            look_interval: std::time::Duration::from_millis(raw.look_interval_ms),
+            host_agents_max: raw.host_agents_max,
+            package_dir: raw.package_dir.map(|dir| base.join(dir)),
+            packages: raw.packages,
+            language: raw.language,
             notify: notify.transpose()?,
             web: None,
             metrics: metrics.transpose()?,
-            issuer_dir: fragment.issuer_dir.map(|dir| base.join(dir)),
+            issuer_dir: raw.issuer_dir.map(|dir| base.join(dir)),
             tls: certificate_files::TlsFiles {
-                ca: base.join(fragment.tls.ca),
-                cert: base.join(fragment.tls.cert),
-                key: base.join(fragment.tls.key),
+                ca: base.join(raw.tls.ca),
+                cert: base.join(raw.tls.cert),
+                key: base.join(raw.tls.key),
             },
-            raft: fragment.raft,
-            policy: fragment.policy,
+            raft: raw.raft,
+            policy: raw.policy,
             policies,
         };
         config.validate()?;
-        config.web = fragment.web.map(|web| web.validate(&config, base)).transpose()?;
+        config.web = raw.web.map(|web| web.validate(&config, base)).transpose()?;
         Ok(config)
     }
 

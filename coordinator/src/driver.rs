@@ -59,11 +59,11 @@ enum DriverExit {
 }
 
 /// Runs until the coordinator stops.
-pub async fn run(shared: Arc<CoordinatorContext>) {
-    let mut leadership = shared.store.leadership();
+pub async fn run(ctx: Arc<CoordinatorContext>) {
+    let mut leadership = ctx.store.leadership();
     loop {
         let lead = tokio::select! {
-            () = shared.stopped() => return,
+            () = ctx.stopped() => return,
             lead = leadership.wait_for(|l| l.leads || l.fatal.is_some()) => match lead {
                 Ok(lead) if lead.fatal.is_none() => lead.clone(),
                 // The caller then exits the process.
@@ -71,12 +71,12 @@ pub async fn run(shared: Arc<CoordinatorContext>) {
             },
         };
         tracing::info!(term = %lead.term, "this coordinator leads");
-        let end = drive(&shared, lead.term).await;
-        shared.driving.send_replace(None);
+        let end = drive(&ctx, lead.term).await;
+        ctx.driving.send_replace(None);
         DOZES.store(false, Ordering::Relaxed);
-        shared.agent_sessions.disconnect_all(&shared.redirect_to_leader());
+        ctx.agent_sessions.disconnect_all(&ctx.redirect_to_leader());
         // Observing is up to the next leader; this view would be stale by the time this one leads again.
-        shared.view.update(|view| *view = View::default());
+        ctx.view.update(|view| *view = View::default());
         if end == DriverExit::Stopped {
             return;
         }
@@ -86,40 +86,40 @@ pub async fn run(shared: Arc<CoordinatorContext>) {
     }
 }
 
-async fn drive(shared: &Arc<CoordinatorContext>, term: Term) -> DriverExit {
-    let mut leadership = shared.store.leadership();
+async fn drive(ctx: &Arc<CoordinatorContext>, term: Term) -> DriverExit {
+    let mut leadership = ctx.store.leadership();
     let lost = |l: &Leadership| !l.leads || l.term != term || l.fatal.is_some();
     tokio::select! {
-        () = shared.stopped() => DriverExit::Stopped,
+        () = ctx.stopped() => DriverExit::Stopped,
         // Cancels the loop immediately, wherever it is.
         _ = leadership.wait_for(lost) => DriverExit::LeadLost,
-        () = run_rounds(shared, term) => DriverExit::LeadLost,
-        () = fleet::run(shared) => DriverExit::LeadLost,
+        () = run_rounds(ctx, term) => DriverExit::LeadLost,
+        () = fleet::run(ctx) => DriverExit::LeadLost,
     }
 }
 
 /// Confirms and records leadership, then runs decision rounds. Returns when leadership is lost.
-async fn run_rounds(shared: &Arc<CoordinatorContext>, term: Term) {
-    if assume_leadership(shared, term).await.is_err() {
+async fn run_rounds(ctx: &Arc<CoordinatorContext>, term: Term) {
+    if assume_leadership(ctx, term).await.is_err() {
         return;
     }
-    shared.driving.send_replace(Some(term));
-    coordinators::sync_own_address(shared).await;
-    let mut changes = shared.store.changes();
-    let mut seen = shared.view.changes();
-    let violations = shared.store.violations();
-    let mut narrator = EventLogger::new(&shared.store.state());
+    ctx.driving.send_replace(Some(term));
+    coordinators::sync_own_address(ctx).await;
+    let mut changes = ctx.store.changes();
+    let mut seen = ctx.view.changes();
+    let violations = ctx.store.violations();
+    let mut narrator = EventLogger::new(&ctx.store.state());
     let mut windows = Windows::default();
     loop {
         changes.borrow_and_update();
         seen.borrow_and_update();
         let found = violations.borrow().clone();
-        narrator.log_new(shared.store.as_ref());
+        narrator.log_new(ctx.store.as_ref());
         let begun = Instant::now();
         let next = if found.is_empty() {
-            run_round(shared, &mut windows).await
+            run_round(ctx, &mut windows).await
         } else {
-            halt_all(shared, &found).await
+            halt_all(ctx, &found).await
         };
         match next {
             Ok(None) => {}
@@ -129,7 +129,7 @@ async fn run_rounds(shared: &Arc<CoordinatorContext>, term: Term) {
                 tokio::select! {
                     _ = changes.changed() => {}
                     _ = seen.changed() => {}
-                    () = shared.agent_sessions.wait_for_expedite() => {}
+                    () = ctx.agent_sessions.wait_for_expedite() => {}
                     () = tokio::time::sleep(tick) => {}
                 }
             }
@@ -142,8 +142,8 @@ async fn run_rounds(shared: &Arc<CoordinatorContext>, term: Term) {
     }
 }
 
-async fn assume_leadership(shared: &CoordinatorContext, term: Term) -> Result<(), StoreRefusal> {
-    let store = &shared.store;
+async fn assume_leadership(ctx: &CoordinatorContext, term: Term) -> Result<(), StoreRefusal> {
+    let store = &ctx.store;
     loop {
         match store.ensure_linearizable().await {
             Ok(()) => break,
@@ -172,13 +172,13 @@ async fn assume_leadership(shared: &CoordinatorContext, term: Term) -> Result<()
 
 /// Runs one round. Returns the longest delay until the next one; `None` for immediately.
 async fn run_round(
-    shared: &CoordinatorContext,
+    ctx: &CoordinatorContext,
     windows: &mut Windows,
 ) -> Result<Option<Duration>, StoreRefusal> {
-    let (begun, state) = (Instant::now(), shared.store.state());
+    let (begun, state) = (Instant::now(), ctx.store.state());
     let openings = windows.refresh_if_stale(&state);
-    let look_interval = shared.config.look_interval;
-    let (Decision { commands, wanted, waiting }, tempo) = shared.view.update_silently(|view| {
+    let look_interval = ctx.config.look_interval;
+    let (Decision { commands, wanted, waiting }, tempo) = ctx.view.update_silently(|view| {
         let now = monotonic_ms();
         windows::update_view(view, openings);
         view.tick(&state, now);
@@ -194,7 +194,7 @@ async fn run_round(
     if !waiting.is_empty() {
         tracing::trace!(?waiting, "waiting");
     }
-    let next = shared.agent_sessions.send_due(&wanted, &state, &shared.authority(), &tempo);
+    let next = ctx.agent_sessions.send_due(&wanted, &state, &ctx.authority(), &tempo);
     // Every observation or commit triggers a round, so only the next probe needs a timer.
     let is_idle = is_idle(&state, &wanted);
     DOZES.store(is_idle && state.hosts.len() >= LARGE_FLEET, Ordering::Relaxed);
@@ -205,7 +205,7 @@ async fn run_round(
     if commands.is_empty() {
         return Ok(Some(tick));
     }
-    let responses = shared.store.propose_all(commands.clone()).await?;
+    let responses = ctx.store.propose_all(commands.clone()).await?;
     let mut progress = false;
     for (command, response) in commands.iter().zip(&responses) {
         match response {
@@ -239,7 +239,7 @@ fn is_idle(state: &State, wanted: &DesiredRequests) -> bool {
 
 /// Halts every running rollout, including those started or resumed later: a broken invariant is a bug in Grayfin.
 async fn halt_all(
-    shared: &CoordinatorContext,
+    ctx: &CoordinatorContext,
     violations: &[Violation],
 ) -> Result<Option<Duration>, StoreRefusal> {
     let text: Vec<String> = violations.iter().map(|v| format!("{}: {}", v.id, v.detail)).collect();
@@ -247,7 +247,7 @@ async fn halt_all(
         // Rollouts in these states are not halted.
         !state.is_final() && !matches!(state, RolloutState::Halted | RolloutState::Aborting)
     };
-    let state = shared.store.state();
+    let state = ctx.store.state();
     let active: Vec<RolloutId> =
         state.rollouts.values().filter(|r| runs(r.state)).map(|r| r.id.clone()).collect();
     drop(state);
@@ -261,7 +261,7 @@ async fn halt_all(
         })
         .collect();
     if !commands.is_empty() {
-        shared.store.propose_all(commands).await?;
+        ctx.store.propose_all(commands).await?;
     }
     Ok(Some(TICK))
 }

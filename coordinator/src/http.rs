@@ -62,7 +62,7 @@ impl ConnectInfo {
 
 /// Serves a connection until it closes, or the coordinator stops.
 pub(crate) async fn serve(
-    shared: Arc<CoordinatorContext>,
+    ctx: Arc<CoordinatorContext>,
     connection: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     visit: ConnectInfo,
     routes: Router,
@@ -82,6 +82,6 @@ pub(crate) async fn serve(
     tokio::select! {
         _ = builder.serve_connection(TokioIo::new(connection), service) => {}
         () = stranger => {}
-        () = shared.stopped() => {}
+        () = ctx.stopped() => {}
     }
 }

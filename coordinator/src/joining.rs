@@ -67,22 +67,22 @@ const CLUSTERS_MAX: usize = 64;
 /// The `Joining` service of this coordinator.
 #[derive(Debug, Clone)]
 struct JoiningService {
-    shared: Arc<CoordinatorContext>,
+    ctx: Arc<CoordinatorContext>,
 }
 
 /// Serves clients without a certificate, until the coordinator stops.
 pub(crate) async fn run(
-    shared: Arc<CoordinatorContext>,
+    ctx: Arc<CoordinatorContext>,
     joining: ReceiverStream<io::Result<ClientConnection>>,
 ) -> Infallible {
-    let service = JoiningServer::new(JoiningService { shared: Arc::clone(&shared) })
+    let service = JoiningServer::new(JoiningService { ctx: Arc::clone(&ctx) })
         .max_decoding_message_size(REQUEST_MAX);
     let served = tonic::transport::Server::builder()
         .timeout(CALL_MAX)
         .max_concurrent_streams(Some(1))
         .concurrency_limit_per_connection(1)
         .add_service(service)
-        .serve_with_incoming_shutdown(joining, async move { shared.stopped().await })
+        .serve_with_incoming_shutdown(joining, async move { ctx.stopped().await })
         .await;
     if let Err(error) = served {
         tracing::error!(%error, "nobody can join any more until this coordinator is started again");
@@ -146,14 +146,14 @@ impl JoiningService {
             ))
             .into());
         }
-        match confirm_leadership(&self.shared).await {
+        match confirm_leadership(&self.ctx).await {
             Ok(()) => {}
             Err(StoreRefusal::NotLeader { leader: Some((_, leader)) }) => {
                 return Ok(JoinAnswer { leader, ..JoinAnswer::default() });
             }
             Err(other) => return Err(JoinFailure::Call(auth::refusal_status(&other))),
         }
-        let state = self.shared.store.state();
+        let state = self.ctx.store.state();
         let secret = joining::hash_secret(&request.secret);
         let known = state.joining.tokens.get(&request.token).filter(|it| it.secret == secret);
         let Some(known) = known else {
@@ -228,13 +228,13 @@ impl JoiningService {
 
     /// Refuses a name that another host agent is using.
     fn ensure_name_free(&self, name: &HostId) -> Result<(), JoinFailure> {
-        if self.shared.view.read(|view| view.is_connected(name)) {
+        if self.ctx.view.read(|view| view.is_connected(name)) {
             return Err(refuse(format!(
                 "another host agent is connected as `{name}`: choose another name with `--host`; if this machine is to take its place, stop that one first"
             ))
             .into());
         }
-        self.shared.pending_reconnect(name).map_or(Ok(()), |why| Err(refuse(why).into()))
+        self.ctx.pending_reconnect(name).map_or(Ok(()), |why| Err(refuse(why).into()))
     }
 
     fn dry_run_coordinator(&self, known: &JoinToken) -> Result<JoinAnswer, JoinFailure> {
@@ -278,7 +278,7 @@ impl JoiningService {
             replace: host.replace,
         };
         self.consume_token(known, token, key, party).await?;
-        let state = self.shared.store.state();
+        let state = self.ctx.store.state();
         let generation = state.joining.hosts.get(&name).map(|it| it.generation);
         let generation =
             generation.ok_or_else(|| refuse("the host left in the same moment: try again"))?;
@@ -312,10 +312,10 @@ impl JoiningService {
                 refuse(format!("`{}` cannot be the name of an operator", one.operator)).into()
             );
         }
-        let next = coordinators::next_member_id(&self.shared);
+        let next = coordinators::next_member_id(&self.ctx);
         self.consume_token(known, token, key, Joiner::Coordinator(next)).await?;
         // A coordinator that retries already has an id.
-        let state = self.shared.store.state();
+        let state = self.ctx.store.state();
         let used = state.joining.tokens.get(token).and_then(|it| it.used.as_ref());
         let id = used.and_then(TokenUse::coordinator);
         let id = id.ok_or_else(|| refuse("the join token was revoked in the same moment"))?;
@@ -346,7 +346,7 @@ impl JoiningService {
         party: Joiner,
     ) -> Result<(), JoinFailure> {
         let join = Join { token: token.to_owned(), secret: known.secret.clone(), key, party };
-        let applied = self.shared.store.propose(Cmd::Admission(Admission::Join(join))).await;
+        let applied = self.ctx.store.propose(Cmd::Admission(Admission::Join(join))).await;
         match applied.map_err(|e| JoinFailure::Call(auth::refusal_status(&e)))? {
             CmdResponse::Done => Ok(()),
             CmdResponse::Refused { code, why } => Err(refuse_with(code, why).into()),
@@ -369,12 +369,12 @@ impl JoiningService {
     ) -> Result<String, JoinFailure> {
         let ca = self.issuer_dir()?;
         let issued = tokio::task::spawn_blocking(move || {
-            let terms = certificates::CertParams {
+            let params = certificates::CertParams {
                 identity: &identity,
                 clusters: &clusters,
                 life: certificates::YEAR,
             };
-            certificates::sign_csr(&ca, &terms, &request)
+            certificates::sign_csr(&ca, &params, &request)
         });
         let issued =
             issued.await.map_err(|e| JoinFailure::Call(Status::internal(e.to_string())))?;
@@ -385,12 +385,12 @@ impl JoiningService {
     }
 
     fn issuer_dir(&self) -> Result<std::path::PathBuf, JoinFailure> {
-        let dir = self.shared.config.issuer_dir.clone();
+        let dir = self.ctx.config.issuer_dir.clone();
         dir.ok_or_else(|| refuse("this coordinator issues no certificates (`issuer_dir`)").into())
     }
 
     async fn read_ca(&self) -> Result<String, JoinFailure> {
-        read_ca_file(&self.shared.config.tls.ca).await
+        read_ca_file(&self.ctx.config.tls.ca).await
     }
 
     async fn read_issuer_file(&self, name: &str) -> Result<String, JoinFailure> {
@@ -399,7 +399,7 @@ impl JoiningService {
     }
 
     fn coordinator_addresses(&self) -> Vec<String> {
-        self.shared.store.members().into_iter().map(|member| member.address).collect()
+        self.ctx.store.members().into_iter().map(|member| member.address).collect()
     }
 
     /// The clusters that host agents see, by their controllers.
@@ -422,7 +422,7 @@ impl JoiningService {
             let named = by_cluster.get(&cluster).into_iter().flatten().chain(&of_any);
             let mut joined: BTreeSet<String> = named.cloned().collect();
             let mut controllers = BTreeSet::new();
-            self.shared.view.read(|view| {
+            self.ctx.view.read(|view| {
                 for host in state.hosts_of(&cluster) {
                     let Some(seen) = view.facts(&host.host, &cluster) else { continue };
                     let facts = &seen.value;
@@ -465,36 +465,36 @@ const VALID_MAX: Duration = Duration::from_hours(30 * 24);
 /// The `Admission` service of this coordinator.
 #[derive(Debug, Clone)]
 pub struct AdmissionService {
-    shared: Arc<CoordinatorContext>,
+    ctx: Arc<CoordinatorContext>,
 }
 
 impl AdmissionService {
     /// Serves operators, and hosts that leave.
-    pub const fn new(shared: Arc<CoordinatorContext>) -> Self {
-        Self { shared }
+    pub const fn new(ctx: Arc<CoordinatorContext>) -> Self {
+        Self { ctx }
     }
 
-    async fn propose(&self, with: &str, wish: Admission) -> Result<CmdResponse, Status> {
-        require_leader(&self.shared).await?;
-        let applied = self.shared.store.propose_signed(with, Cmd::Admission(wish)).await;
+    async fn propose(&self, with: &str, request: Admission) -> Result<CmdResponse, Status> {
+        require_leader(&self.ctx).await?;
+        let applied = self.ctx.store.propose_signed(with, Cmd::Admission(request)).await;
         applied.map_err(|e| auth::refusal_status(&e))
     }
 
     async fn issue_token(&self, request: Request<TokenRequest>) -> Result<TokenAnswer, Status> {
         let by = auth::require_operator(&request)?;
-        let wish = request.into_inner();
-        let host = match wish.host.as_str() {
+        let message = request.into_inner();
+        let host = match message.host.as_str() {
             "" => None,
             name => Some(HostId::new(name).map_err(|e| bad_request(&e.to_string()))?),
         };
-        let valid = Duration::from_millis(wish.valid_ms);
+        let valid = Duration::from_millis(message.valid_ms);
         if valid.is_zero() || valid > VALID_MAX {
             let days = VALID_MAX.as_secs() / (24 * 60 * 60);
             return Err(bad_request(&format!(
                 "choose how long the join token is valid: up to {days} days"
             )));
         }
-        if self.shared.config.issuer_dir.is_none() {
+        if self.ctx.config.issuer_dir.is_none() {
             return Ok(TokenAnswer {
                 code: Code::JoinRefused.to_string(),
                 why: "this coordinator issues no certificates: name the directory with `ca.pem` and `ca.key` as `issuer_dir` in coordinator.toml, or issue certificates by hand (`grayfin pki issue`)".to_owned(),
@@ -502,7 +502,7 @@ impl AdmissionService {
             });
         }
         let unusable = |e: &dyn std::fmt::Display| Status::internal(format!("GF9999: {e}"));
-        let ca = self.shared.config.tls.issuer().map_err(|e| unusable(&e))?;
+        let ca = self.ctx.config.tls.issuer().map_err(|e| unusable(&e))?;
         let coordinators = self.coordinator_addresses();
         let made = joining::JoinToken::generate(
             Fingerprint::from_certificate(&ca),
@@ -510,9 +510,9 @@ impl AdmissionService {
             host.clone(),
         );
         let made = made.ok_or_else(|| unusable(&"the system has no randomness"))?;
-        let until_ms = wall_ms().saturating_add(wish.valid_ms);
+        let until_ms = wall_ms().saturating_add(message.valid_ms);
         let admits =
-            if wish.coordinator { TokenScope::Coordinator } else { TokenScope::Host(host) };
+            if message.coordinator { TokenScope::Coordinator } else { TokenScope::Host(host) };
         let offer = Admission::Offer {
             id: made.id.clone(),
             secret: joining::hash_secret(made.secret()),
@@ -529,16 +529,16 @@ impl AdmissionService {
 
     /// The coordinator addresses for a joiner; this one first, as it is known to be reachable.
     fn coordinator_addresses(&self) -> Vec<String> {
-        let own = self.shared.config.advertise.clone();
-        let others = self.shared.store.members().into_iter().map(|member| member.address);
+        let own = self.ctx.config.advertise.clone();
+        let others = self.ctx.store.members().into_iter().map(|member| member.address);
         let others = others.filter(|address| *address != own).collect::<Vec<_>>();
         std::iter::once(own).chain(others).collect()
     }
 
     async fn token_list(&self, request: &Request<Empty>) -> Result<Document, Status> {
         auth::require_operator(request)?;
-        require_leader(&self.shared).await?;
-        let (state, now_ms) = (self.shared.store.state(), wall_ms());
+        require_leader(&self.ctx).await?;
+        let (state, now_ms) = (self.ctx.store.state(), wall_ms());
         let lines: Vec<JoinTokenLine> =
             state.joining.tokens.iter().map(|(id, kept)| token_line(id, kept, now_ms)).collect();
         Ok(documents::to_document(&lines))
@@ -555,7 +555,7 @@ impl AdmissionService {
         let leave = Admission::Leave { host: host.clone(), reason, by: by.name };
         let applied = self.propose(&by.certificate, leave).await?;
         if applied == CmdResponse::Done {
-            self.shared
+            self.ctx
                 .agent_sessions
                 .disconnect(&host, Status::permission_denied("the host has left"));
         }
@@ -571,13 +571,13 @@ impl AdmissionService {
         let host = HostId::new(name).map_err(|e| bad_request(&e.to_string()))?;
         check_reason(&reason)?;
         // Host agents connect to the leader, so only the leader knows whether this one runs.
-        require_leader(&self.shared).await?;
-        if self.shared.view.read(|view| view.is_connected(&host)) {
+        require_leader(&self.ctx).await?;
+        if self.ctx.view.read(|view| view.is_connected(&host)) {
             let why =
                 format!("the agent of `{host}` is connected: run `grayfin-agent leave` there");
             return Ok(control_answer(CmdResponse::Refused { code: Code::WrongState, why }));
         }
-        if let Some(why) = self.shared.pending_reconnect(&host) {
+        if let Some(why) = self.ctx.pending_reconnect(&host) {
             return Ok(control_answer(CmdResponse::Refused { code: Code::WrongState, why }));
         }
         self.deregister_host(host, reason, by).await
@@ -585,19 +585,19 @@ impl AdmissionService {
 
     fn build_greeting(&self, request: &Request<Empty>) -> Result<Greeting, Status> {
         let who = auth::caller_identity(request)?;
-        let shared = &self.shared;
-        let leader = shared.leadership().leader;
+        let ctx = &self.ctx;
+        let leader = ctx.leadership().leader;
         let mut greeting = Greeting {
-            coordinator: shared.store.id(),
-            group: shared.store.state().group.clone(),
-            leads: shared.is_driving(),
+            coordinator: ctx.store.id(),
+            group: ctx.store.state().group.clone(),
+            leads: ctx.is_driving(),
             leader_address: leader.map(|(_, address)| address).unwrap_or_default(),
             connected: false,
             refused: String::new(),
         };
         if let Identity::HostAgent { host, .. } = who {
-            greeting.connected = shared.view.read(|view| view.is_connected(&host));
-            let refused = shared.refusals.reason_for(&host).filter(|_| !greeting.connected);
+            greeting.connected = ctx.view.read(|view| view.is_connected(&host));
+            let refused = ctx.refusals.reason_for(&host).filter(|_| !greeting.connected);
             greeting.refused =
                 refused.map(|(code, why)| format!("{code}: {why}")).unwrap_or_default();
         }
@@ -654,7 +654,7 @@ impl grayfin_proto::v1::admission_server::Admission for AdmissionService {
     }
 
     async fn leave(&self, request: Request<Empty>) -> Result<Response<ControlAnswer>, Status> {
-        let (host, _) = auth::require_current_agent(&request, &self.shared.store.state())?;
+        let (host, _) = auth::require_current_agent(&request, &self.ctx.store.state())?;
         let certificate = certificates::peer_serial(&request);
         let by = auth::Operator { name: format!("host {host}"), certificate };
         let reason = "`grayfin-agent leave`".to_owned();

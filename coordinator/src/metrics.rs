@@ -35,20 +35,20 @@ use crate::{
 
 /// Serves until the coordinator stops.
 pub(crate) async fn serve(
-    shared: Arc<CoordinatorContext>,
+    ctx: Arc<CoordinatorContext>,
     mut connections: impl Stream<Item = io::Result<ClientConnection>> + Unpin,
 ) {
-    let routes = Router::new().route("/metrics", get(scrape)).with_state(Arc::clone(&shared));
+    let routes = Router::new().route("/metrics", get(scrape)).with_state(Arc::clone(&ctx));
     loop {
         let connection = tokio::select! {
             Some(Ok(connection)) = connections.next() => connection,
-            () = shared.stopped() => return,
+            () = ctx.stopped() => return,
         };
         let chain = connection.connect_info().peer_certs().unwrap_or_default();
         let who = chain.first().and_then(|own| certificates::identity_from_der(own).ok());
         let routes = routes.clone().layer(Extension(who));
         tokio::spawn(http::serve(
-            Arc::clone(&shared),
+            Arc::clone(&ctx),
             connection,
             http::ConnectInfo::default(),
             routes,
@@ -57,7 +57,7 @@ pub(crate) async fn serve(
 }
 
 async fn scrape(
-    AxumState(shared): AxumState<Arc<CoordinatorContext>>,
+    AxumState(ctx): AxumState<Arc<CoordinatorContext>>,
     Extension(who): Extension<Option<Identity>>,
     Extension(visit): Extension<http::ConnectInfo>,
 ) -> Response {
@@ -65,9 +65,9 @@ async fn scrape(
         return (StatusCode::FORBIDDEN, "metrics are for a viewer's certificate\n").into_response();
     }
     visit.mark_authenticated();
-    let leads = confirm_leadership(&shared).await.is_ok();
-    let _turn = shared.drawing.lock().await;
-    let own = Arc::clone(&shared);
+    let leads = confirm_leadership(&ctx).await.is_ok();
+    let _turn = ctx.drawing.lock().await;
+    let own = Arc::clone(&ctx);
     match tokio::task::spawn_blocking(move || gather(&own, leads)).await {
         Ok(Ok(text)) => ([(CONTENT_TYPE, TEXT_FORMAT)], text).into_response(),
         Ok(Err(error)) => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into_response(),
@@ -109,7 +109,7 @@ fn seconds(ms: u64) -> f64 {
 }
 
 /// Encodes all metrics. Blocking.
-fn gather(shared: &CoordinatorContext, leads: bool) -> prometheus::Result<String> {
+fn gather(ctx: &CoordinatorContext, leads: bool) -> prometheus::Result<String> {
     let mut out = Samples::default();
     let version = [("version", env!("CARGO_PKG_VERSION"))];
     out.set("grayfin_build_info", "The coordinator's version.", &version, 1)?;
@@ -119,20 +119,19 @@ fn gather(shared: &CoordinatorContext, leads: bool) -> prometheus::Result<String
         &[],
         leads,
     )?;
-    if let Ok(life) = shared.config.tls.validity() {
+    if let Ok(validity) = ctx.config.tls.validity() {
         let name = "grayfin_coordinator_certificate_expiry_timestamp_seconds";
-        out.set(name, "When its certificate expires.", &[], seconds(life.until_ms))?;
+        out.set(name, "When its certificate expires.", &[], seconds(validity.until_ms))?;
     }
     if leads {
-        let (state, view, now_ms) =
-            (shared.store.state(), shared.view.read(View::clone), monotonic_ms());
+        let (state, view, now_ms) = (ctx.store.state(), ctx.view.read(View::clone), monotonic_ms());
         gather_hosts(&mut out, &state, &view, now_ms)?;
         let mut newest = BTreeMap::new();
         for status in lists::list(&state, Some((&view, now_ms))) {
             newest.entry(status.cluster.clone()).or_insert(status);
         }
         for status in newest.values() {
-            gather_rollout(&mut out, shared, (&state, &view, now_ms), status)?;
+            gather_rollout(&mut out, ctx, (&state, &view, now_ms), status)?;
         }
         gather_fleet(&mut out, &state, &view)?;
     }
@@ -190,7 +189,7 @@ fn gather_hosts(out: &mut Samples, state: &State, view: &View, now_ms: u64) -> W
 /// Gathers the metrics of a cluster's newest rollout.
 fn gather_rollout(
     out: &mut Samples,
-    shared: &CoordinatorContext,
+    ctx: &CoordinatorContext,
     (state, view, now_ms): (&State, &View, u64),
     status: &RolloutStatus,
 ) -> WriteResult {
@@ -257,7 +256,7 @@ fn gather_rollout(
             urgent,
         )?;
     }
-    let unsent = shared.has_delivery_failure(&status.id);
+    let unsent = ctx.has_delivery_failure(&status.id);
     out.set(
         "grayfin_rollout_notice_unsent",
         "1 if a notification of it did not go out.",

@@ -144,40 +144,40 @@ impl DeliveryState {
 }
 
 /// Delivers pending notifications until the coordinator stops.
-pub async fn run(shared: Arc<CoordinatorContext>) {
+pub async fn run(ctx: Arc<CoordinatorContext>) {
     tokio::select! {
-        () = shared.stopped() => {}
-        () = delivery_loop(&shared) => {}
+        () = ctx.stopped() => {}
+        () = delivery_loop(&ctx) => {}
     }
 }
 
-async fn delivery_loop(shared: &CoordinatorContext) {
+async fn delivery_loop(ctx: &CoordinatorContext) {
     let mut all: BTreeMap<String, DeliveryState> = BTreeMap::new();
     let mut waits = WaitTracker::default();
     loop {
         tokio::time::sleep(TICK).await;
-        if !shared.is_driving() {
+        if !ctx.is_driving() {
             // The new leader sends them anyway, but a running command of the site is not killed for that.
             all.retain(|_, telling| telling.is_in_flight());
             waits = WaitTracker::default();
             continue;
         }
-        let state = shared.store.state();
+        let state = ctx.store.state();
         let mut commands: Vec<Cmd> = Vec::new();
         let mut pending: Vec<Notice> = state.notices.pending.iter().cloned().collect();
         // Without `[notify]`, pending notifications are dropped, so a site that configures it later gets no stale ones.
         let mut ids: Vec<String> = pending.iter().map(|notice| notice.id.clone()).collect();
-        if let Some(settings) = &shared.config.notify {
+        if let Some(settings) = &ctx.config.notify {
             let (now_ms, wait_ms) = (wall_ms(), millis(settings.wait));
             commands
                 .extend(waits.overdue_waits(&state, now_ms, wait_ms).into_iter().map(Cmd::Notice));
             pending.extend(waits.overdue_fleet_notice(&state, now_ms, wait_ms));
-            let message = &|notice: &Notice| build_message(shared, &state, notice);
-            let since_ms = shared.view.read(|view| view.fleet.since_ms);
+            let message = &|notice: &Notice| build_message(ctx, &state, notice);
+            let since_ms = ctx.view.read(|view| view.fleet.since_ms);
             let led_ms = since_ms.map_or(0, |ms| monotonic_ms().saturating_sub(ms));
             pending.retain(|it| all.contains_key(&it.id) || can_send(led_ms, || message(it)));
             let over = start_deliveries(
-                &DeliveryContext { settings, unsent: &shared.unsent, message },
+                &DeliveryContext { settings, unsent: &ctx.unsent, message },
                 &pending,
                 &mut all,
             );
@@ -188,7 +188,7 @@ async fn delivery_loop(shared: &CoordinatorContext) {
             commands.push(Cmd::Notice(NoticeAction::Told { ids }));
         }
         if !commands.is_empty()
-            && let Err(refused) = shared.store.propose_all(commands).await
+            && let Err(refused) = ctx.store.propose_all(commands).await
         {
             tracing::debug!(%refused, "what was told is not recorded yet");
         }
@@ -200,15 +200,15 @@ fn can_send(led_ms: u64, message: impl FnOnce() -> Message) -> bool {
     led_ms >= FIRST_LOOKS_MS || !message().outlook.urgent
 }
 
-fn build_message(shared: &CoordinatorContext, state: &State, notice: &Notice) -> Message {
+fn build_message(ctx: &CoordinatorContext, state: &State, notice: &Notice) -> Message {
     let rollout = notice.rollout.as_ref().and_then(|id| state.rollouts.get(id));
-    let outlook = shared.view.read(|view| match rollout {
+    let outlook = ctx.view.read(|view| match rollout {
         Some(rollout) => impact::for_rollout(state, view, rollout, monotonic_ms()),
         None => impact::for_fleet(state, view, monotonic_ms()),
     });
     let path = rollout.map_or_else(|| "fleet".to_owned(), |it| format!("rollout/{}", it.id));
-    let page = shared.config.web.as_ref().map(|web| format!("{}/{path}", web.url));
-    let (page, language) = (page.unwrap_or_default(), shared.config.language);
+    let page = ctx.config.web.as_ref().map(|web| format!("{}/{path}", web.url));
+    let (page, language) = (page.unwrap_or_default(), ctx.config.language);
     Message { notice: notice.clone(), outlook, page, language }
 }
 
@@ -232,13 +232,13 @@ fn start_deliveries(
 /// The `Notices` service of this coordinator.
 #[derive(Debug, Clone)]
 pub(crate) struct NoticeService {
-    shared: Arc<CoordinatorContext>,
+    ctx: Arc<CoordinatorContext>,
 }
 
 impl NoticeService {
     /// Serves operators.
-    pub(crate) const fn new(shared: Arc<CoordinatorContext>) -> Self {
-        Self { shared }
+    pub(crate) const fn new(ctx: Arc<CoordinatorContext>) -> Self {
+        Self { ctx }
     }
 }
 
@@ -247,14 +247,14 @@ impl Notices for NoticeService {
     /// Works on any coordinator: each may become the leader and have to notify.
     async fn test(&self, request: Request<Empty>) -> Result<Response<NoticesTried>, Status> {
         let by = auth::require_operator(&request)?.name;
-        let coordinator = self.shared.store.id();
+        let coordinator = self.ctx.store.id();
         let text = format!("A test by {by}: coordinator {coordinator} can send you notifications");
         let id = format!("test-{}", uuid::Uuid::new_v4().simple());
-        let language = self.shared.config.language;
+        let language = self.ctx.config.language;
         let message =
             Message { language, ..Message::for_test(Notice::for_test(id, text, wall_ms())) };
         let mut trying = JoinSet::new();
-        let Some(settings) = &self.shared.config.notify else {
+        let Some(settings) = &self.ctx.config.notify else {
             return Ok(Response::new(NoticesTried { coordinator, ways: Vec::new() }));
         };
         for (number, way) in settings.ways.iter().cloned().enumerate() {

@@ -49,20 +49,20 @@ const WATCHES_MAX: usize = 1_024;
 /// The `Operator` service of this coordinator.
 #[derive(Debug, Clone)]
 pub struct OperatorService {
-    shared: Arc<CoordinatorContext>,
+    ctx: Arc<CoordinatorContext>,
     watches: Arc<ConcurrencyLimits>,
 }
 
 impl OperatorService {
     /// Serves operators and viewers.
-    pub fn new(shared: Arc<CoordinatorContext>) -> Self {
-        Self { shared, watches: Arc::default() }
+    pub fn new(ctx: Arc<CoordinatorContext>) -> Self {
+        Self { ctx, watches: Arc::default() }
     }
 
     /// Returns whether a response from here may be stale: no leader is known, or leadership could not be confirmed. If
     /// another leader is known, redirects the caller.
     async fn is_stale(&self) -> Result<bool, Status> {
-        match confirm_leadership(&self.shared).await {
+        match confirm_leadership(&self.ctx).await {
             Ok(()) => Ok(false),
             Err(elsewhere @ StoreRefusal::NotLeader { leader: Some(_) }) => {
                 Err(auth::refusal_status(&elsewhere))
@@ -74,14 +74,14 @@ impl OperatorService {
     async fn plan(&self, request: Request<Document>) -> Result<Document, Status> {
         let by = auth::require_viewer(&request)?;
         let wanted: PlanRequest = parse_document("PlanRequest", Some(request.get_ref()))?;
-        planning::plan(&self.shared, wanted, by).await.map(documents::to_document_with_facts)
+        planning::plan(&self.ctx, wanted, by).await.map(documents::to_document_with_facts)
     }
 
     async fn start(&self, request: Request<StartRequest>) -> Result<StartAnswer, Status> {
         let by = auth::require_operator(&request)?;
-        let wish = request.into_inner();
-        let wanted: PlanRequest = parse_document("PlanRequest", wish.request.as_ref())?;
-        planning::start(&self.shared, &wish, wanted, by).await
+        let message = request.into_inner();
+        let wanted: PlanRequest = parse_document("PlanRequest", message.request.as_ref())?;
+        planning::start(&self.ctx, &message, wanted, by).await
     }
 
     async fn status(&self, request: Request<RolloutName>) -> Result<PossiblyStale, Status> {
@@ -104,7 +104,7 @@ impl OperatorService {
         let by = auth::require_viewer(&request)?;
         let acts = auth::is_operator(&request);
         let stale = self.is_stale().await?;
-        let state = self.shared.store.state();
+        let state = self.ctx.store.state();
         let rollout = match find_rollout(&state, request.get_ref()) {
             // Perhaps it was started since.
             Err(_) if stale => {
@@ -115,14 +115,14 @@ impl OperatorService {
         // An older client renews nothing, but it polls its own turn by ID while it waits.
         let own = acts && by == rollout.by && request.get_ref().id == rollout.id.as_str();
         if !stale && rollout.plan.turn.as_ref().is_some_and(|turn| renews || own && !turn.renews) {
-            self.shared.view.update(|view| view.renew_turn(&rollout.id, monotonic_ms()));
+            self.ctx.view.update(|view| view.renew_turn(&rollout.id, monotonic_ms()));
         }
-        let mut status = self.shared.view.read(|view| {
+        let mut status = self.ctx.view.read(|view| {
             let live = (!stale).then(|| (view, monotonic_ms()));
             lists::describe(&state, rollout, live, wall_ms())
         });
         if let Some(now) = &mut status.situation {
-            now.unsent = self.shared.unsent.describe(&status.id, acts);
+            now.unsent = self.ctx.unsent.describe(&status.id, acts);
         }
         Ok(PossiblyStale { document: documents::to_document_with_facts(status), stale })
     }
@@ -130,8 +130,8 @@ impl OperatorService {
     async fn list(&self, request: Request<Empty>) -> Result<PossiblyStale, Status> {
         auth::require_viewer(&request)?;
         let stale = self.is_stale().await?;
-        let state = self.shared.store.state();
-        let list = self.shared.view.read(|view| {
+        let state = self.ctx.store.state();
+        let list = self.ctx.view.read(|view| {
             let live = (!stale).then(|| (view, monotonic_ms()));
             lists::describe_list(&state, live, wall_ms())
         });
@@ -140,18 +140,18 @@ impl OperatorService {
 
     async fn control(&self, request: Request<ControlRequest>) -> Result<ControlAnswer, Status> {
         let by = auth::require_operator(&request)?;
-        let wish = request.into_inner();
-        check_request_id(&wish.request_id)?;
-        check_reason(&wish.reason)?;
-        require_leader(&self.shared).await?;
-        let state = self.shared.store.state();
-        let action = match self.resolve_action(&wish, &state, &by.name)? {
+        let message = request.into_inner();
+        check_request_id(&message.request_id)?;
+        check_reason(&message.reason)?;
+        require_leader(&self.ctx).await?;
+        let state = self.ctx.store.state();
+        let action = match self.resolve_action(&message, &state, &by.name)? {
             Ok(action) => action,
             Err(refused) => return Ok(control_answer(refused)),
         };
         let rollout = match &action {
             ControlAction::AttestPoweredOff { host, .. } => {
-                if self.shared.view.read(|view| view.is_connected(host)) {
+                if self.ctx.view.read(|view| view.is_connected(host)) {
                     return Ok(control_answer(CmdResponse::Refused {
                         code: Code::WrongState,
                         why: format!(
@@ -159,7 +159,7 @@ impl OperatorService {
                         ),
                     }));
                 }
-                if let Some(why) = self.shared.pending_reconnect(host) {
+                if let Some(why) = self.ctx.pending_reconnect(host) {
                     let refused = CmdResponse::Refused { code: Code::WrongState, why };
                     return Ok(control_answer(refused));
                 }
@@ -176,7 +176,7 @@ impl OperatorService {
             | ControlAction::Vouch { .. }
             | ControlAction::AcknowledgeLoss
             | ControlAction::BreakLock { .. } => {
-                find_named_rollout(&state, &wish.rollout)?.id.clone()
+                find_named_rollout(&state, &message.rollout)?.id.clone()
             }
         };
         tracing::info!(%rollout, action = action.label(), by = by.name, "operator's request");
@@ -186,17 +186,17 @@ impl OperatorService {
             None
         };
         let command = Cmd::Control(Control {
-            request_id: wish.request_id,
+            request_id: message.request_id,
             rollout,
             action,
-            reason: wish.reason,
+            reason: message.reason,
             by: by.name,
         });
-        let proposed = self.shared.store.propose_signed(&by.certificate, command).await;
+        let proposed = self.ctx.store.propose_signed(&by.certificate, command).await;
         let applied = proposed.map_err(|e| auth::refusal_status(&e))?;
         if let Some(host) = readmitted.filter(|_| applied == CmdResponse::Done) {
             // The host agent receives the readmission at its next hello.
-            self.shared
+            self.ctx
                 .agent_sessions
                 .disconnect(&host, Status::unavailable("the host was readmitted: connect again"));
         }
@@ -207,33 +207,33 @@ impl OperatorService {
     /// view.
     fn resolve_action(
         &self,
-        wish: &ControlRequest,
+        message: &ControlRequest,
         state: &State,
         by: &str,
     ) -> Result<Result<ControlAction, CmdResponse>, Status> {
         if matches!(
-            wish.action(),
+            message.action(),
             v1::ControlAction::RetryVouching | v1::ControlAction::ResumeVouching
         ) {
-            let request = vouch_request(wish, by)?;
-            let rollout = find_named_rollout(state, &wish.rollout)?;
+            let request = vouch_request(message, by)?;
+            let rollout = find_named_rollout(state, &message.rollout)?;
             let review =
                 |view: &_| vouching::review(state, view, rollout, &request, monotonic_ms());
-            return Ok(self.shared.view.read(review));
+            return Ok(self.ctx.view.read(review));
         }
-        if !wish.overrides.is_empty() {
+        if !message.overrides.is_empty() {
             return Err(bad_request("this action takes no overrides"));
         }
-        if wish.action() != v1::ControlAction::Readmit {
-            return parse_simple_action(wish).map(Ok);
+        if message.action() != v1::ControlAction::Readmit {
+            return parse_simple_action(message).map(Ok);
         }
-        if wish.reason.trim().is_empty() {
+        if message.reason.trim().is_empty() {
             return Err(bad_request("readmitting a host needs a reason"));
         }
-        let host = HostId::new(wish.host.clone()).map_err(|e| bad_request(&e.to_string()))?;
+        let host = HostId::new(message.host.clone()).map_err(|e| bad_request(&e.to_string()))?;
         let cluster =
-            ClusterId::new(wish.cluster.clone()).map_err(|e| bad_request(&e.to_string()))?;
-        let judged = self.shared.view.read(|view| {
+            ClusterId::new(message.cluster.clone()).map_err(|e| bad_request(&e.to_string()))?;
+        let judged = self.ctx.view.read(|view| {
             lost_state::check_readmission(state, view, &cluster, &host, monotonic_ms())
         });
         Ok(judged.map_err(|against| lost_state::readmission_refusal(&host, &against)))
@@ -241,33 +241,33 @@ impl OperatorService {
 
     async fn hosts(&self, request: Request<Empty>) -> Result<Document, Status> {
         auth::require_viewer(&request)?;
-        require_leader(&self.shared).await?;
-        planning::probe_hosts(&self.shared).await;
-        let (shared, state) = (&self.shared, self.shared.store.state());
-        let mut lines = shared.view.read(|view| lists::hosts(&state, view, monotonic_ms()));
-        shared.refusals.annotate_hosts(&mut lines, &state, &shared.config);
+        require_leader(&self.ctx).await?;
+        planning::probe_hosts(&self.ctx).await;
+        let (ctx, state) = (&self.ctx, self.ctx.store.state());
+        let mut lines = ctx.view.read(|view| lists::hosts(&state, view, monotonic_ms()));
+        ctx.refusals.annotate_hosts(&mut lines, &state, &ctx.config);
         Ok(documents::to_document(&lines))
     }
 
     async fn holds(&self, request: Request<Empty>) -> Result<Document, Status> {
         auth::require_viewer(&request)?;
-        require_leader(&self.shared).await?;
-        Ok(documents::to_document(&lists::lock_statuses(&self.shared.store.state())))
+        require_leader(&self.ctx).await?;
+        Ok(documents::to_document(&lists::lock_statuses(&self.ctx.store.state())))
     }
 
     async fn explain(&self, request: Request<RolloutName>) -> Result<Document, Status> {
         auth::require_viewer(&request)?;
         let acts = auth::is_operator(&request);
-        require_leader(&self.shared).await?;
-        let state = self.shared.store.state();
+        require_leader(&self.ctx).await?;
+        let state = self.ctx.store.state();
         let id = find_rollout(&state, request.get_ref())?.id.clone();
         let explained = self
-            .shared
+            .ctx
             .view
             .read(|view| lists::explain_with_status(&state, view, &id, monotonic_ms(), wall_ms()));
         let mut explained = explained.ok_or_else(|| no_such_rollout(id.as_str()))?;
         if let Some(now) = &mut explained.situation {
-            now.unsent = self.shared.unsent.describe(&id, acts);
+            now.unsent = self.ctx.unsent.describe(&id, acts);
         }
         Ok(documents::to_document_with_facts(explained))
     }
@@ -342,20 +342,20 @@ fn rollout_for_host(state: &State, host: &HostId) -> RolloutId {
         .map_or_else(|| RolloutId::new("none").expect("a plain word is an id"), |r| r.id.clone())
 }
 
-fn vouch_request(wish: &ControlRequest, by: &str) -> Result<vouching::Request, Status> {
-    wish.overrides.values().try_for_each(|reason| check_reason(reason))?;
-    let host = Some(wish.host.clone()).filter(|host| !host.is_empty()).map(HostId::new);
+fn vouch_request(request: &ControlRequest, by: &str) -> Result<vouching::Request, Status> {
+    request.overrides.values().try_for_each(|reason| check_reason(reason))?;
+    let host = Some(request.host.clone()).filter(|host| !host.is_empty()).map(HostId::new);
     Ok(vouching::Request {
         host: host.transpose().map_err(|e| bad_request(&e.to_string()))?,
-        overrides: wish.overrides.clone().into_iter().collect(),
-        resume: wish.action() == v1::ControlAction::ResumeVouching,
+        overrides: request.overrides.clone().into_iter().collect(),
+        resume: request.action() == v1::ControlAction::ResumeVouching,
         by: by.to_owned(),
     })
 }
 
-fn parse_simple_action(wish: &ControlRequest) -> Result<ControlAction, Status> {
-    let host = || HostId::new(wish.host.clone()).map_err(|e| bad_request(&e.to_string()));
-    Ok(match wish.action() {
+fn parse_simple_action(request: &ControlRequest) -> Result<ControlAction, Status> {
+    let host = || HostId::new(request.host.clone()).map_err(|e| bad_request(&e.to_string()));
+    Ok(match request.action() {
         v1::ControlAction::Unspecified
         | v1::ControlAction::Readmit
         | v1::ControlAction::RetryVouching
@@ -366,20 +366,20 @@ fn parse_simple_action(wish: &ControlRequest) -> Result<ControlAction, Status> {
         v1::ControlAction::Resume => ControlAction::Resume,
         v1::ControlAction::Abort => ControlAction::Abort,
         v1::ControlAction::Retry => ControlAction::Retry,
-        v1::ControlAction::Skip if wish.host.is_empty() => ControlAction::Skip { host: None },
+        v1::ControlAction::Skip if request.host.is_empty() => ControlAction::Skip { host: None },
         v1::ControlAction::Skip => ControlAction::Skip { host: Some(host()?) },
         v1::ControlAction::RollbackHost => ControlAction::RollbackHost,
         v1::ControlAction::GiveBack => ControlAction::GiveBack,
         v1::ControlAction::AcknowledgeLoss => ControlAction::AcknowledgeLoss,
-        v1::ControlAction::BreakHold if wish.token == 0 || wish.reason.trim().is_empty() => {
+        v1::ControlAction::BreakHold if request.token == 0 || request.reason.trim().is_empty() => {
             return Err(bad_request("breaking a lock needs its fencing token and a reason"));
         }
-        v1::ControlAction::BreakHold => ControlAction::BreakLock { token: Token(wish.token) },
-        v1::ControlAction::AttestPoweredOff if wish.reason.trim().is_empty() => {
+        v1::ControlAction::BreakHold => ControlAction::BreakLock { token: Token(request.token) },
+        v1::ControlAction::AttestPoweredOff if request.reason.trim().is_empty() => {
             return Err(bad_request("declaring a host dead needs a reason"));
         }
         v1::ControlAction::AttestPoweredOff => {
-            ControlAction::AttestPoweredOff { host: host()?, token: Token(wish.token) }
+            ControlAction::AttestPoweredOff { host: host()?, token: Token(request.token) }
         }
     })
 }
@@ -408,7 +408,7 @@ impl Operator for OperatorService {
             tracing::warn!(route, who, max = WATCHES_MAX, "call refused: it watches too often");
             Status::unavailable(format!("`{who}` watches {WATCHES_MAX} times already: end some"))
         })?;
-        with_deadline(auth::READ_MAX, start_watch(&self.shared, rollout, wanted.from, place)).await
+        with_deadline(auth::READ_MAX, start_watch(&self.ctx, rollout, wanted.from, place)).await
     }
 
     async fn status(&self, request: Request<RolloutName>) -> Result<Response<Document>, Status> {
@@ -452,10 +452,8 @@ impl Operator for OperatorService {
         request: Request<Empty>,
     ) -> Result<Response<CoordinatorsAnswer>, Status> {
         auth::require_viewer(&request)?;
-        with_deadline(auth::READ_MAX, async {
-            Ok(coordinators::describe_group(&self.shared).await)
-        })
-        .await
+        with_deadline(auth::READ_MAX, async { Ok(coordinators::describe_group(&self.ctx).await) })
+            .await
     }
 
     async fn change_coordinators(
@@ -463,7 +461,7 @@ impl Operator for OperatorService {
         request: Request<CoordinatorsRequest>,
     ) -> Result<Response<ControlAnswer>, Status> {
         let by = auth::require_operator(&request)?;
-        let work = coordinators::change_group(&self.shared, request.into_inner(), by);
+        let work = coordinators::change_group(&self.ctx, request.into_inner(), by);
         with_deadline(coordinators::CHANGE_MAX, work).await
     }
 
@@ -472,7 +470,7 @@ impl Operator for OperatorService {
         request: Request<Empty>,
     ) -> Result<Response<RevokedCertificates>, Status> {
         auth::require_viewer(&request)?;
-        let state = self.shared.store.state();
+        let state = self.ctx.store.state();
         let revoked = state.coordinators.revoked.iter().cloned().collect();
         Ok(Response::new(RevokedCertificates { revoked }))
     }
@@ -492,22 +490,22 @@ const APPEARS_MAX: Duration = Duration::from_secs(2);
 
 /// Starts an event stream, which holds its slot until it ends.
 async fn start_watch(
-    shared: &Arc<CoordinatorContext>,
+    ctx: &Arc<CoordinatorContext>,
     rollout: RolloutId,
     from: u64,
     place: CallSlot,
 ) -> Result<ReceiverStream<Result<Document, Status>>, Status> {
-    let mut changes = shared.store.changes();
-    let appears = changes.wait_for(|_| shared.store.state().rollouts.contains_key(&rollout));
+    let mut changes = ctx.store.changes();
+    let appears = changes.wait_for(|_| ctx.store.state().rollouts.contains_key(&rollout));
     if !matches!(tokio::time::timeout(APPEARS_MAX, appears).await, Ok(Ok(_))) {
         let why = format!("there is no rollout `{rollout}`: `grayfin rollout list` shows all");
         return Err(auth::status_with(Code::NoSuchObject, tonic::Code::NotFound, &why));
     }
     let (out, stream) = mpsc::channel(QUEUE);
-    let shared = Arc::clone(shared);
-    let news = shared.feeds.subscribe(&shared, &rollout);
+    let ctx = Arc::clone(ctx);
+    let subscriber = ctx.feeds.subscribe(&ctx, &rollout);
     tokio::spawn(async move {
-        let watcher = Watcher { shared, rollout, news, next: Seq(from.max(1)), out };
+        let watcher = Watcher { ctx, rollout, subscriber, next: Seq(from.max(1)), out };
         watcher.run().await;
         drop(place);
     });
@@ -519,9 +517,9 @@ const LEADERLESS_MAX: Duration = Duration::from_secs(6);
 
 /// Streams one rollout's events to one gRPC client.
 struct Watcher {
-    shared: Arc<CoordinatorContext>,
+    ctx: Arc<CoordinatorContext>,
     rollout: RolloutId,
-    news: EventSubscriber,
+    subscriber: EventSubscriber,
     next: Seq,
     out: mpsc::Sender<Result<Document, Status>>,
 }
@@ -529,7 +527,7 @@ struct Watcher {
 impl Watcher {
     async fn run(mut self) {
         loop {
-            self.news.mark_seen();
+            self.subscriber.mark_seen();
             match self.send_new().await {
                 Ok(true) => {}
                 Ok(false) => return,
@@ -540,14 +538,14 @@ impl Watcher {
                 }
             }
             tokio::select! {
-                () = self.news.changed() => {}
+                () = self.subscriber.changed() => {}
                 () = self.out.closed() => return,
-                () = wait_until_leaderless(&self.shared) => {
+                () = wait_until_leaderless(&self.ctx) => {
                     let end = Status::unavailable("cut off: nobody is known to lead here");
                     drop(self.out.try_send(Err(end)));
                     return;
                 }
-                () = self.shared.stopped() => {
+                () = self.ctx.stopped() => {
                     let end = Status::unavailable("the coordinator stops: watch on another one");
                     drop(self.out.try_send(Err(end)));
                     return;
@@ -559,13 +557,13 @@ impl Watcher {
     /// Sends the available events. Returns whether more may come.
     async fn send_new(&mut self) -> Result<bool, Status> {
         // The state is read first: it may know fewer events than are read then, never more.
-        let state = self.shared.store.state();
+        let state = self.ctx.store.state();
         let last = state.rollouts.get(&self.rollout).map(|r| (r.last_seq, r.state.is_final()));
         drop(state);
         loop {
-            let store = self.shared.store.as_ref();
+            let store = self.ctx.store.as_ref();
             let events = self
-                .news
+                .subscriber
                 .events(store, self.next, READ_MAX)
                 .map_err(|e| store_damaged_status(&e))?;
             if events.is_empty() {
@@ -589,8 +587,8 @@ impl Watcher {
 }
 
 /// Resolves once no leader has been known for a while.
-async fn wait_until_leaderless(shared: &CoordinatorContext) {
-    let mut leadership = shared.store.leadership();
+async fn wait_until_leaderless(ctx: &CoordinatorContext) {
+    let mut leadership = ctx.store.leadership();
     loop {
         if leadership.wait_for(|l| l.leader.is_none()).await.is_err() {
             return;

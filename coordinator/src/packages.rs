@@ -63,7 +63,7 @@ const HELP_MAX: Duration = Duration::from_secs(10);
 /// The `Packages` service of this coordinator.
 #[derive(Debug, Clone)]
 pub(crate) struct PackageService {
-    shared: Arc<CoordinatorContext>,
+    ctx: Arc<CoordinatorContext>,
     /// The coordinator that last supplied a missing chunk: it is asked first.
     helped: Arc<AtomicU64>,
 }
@@ -85,14 +85,14 @@ fn require_package(package: Option<PackageFile>) -> Result<PackageFile, Status> 
 }
 
 impl PackageService {
-    pub(crate) fn new(shared: Arc<CoordinatorContext>) -> Self {
-        Self { shared, helped: Arc::default() }
+    pub(crate) fn new(ctx: Arc<CoordinatorContext>) -> Self {
+        Self { ctx, helped: Arc::default() }
     }
 
     /// Refuses a different package of the same name, which must be removed first, so that a name is unambiguous.
     /// Returns whether this very package was already added.
     fn check_name_conflict(&self, package: &PackageFile) -> Result<bool, Status> {
-        let state = self.shared.store.state();
+        let state = self.ctx.store.state();
         let Some(known) = state.packages.get(&package.file) else { return Ok(false) };
         if known.sha256 == package.sha256 {
             return Ok(true);
@@ -107,24 +107,24 @@ impl PackageService {
     async fn propose_change(
         &self,
         with: &str,
-        wish: PackageRequest,
+        request: PackageRequest,
     ) -> Result<ControlAnswer, Status> {
-        tracing::info!(file = wish.file, by = wish.by, what = ?wish.what, "operator's request");
-        let applied = self.shared.store.propose_signed(with, Cmd::Package(wish)).await;
+        tracing::info!(file = request.file, by = request.by, what = ?request.what, "operator's request");
+        let applied = self.ctx.store.propose_signed(with, Cmd::Package(request)).await;
         applied.map(control_answer).map_err(|e| auth::refusal_status(&e))
     }
 
     /// Adds how much of each package each coordinator has.
     async fn add_coordinator_copies(&self, lines: &mut [PackageLine]) {
-        let own = self.shared.store.id();
+        let own = self.ctx.store.id();
         let mut asked = JoinSet::new();
-        for member in self.shared.store.members() {
+        for member in self.ctx.store.members() {
             let here = (member.id == own).then(|| self.held());
-            let shared = Arc::clone(&self.shared);
+            let ctx = Arc::clone(&self.ctx);
             asked.spawn(async move {
                 let held = match here {
                     Some(held) => Ok(held),
-                    None => query_peer_packages(&shared, &member).await,
+                    None => query_peer_packages(&ctx, &member).await,
                 };
                 (member.id, held)
             });
@@ -140,11 +140,11 @@ impl PackageService {
     }
 
     fn held(&self) -> PackagesHeld {
-        let state = self.shared.store.state();
+        let state = self.ctx.store.state();
         let held = state.packages.iter().map(|(file, added)| {
             let package = to_package_file(file, added);
-            let received = self.shared.shelf.received_bytes(&package);
-            let why = self.shared.shelf.fetch_error(&package);
+            let received = self.ctx.package_store.received_bytes(&package);
+            let why = self.ctx.package_store.fetch_error(&package);
             PackageHeld { package: Some(package), received, why }
         });
         PackagesHeld { packages: held.collect() }
@@ -158,19 +158,19 @@ impl PackageService {
         offset: u64,
     ) -> Result<Response<PackagePiece>, Status> {
         // This costs more than a local read, even if nobody has the package, so it is rate-limited too.
-        let piece = chunk_size_for(self.shared.store.state().hosts.len());
-        match self.shared.shelf.reserve_bandwidth(Instant::now(), piece) {
+        let piece = chunk_size_for(self.ctx.store.state().hosts.len());
+        match self.ctx.package_store.reserve_bandwidth(Instant::now(), piece) {
             Ok(line) => tokio::time::sleep(line).await,
             Err(line) => return Ok(retry_after(line)),
         }
         let missing = error_status(&Error::Missing(package.file.clone()));
         let asked = PackageGet { package: Some(package), offset };
-        let (own, first) = (self.shared.store.id(), self.helped.load(Ordering::Relaxed));
-        let mut others = self.shared.store.members();
+        let (own, first) = (self.ctx.store.id(), self.helped.load(Ordering::Relaxed));
+        let mut others = self.ctx.store.members();
         others.retain(|member| member.id != own);
         others.sort_by_key(|member| member.id != first);
         for member in others {
-            let Ok(channel) = channel_to(&self.shared, &member.address) else { continue };
+            let Ok(channel) = channel_to(&self.ctx, &member.address) else { continue };
             let mut client = PackagesClient::new(channel).max_decoding_message_size(MESSAGE_MAX);
             let answer = tokio::time::timeout(HELP_MAX, client.get(asked.clone())).await;
             if let Ok(Ok(piece)) = answer {
@@ -190,10 +190,10 @@ fn retry_after(line: Duration) -> Response<PackagePiece> {
 
 /// Asks another coordinator which packages it has.
 async fn query_peer_packages(
-    shared: &CoordinatorContext,
+    ctx: &CoordinatorContext,
     member: &Member,
 ) -> Result<PackagesHeld, String> {
-    let channel = channel_to(shared, &member.address)?;
+    let channel = channel_to(ctx, &member.address)?;
     let call = async move { PackagesClient::new(channel).held(Empty {}).await };
     match tokio::time::timeout(READ_MAX / 2, call).await {
         Ok(answer) => {
@@ -230,17 +230,18 @@ impl Packages for PackageService {
         if !goes_on {
             auth::require_operator(&request)?;
         }
-        if !goes_on || !self.shared.is_driving() {
-            require_leader(&self.shared).await?;
+        if !goes_on || !self.ctx.is_driving() {
+            require_leader(&self.ctx).await?;
         }
         let PackagePut { package, offset, data } = request.into_inner();
         let package = require_package(package)?;
         let added = self.check_name_conflict(&package)?;
-        let put = with_store_blocking(&self.shared.shelf, &package, move |shelf, it| {
-            shelf.write_chunk(it, offset, &data)
-        });
+        let put =
+            with_store_blocking(&self.ctx.package_store, &package, move |package_store, it| {
+                package_store.write_chunk(it, offset, &data)
+            });
         let bytes = put.await.map_err(|e| error_status(&e))?;
-        let added = added && self.shared.shelf.contains(&package);
+        let added = added && self.ctx.package_store.contains(&package);
         Ok(Response::new(PackageReceived { bytes, added }))
     }
 
@@ -249,11 +250,11 @@ impl Packages for PackageService {
         let PackageWish { request_id, package, reason } = request.into_inner();
         check_request_id(&request_id)?;
         check_reason(&reason)?;
-        require_leader(&self.shared).await?;
+        require_leader(&self.ctx).await?;
         let package = require_package(package)?;
         self.check_name_conflict(&package)?;
-        let shelf = &self.shared.shelf;
-        with_store_blocking(shelf, &package, |shelf, it| shelf.verify(it))
+        let package_store = &self.ctx.package_store;
+        with_store_blocking(package_store, &package, |package_store, it| package_store.verify(it))
             .await
             .map_err(|e| error_status(&e))?;
         let PackageFile { file, sha256, bytes } = package.clone();
@@ -266,9 +267,11 @@ impl Packages for PackageService {
             .await?;
         if answer.accepted {
             // If this coordinator crashes here, it completes the rename at its next start.
-            with_store_blocking(shelf, &package, |shelf, it| shelf.commit(it))
-                .await
-                .map_err(|e| error_status(&e))?;
+            with_store_blocking(package_store, &package, |package_store, it| {
+                package_store.commit(it)
+            })
+            .await
+            .map_err(|e| error_status(&e))?;
         }
         Ok(Response::new(answer))
     }
@@ -281,7 +284,7 @@ impl Packages for PackageService {
         let PackageWish { request_id, package, reason } = request.into_inner();
         check_request_id(&request_id)?;
         check_reason(&reason)?;
-        require_leader(&self.shared).await?;
+        require_leader(&self.ctx).await?;
         let file = require_package(package)?.file;
         let what = PackageAction::Remove;
         self.propose_change(
@@ -294,16 +297,16 @@ impl Packages for PackageService {
 
     async fn list(&self, request: Request<Empty>) -> Result<Response<Document>, Status> {
         auth::require_viewer(&request)?;
-        require_leader(&self.shared).await?;
-        let state = self.shared.store.state();
-        let mut all = self.shared.view.read(|view| package_lines(&state, view));
+        require_leader(&self.ctx).await?;
+        let state = self.ctx.store.state();
+        let mut all = self.ctx.view.read(|view| package_lines(&state, view));
         drop(state);
         self.add_coordinator_copies(&mut all).await;
         Ok(Response::new(documents::to_document(&all)))
     }
 
     async fn get(&self, request: Request<PackageGet>) -> Result<Response<PackagePiece>, Status> {
-        let state = self.shared.store.state();
+        let state = self.ctx.store.state();
         auth::authorize_fetch(&request, &state)?;
         let most = chunk_size_for(state.hosts.len());
         drop(state);
@@ -312,20 +315,20 @@ impl Packages for PackageService {
             matches!(certificates::peer_identity(&request), Ok(Identity::HostAgent { .. }));
         let PackageGet { package, offset } = request.into_inner();
         let package = require_package(package)?;
-        let shelf = &self.shared.shelf;
+        let package_store = &self.ctx.package_store;
         // Thousands of hosts may keep retrying: read nothing for a caller that is throttled.
-        if let Err(line) = shelf.reserve_bandwidth(Instant::now(), 0) {
+        if let Err(line) = package_store.reserve_bandwidth(Instant::now(), 0) {
             return Ok(retry_after(line));
         }
-        let read = with_store_blocking(shelf, &package, move |shelf, it| {
-            shelf.read_chunk(it, offset, most)
+        let read = with_store_blocking(package_store, &package, move |package_store, it| {
+            package_store.read_chunk(it, offset, most)
         })
         .await;
         if is_host && matches!(read, Err(Error::Missing(_))) {
             return self.proxy_chunk(package, offset).await;
         }
         let data = read.map_err(|e| error_status(&e))?;
-        match shelf.reserve_bandwidth(Instant::now(), data.len()) {
+        match package_store.reserve_bandwidth(Instant::now(), data.len()) {
             Ok(line) => {
                 tokio::time::sleep(line).await;
                 Ok(Response::new(PackagePiece { data, again_ms: 0 }))
@@ -345,12 +348,12 @@ impl Packages for PackageService {
         &self,
         request: Request<Streaming<Document>>,
     ) -> Result<Response<Self::FollowStream>, Status> {
-        let (host, _) = auth::require_current_agent(&request, &self.shared.store.state())?;
-        if !self.shared.is_driving() {
-            require_leader(&self.shared).await?;
+        let (host, _) = auth::require_current_agent(&request, &self.ctx.store.state())?;
+        if !self.ctx.is_driving() {
+            require_leader(&self.ctx).await?;
         }
         let counted = slot_of(&request);
-        let stream = spawn_sync_stream(&self.shared, host, request.into_inner(), counted);
+        let stream = spawn_sync_stream(&self.ctx, host, request.into_inner(), counted);
         Ok(Response::new(stream))
     }
 }
@@ -372,21 +375,21 @@ static STREAMS: AtomicU64 = AtomicU64::new(1);
 
 /// Starts the bidirectional package stream with a host agent. It holds the slot `counted` until it ends.
 fn spawn_sync_stream(
-    shared: &Arc<CoordinatorContext>,
+    ctx: &Arc<CoordinatorContext>,
     host: HostId,
     said: Streaming<Document>,
     counted: Option<Arc<CallSlot>>,
 ) -> ReceiverStream<Result<PackagesWanted, Status>> {
     let (out, stream) = mpsc::channel(QUEUE);
-    let shared = Arc::clone(shared);
+    let ctx = Arc::clone(ctx);
     tokio::spawn(async move {
         let number = STREAMS.fetch_add(1, Ordering::Relaxed);
-        shared.view.update_silently(|view| view.packages.record_report(&host, number, Vec::new()));
+        ctx.view.update_silently(|view| view.packages.record_report(&host, number, Vec::new()));
         let end = tokio::select! {
-            () = shared.stopped() => Status::unavailable("the coordinator stops"),
-            end = run_sync_stream(&shared, &host, number, said, &out) => end,
+            () = ctx.stopped() => Status::unavailable("the coordinator stops"),
+            end = run_sync_stream(&ctx, &host, number, said, &out) => end,
         };
-        shared.view.update_silently(|view| view.packages.on_stream_ended(&host, number));
+        ctx.view.update_silently(|view| view.packages.on_stream_ended(&host, number));
         // The host agent may be gone already.
         drop(out.try_send(Err(end)));
         drop(counted);
@@ -395,24 +398,24 @@ fn spawn_sync_stream(
 }
 
 async fn run_sync_stream(
-    shared: &CoordinatorContext,
+    ctx: &CoordinatorContext,
     host: &HostId,
     number: u64,
     mut said: Streaming<Document>,
     out: &mpsc::Sender<Result<PackagesWanted, Status>>,
 ) -> Status {
-    let hosts = u32::try_from(shared.store.state().hosts.len()).unwrap_or(u32::MAX);
-    let each = shared.config.look_interval.min(LOOK_MAX);
+    let hosts = u32::try_from(ctx.store.state().hosts.len()).unwrap_or(u32::MAX);
+    let each = ctx.config.look_interval.min(LOOK_MAX);
     let mut look = interval(each.max(LOOK_EACH.saturating_mul(hosts)));
     look.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut told = None;
     loop {
         tokio::select! {
             _ = look.tick() => {
-                if !shared.is_driving() {
-                    return shared.redirect_to_leader();
+                if !ctx.is_driving() {
+                    return ctx.redirect_to_leader();
                 }
-                let now = wanted_packages(shared, host);
+                let now = wanted_packages(ctx, host);
                 if told.as_ref() != Some(&now) {
                     if out.send(Ok(now.clone())).await.is_err() {
                         return Status::cancelled("the host agent is gone");
@@ -422,7 +425,7 @@ async fn run_sync_stream(
             }
             message = said.message() => match message {
                 Ok(Some(message)) => match parse_transfers(&message) {
-                    Ok(all) => shared.view.update_silently(|view| view.packages.record_report(host, number, all)),
+                    Ok(all) => ctx.view.update_silently(|view| view.packages.record_report(host, number, all)),
                     Err(why) => return Status::invalid_argument(why),
                 },
                 Ok(None) => return Status::cancelled("the host agent closed the stream"),
@@ -441,11 +444,11 @@ fn parse_transfers(message: &Document) -> Result<Vec<PackageTransfer>, String> {
     Ok(all)
 }
 
-fn wanted_packages(shared: &CoordinatorContext, host: &HostId) -> PackagesWanted {
-    let state = shared.store.state();
-    let offered = shared.view.read(|view| offers_for(&state, view, host));
+fn wanted_packages(ctx: &CoordinatorContext, host: &HostId) -> PackagesWanted {
+    let state = ctx.store.state();
+    let offered = ctx.view.read(|view| offers_for(&state, view, host));
     let one = |it: grayfin_coordinator_core::packages::PackageOffer| PackageWanted {
-        free_floor_bytes: shared.config.policy(&it.cluster).free_floor_bytes,
+        free_floor_bytes: ctx.config.policy(&it.cluster).free_floor_bytes,
         cluster: it.cluster.to_string(),
         package: Some(to_package_file(&it.file, &it.package)),
         needed: it.needed,
@@ -466,37 +469,37 @@ const AGAIN: Duration = Duration::from_secs(10);
 const AGAIN_MIN: Duration = Duration::from_millis(50);
 
 /// Fetches and removes packages until the coordinator stops.
-pub async fn replicate_packages(shared: Arc<CoordinatorContext>) {
+pub async fn replicate_packages(ctx: Arc<CoordinatorContext>) {
     tokio::select! {
-        () = shared.stopped() => {}
-        () = replication_loop(&shared) => {}
+        () = ctx.stopped() => {}
+        () = replication_loop(&ctx) => {}
     }
 }
 
-async fn replication_loop(shared: &Arc<CoordinatorContext>) {
-    let mut changes = shared.store.changes();
+async fn replication_loop(ctx: &Arc<CoordinatorContext>) {
+    let mut changes = ctx.store.changes();
     let (mut before, mut fetches) = (BTreeMap::new(), Fetches::default());
     loop {
-        let now = shared.store.state().packages.clone();
+        let now = ctx.store.state().packages.clone();
         fetches.retain(|file| now.get(file) == before.get(file));
-        let shelf = Arc::clone(&shared.shelf);
+        let package_store = Arc::clone(&ctx.package_store);
         let (old, new) = (before, now.clone());
-        let removed = tokio::task::spawn_blocking(move || shelf.clean_up(&old, &new)).await;
+        let removed = tokio::task::spawn_blocking(move || package_store.clean_up(&old, &new)).await;
         for file in removed.unwrap_or_default() {
             tracing::info!(file, "an old package was removed");
         }
         for (file, added) in &now {
             let package = to_package_file(file, added);
-            if !shared.shelf.contains(&package) {
-                let shared = Arc::clone(shared);
+            if !ctx.package_store.contains(&package) {
+                let ctx = Arc::clone(ctx);
                 fetches.ensure_running(file, async move {
-                    let fetched = fetch_from_peers(&shared, &package).await;
-                    shared.shelf.set_fetch_error(&package.file, fetched.err());
+                    let fetched = fetch_from_peers(&ctx, &package).await;
+                    ctx.package_store.set_fetch_error(&package.file, fetched.err());
                 });
             }
         }
         // Every command wakes this, but few concern packages.
-        let other = changes.wait_for(|_| shared.store.state().packages != now);
+        let other = changes.wait_for(|_| ctx.store.state().packages != now);
         drop(tokio::time::timeout(AGAIN, other).await);
         before = now;
     }
@@ -526,26 +529,23 @@ fn to_package_file(file: &str, added: &PackageRecord) -> PackageFile {
     PackageFile { file: file.to_owned(), sha256: added.sha256.clone(), bytes: added.bytes }
 }
 
-async fn fetch_from_peers(
-    shared: &CoordinatorContext,
-    package: &PackageFile,
-) -> Result<(), String> {
+async fn fetch_from_peers(ctx: &CoordinatorContext, package: &PackageFile) -> Result<(), String> {
     // An operator's upload may have completed right before this coordinator exited.
-    if verify_and_commit(&shared.shelf, package).await.is_ok() {
+    if verify_and_commit(&ctx.package_store, package).await.is_ok() {
         return Ok(());
     }
-    let own = shared.store.id();
+    let own = ctx.store.id();
     let mut whys = Vec::new();
-    for member in shared.store.members().into_iter().filter(|member| member.id != own) {
-        let fetched = match channel_to(shared, &member.address) {
+    for member in ctx.store.members().into_iter().filter(|member| member.id != own) {
+        let fetched = match channel_to(ctx, &member.address) {
             Ok(channel) => {
-                with_fetch_timeout(fetch_from_peer(&shared.shelf, package, channel)).await
+                with_fetch_timeout(fetch_from_peer(&ctx.package_store, package, channel)).await
             }
             Err(why) => Err(PeerFetchError::There(why)),
         };
         match fetched {
             Ok(()) => {
-                verify_and_commit(&shared.shelf, package).await.map_err(|e| e.describe())?;
+                verify_and_commit(&ctx.package_store, package).await.map_err(|e| e.describe())?;
                 let (file, bytes) = (&package.file, package.bytes);
                 tracing::info!(file, bytes, from = member.id, "a package has arrived");
                 return Ok(());
@@ -564,15 +564,18 @@ async fn fetch_from_peers(
 }
 
 /// Creates a channel to another coordinator. A peer with a revoked certificate is rejected.
-fn channel_to(shared: &CoordinatorContext, address: &str) -> Result<Channel, String> {
-    let revoked = revoked_certificates(shared.store.as_ref());
-    shared.config.tls.channel_with_revoked(address, revoked).map_err(|e| e.to_string())
+fn channel_to(ctx: &CoordinatorContext, address: &str) -> Result<Channel, String> {
+    let revoked = revoked_certificates(ctx.store.as_ref());
+    ctx.config.tls.channel_with_revoked(address, revoked).map_err(|e| e.to_string())
 }
 
 /// Verifies a received package, and renames it to its final name.
-async fn verify_and_commit(shelf: &Arc<PackageStore>, package: &PackageFile) -> Result<(), Error> {
-    with_store_blocking(shelf, package, |shelf, it| {
-        shelf.verify(it).and_then(|()| shelf.commit(it))
+async fn verify_and_commit(
+    package_store: &Arc<PackageStore>,
+    package: &PackageFile,
+) -> Result<(), Error> {
+    with_store_blocking(package_store, package, |package_store, it| {
+        package_store.verify(it).and_then(|()| package_store.commit(it))
     })
     .await
 }
@@ -605,13 +608,15 @@ async fn with_fetch_timeout(
 }
 
 async fn fetch_from_peer(
-    shelf: &Arc<PackageStore>,
+    package_store: &Arc<PackageStore>,
     package: &PackageFile,
     channel: Channel,
 ) -> Result<(), PeerFetchError> {
     let mut client = PackagesClient::new(channel).max_decoding_message_size(MESSAGE_MAX);
-    let mut have =
-        with_store_blocking(shelf, package, |shelf, it| shelf.write_chunk(it, 0, &[])).await;
+    let mut have = with_store_blocking(package_store, package, |package_store, it| {
+        package_store.write_chunk(it, 0, &[])
+    })
+    .await;
     loop {
         let offset = have.map_err(PeerFetchError::Here)?;
         if offset == package.bytes {
@@ -625,8 +630,8 @@ async fn fetch_from_peer(
             let again = Duration::from_millis(piece.again_ms.into());
             tokio::time::sleep(again.clamp(AGAIN_MIN, PIECE_MAX)).await;
         }
-        have = with_store_blocking(shelf, package, move |shelf, it| {
-            shelf.write_chunk(it, offset, &piece.data)
+        have = with_store_blocking(package_store, package, move |package_store, it| {
+            package_store.write_chunk(it, offset, &piece.data)
         })
         .await;
     }
@@ -634,12 +639,12 @@ async fn fetch_from_peer(
 
 /// Runs an operation of the package store on a blocking thread.
 async fn with_store_blocking<T: Send + 'static>(
-    shelf: &Arc<PackageStore>,
+    package_store: &Arc<PackageStore>,
     package: &PackageFile,
     work: impl FnOnce(&PackageStore, &PackageFile) -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {
-    let (shelf, package) = (Arc::clone(shelf), package.clone());
-    let done = tokio::task::spawn_blocking(move || work(&shelf, &package)).await;
+    let (package_store, package) = (Arc::clone(package_store), package.clone());
+    let done = tokio::task::spawn_blocking(move || work(&package_store, &package)).await;
     done.unwrap_or_else(|e| Err(Error::Bad(format!("the work broke off: {e}"))))
 }
 
@@ -656,7 +661,7 @@ const AHEAD: usize = 4;
 /// and the host agent checks it again anyway. The slot `counted` is held until then.
 pub(crate) async fn send_to_host(
     host: &HostId,
-    shared: &CoordinatorContext,
+    ctx: &CoordinatorContext,
     request: &FetchPackageRequest,
     counted: Option<Arc<CallSlot>>,
 ) -> Result<ReceiverStream<Result<PackageChunk, Status>>, Status> {
@@ -667,8 +672,8 @@ pub(crate) async fn send_to_host(
             "a package is asked for by the name that the vendor gave it",
         ));
     }
-    let by_hand = shared.config.package_dir.as_ref().map(|dir| dir.join(&request.file));
-    let paths = [shared.shelf.path_by_digest(&request.file, &request.sha256), by_hand];
+    let by_hand = ctx.config.package_dir.as_ref().map(|dir| dir.join(&request.file));
+    let paths = [ctx.package_store.path_by_digest(&request.file, &request.sha256), by_hand];
     let opened = tokio::task::spawn_blocking(move || open_first(paths.into_iter().flatten()));
     let opened = opened.await.map_err(|e| Status::internal(e.to_string()))?;
     let file = opened.map_err(|e| {

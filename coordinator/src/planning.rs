@@ -32,26 +32,26 @@ const STAYS_WANTED_MS: u64 = 30_000;
 
 /// Builds a plan, or reports what blocks it.
 pub(crate) async fn plan(
-    shared: &Arc<CoordinatorContext>,
+    ctx: &Arc<CoordinatorContext>,
     mut request: PlanRequest,
     by: String,
 ) -> Result<PlanResponse, Status> {
     request.by = by;
-    require_leader(shared).await?;
+    require_leader(ctx).await?;
     // An invalid version is refused without probing the cluster.
-    let state = shared.store.state();
-    if let Ok(target) = shared.view.read(|view| plan::resolve_target(&state, view, &request)) {
+    let state = ctx.store.state();
+    if let Ok(target) = ctx.view.read(|view| plan::resolve_target(&state, view, &request)) {
         // Probe the request's own cluster last: the plan is built from its facts.
         for cluster in state.colocated_clusters(&request.cluster, request.turn.as_ref()) {
-            deep_probe(shared, cluster, &request, &target).await;
+            deep_probe(ctx, cluster, &request, &target).await;
         }
-        deep_probe(shared, &request.cluster, &request, &target).await;
+        deep_probe(ctx, &request.cluster, &request, &target).await;
     }
     // Probing took a while: leadership may be lost, and the state may have changed.
-    require_leader(shared).await?;
-    let state = shared.store.state();
-    let policy = shared.config.policy(&request.cluster).clone();
-    let view = shared.view.read(|view| view.for_plan(&state, &request.cluster));
+    require_leader(ctx).await?;
+    let state = ctx.store.state();
+    let policy = ctx.config.policy(&request.cluster).clone();
+    let view = ctx.view.read(|view| view.for_plan(&state, &request.cluster));
     // A cluster may have a hundred hosts and tens of thousands of chunk placements, so plan on a blocking thread.
     let judge = move || plan::build(&state, &view, &request, &policy, &sha256_hex, monotonic_ms());
     let judged = tokio::task::spawn_blocking(judge).await;
@@ -60,27 +60,27 @@ pub(crate) async fn plan(
 
 /// Starts a rollout.
 pub(crate) async fn start(
-    shared: &Arc<CoordinatorContext>,
-    wish: &StartRequest,
+    ctx: &Arc<CoordinatorContext>,
+    message: &StartRequest,
     request: PlanRequest,
     by: auth::Operator,
 ) -> Result<StartAnswer, Status> {
-    check_request_id(&wish.request_id)?;
-    require_leader(shared).await?;
-    let state = shared.store.state();
-    if requests::is_start_id_reused(&state, &wish.request_id, &request, &sha256_hex) {
-        return Ok(refuse_reused_id(&wish.request_id));
+    check_request_id(&message.request_id)?;
+    require_leader(ctx).await?;
+    let state = ctx.store.state();
+    if requests::is_start_id_reused(&state, &message.request_id, &request, &sha256_hex) {
+        return Ok(refuse_reused_id(&message.request_id));
     }
-    if let Some(answer) = replay_start(&state, &wish.request_id) {
+    if let Some(answer) = replay_start(&state, &message.request_id) {
         return Ok(answer);
     }
     drop(state);
     let digest = requests::start_digest(&request, &sha256_hex);
-    let answer = plan(shared, request, by.name.clone()).await?;
+    let answer = plan(ctx, request, by.name.clone()).await?;
     let Some(plan) = answer.plan.clone().filter(|_| answer.ready) else {
         return Ok(start_answer(String::new(), answer));
     };
-    if !wish.plan_hash.is_empty() && wish.plan_hash != plan.hash {
+    if !message.plan_hash.is_empty() && message.plan_hash != plan.hash {
         let reason = Reason::new(
             Code::WrongState,
             plan.cluster.to_string(),
@@ -90,13 +90,13 @@ pub(crate) async fn start(
         return Ok(refuse_start(answer, reason));
     }
     let command = Cmd::Start(Box::new(rollout::RolloutStart {
-        request_id: wish.request_id.clone(),
-        rollout: new_rollout_id(&shared.store.state()),
+        request_id: message.request_id.clone(),
+        rollout: new_rollout_id(&ctx.store.state()),
         plan: plan.clone(),
         findings: answer.findings.clone(),
         by: by.name,
     }));
-    match shared
+    match ctx
         .store
         .propose_request(&by.certificate, digest, command)
         .await
@@ -159,37 +159,37 @@ fn refuse_start(mut answer: PlanResponse, reason: Reason) -> StartAnswer {
 /// Requests a deep probe from every host agent of the cluster, and waits for the results. One request at a time: two
 /// concurrent versions would alternate at the hosts, and neither would get all of its results.
 async fn deep_probe(
-    shared: &CoordinatorContext,
+    ctx: &CoordinatorContext,
     cluster: &ClusterId,
     request: &PlanRequest,
     target: &DdbVersion,
 ) {
-    if shared.store.state().hosts_of(cluster).next().is_none() {
+    if ctx.store.state().hosts_of(cluster).next().is_none() {
         // No host agent to ask; the core reports that.
         return;
     }
     let asked_ms = monotonic_ms();
     let is_seen = || {
-        let state = shared.store.state();
-        shared.view.read(|view| has_plan_facts(&state, view, cluster, target, asked_ms))
+        let state = ctx.store.state();
+        ctx.view.read(|view| has_plan_facts(&state, view, cluster, target, asked_ms))
     };
     let looking = async {
-        let _turn = shared.turns.acquire(cluster, &request.by).await;
+        let _turn = ctx.turns.acquire(cluster, &request.by).await;
         // The previous request in the queue may have fetched the same facts.
         if is_seen() {
             return;
         }
-        let mut changes = shared.view.changes();
+        let mut changes = ctx.view.changes();
         let until_ms =
             monotonic_ms().saturating_add(millis(LOOK_MAX)).saturating_add(STAYS_WANTED_MS);
         // Before the driver wakes up, or it would request the same probes twice.
-        shared.agent_sessions.expedite(cluster);
-        shared.view.update(|view| {
+        ctx.agent_sessions.expedite(cluster);
+        ctx.view.update(|view| {
             view.request_probes(cluster, Some(target.clone()), until_ms);
             view.request_reads(cluster, &request.canary);
         });
-        let _question = DeepProbeGuard { shared, cluster };
-        // Its sender is part of `shared`.
+        let _question = DeepProbeGuard { ctx, cluster };
+        // Its sender is part of `ctx`.
         drop(changes.wait_for(|_| is_seen()).await);
     };
     if tokio::time::timeout(LOOK_MAX, looking).await.is_err() {
@@ -204,16 +204,15 @@ const LOOKED_AT_MAX: usize = 200;
 const HOSTS_MAX: Duration = Duration::from_millis(1_500);
 
 /// Requests a probe from every host agent, and waits for the results.
-pub(crate) async fn probe_hosts(shared: &CoordinatorContext) {
-    let state = shared.store.state();
+pub(crate) async fn probe_hosts(ctx: &CoordinatorContext) {
+    let state = ctx.store.state();
     if state.hosts.is_empty() || state.hosts.len() > LOOKED_AT_MAX {
         return;
     }
-    let begin =
-        || state.clusters().iter().for_each(|cluster| shared.agent_sessions.expedite(cluster));
-    let asked_ms = shared.rounds.join(begin).await;
+    let begin = || state.clusters().iter().for_each(|cluster| ctx.agent_sessions.expedite(cluster));
+    let asked_ms = ctx.rounds.join(begin).await;
     let all_seen = || {
-        shared.view.read(|view| {
+        ctx.view.read(|view| {
             let mut there = state.hosts.values().filter(|it| view.is_connected(&it.host));
             let seen = |host, cluster| {
                 view.facts(host, cluster).is_some_and(|facts| facts.at_ms >= asked_ms)
@@ -232,13 +231,13 @@ pub(crate) async fn probe_hosts(shared: &CoordinatorContext) {
 
 /// Keeps deep probes of a cluster coming until it is dropped.
 struct DeepProbeGuard<'a> {
-    shared: &'a CoordinatorContext,
+    ctx: &'a CoordinatorContext,
     cluster: &'a ClusterId,
 }
 
 impl Drop for DeepProbeGuard<'_> {
     fn drop(&mut self) {
-        self.shared.view.update(|view| view.finish_probe_request(self.cluster));
+        self.ctx.view.update(|view| view.finish_probe_request(self.cluster));
     }
 }
 

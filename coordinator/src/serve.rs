@@ -85,7 +85,7 @@ pub enum Error {
 /// Handle to a running coordinator.
 #[derive(Debug)]
 pub struct CoordinatorHandle {
-    shared: Arc<CoordinatorContext>,
+    ctx: Arc<CoordinatorContext>,
     store: ReplicatedStore,
     group: GroupService,
     address: SocketAddr,
@@ -148,28 +148,28 @@ impl CoordinatorHandle {
                 "other machines cannot reach this coordinator at that address: set `advertise` in coordinator.toml"
             );
         }
-        let shared = CoordinatorContext::new(config, Arc::new(store.clone()));
+        let ctx = CoordinatorContext::new(config, Arc::new(store.clone()));
         // Before the first connection is accepted.
-        tls.set_revoked(shared.store.state().coordinators.revoked.clone());
-        let group = GroupService::new(&store, &shared.config.tls);
-        let (asking, driving) = (group.clone(), driver::run(Arc::clone(&shared)));
+        tls.set_revoked(ctx.store.state().coordinators.revoked.clone());
+        let group = GroupService::new(&store, &ctx.config.tls);
+        let (asking, driving) = (group.clone(), driver::run(Arc::clone(&ctx)));
         let driver = tokio::spawn(async move {
             asking.compare_with_peers().await;
             driving.await;
         });
         // These tasks exit when the coordinator shuts down.
-        tokio::spawn(packages::replicate_packages(Arc::clone(&shared)));
-        tokio::spawn(notifications::run(Arc::clone(&shared)));
-        let pages = web::WebService::new(&shared, entrance.as_ref());
+        tokio::spawn(packages::replicate_packages(Arc::clone(&ctx)));
+        tokio::spawn(notifications::run(Arc::clone(&ctx)));
+        let pages = web::WebService::new(&ctx, entrance.as_ref());
         if let Some((entrance, listener)) = entrance.zip(for_browsers) {
             tokio::spawn(entrance.serve(pages.clone(), listener));
         }
         if let Some(listener) = for_metrics {
-            tokio::spawn(metrics::serve(Arc::clone(&shared), tls.incoming(listener)));
+            tokio::spawn(metrics::serve(Arc::clone(&ctx), tls.incoming(listener)));
         }
-        let served = serve_grpc(Arc::clone(&shared), group.clone(), pages, tls.clone(), listener);
+        let served = serve_grpc(Arc::clone(&ctx), group.clone(), pages, tls.clone(), listener);
         let server = tokio::spawn(served);
-        Ok(Self { shared, store, group, address, driver, server, tls })
+        Ok(Self { ctx, store, group, address, driver, server, tls })
     }
 
     /// The bound address.
@@ -178,7 +178,7 @@ impl CoordinatorHandle {
     }
 
     pub const fn context(&self) -> &Arc<CoordinatorContext> {
-        &self.shared
+        &self.ctx
     }
 
     pub const fn store(&self) -> &ReplicatedStore {
@@ -187,7 +187,7 @@ impl CoordinatorHandle {
 
     /// Reloads certificate and key; open streams continue with the old ones.
     pub fn reload_tls(&self) {
-        match certificates::reload_tls(&self.shared.config, &self.tls) {
+        match certificates::reload_tls(&self.ctx.config, &self.tls) {
             Ok(()) => tracing::info!("certificate and key were read again"),
             Err(error) => tracing::error!(error, "the old certificate stays in use"),
         }
@@ -195,13 +195,13 @@ impl CoordinatorHandle {
 
     /// Waits for an error that the coordinator cannot recover from.
     pub async fn wait_for_failure(&mut self) -> Error {
-        let mut leadership = self.shared.store.leadership();
+        let mut leadership = self.ctx.store.leadership();
         tokio::select! {
             fatal = leadership.wait_for(|l| l.fatal.is_some()) => {
                 let why = fatal.ok().and_then(|l| l.fatal.clone());
                 Error::Fatal(why.unwrap_or_else(|| "without a reason".to_owned()))
             }
-            said = service::wait_until_removed(&self.store, &self.shared.config.tls) => Error::Removed { said },
+            said = service::wait_until_removed(&self.store, &self.ctx.config.tls) => Error::Removed { said },
             said = self.group.detect_stale_copy() => Error::Removed { said },
             ended = &mut self.server => match ended {
                 Ok(Err(error)) => error.into(),
@@ -213,7 +213,7 @@ impl CoordinatorHandle {
 
     /// Shuts down gracefully: refuses new calls, briefly drains the running ones, and persists the state.
     pub async fn stop(mut self) -> Result<(), Error> {
-        self.shared.stop();
+        self.ctx.stop();
         if tokio::time::timeout(DRAIN_MAX, &mut self.server).await.is_err() {
             tracing::warn!("some calls did not end in time");
             self.server.abort();
@@ -296,50 +296,50 @@ const REVOKED_WITHIN: Duration = Duration::from_secs(1);
 
 /// Serves until shutdown is requested and the running calls have finished.
 pub async fn serve_grpc(
-    shared: Arc<CoordinatorContext>,
+    ctx: Arc<CoordinatorContext>,
     group: GroupService,
     pages: web::WebService,
     server: server::TlsServer,
     listener: TcpListener,
 ) -> Result<(), tonic::transport::Error> {
-    let operators = OperatorServer::new(OperatorService::new(Arc::clone(&shared)))
+    let operators = OperatorServer::new(OperatorService::new(Arc::clone(&ctx)))
         .max_decoding_message_size(REQUEST_MAX)
         .max_encoding_message_size(MESSAGE_MAX);
-    let agents = HostAgentLinkServer::new(HostAgentLinkService::new(Arc::clone(&shared)))
+    let agents = HostAgentLinkServer::new(HostAgentLinkService::new(Arc::clone(&ctx)))
         .max_decoding_message_size(MESSAGE_MAX)
         .max_encoding_message_size(MESSAGE_MAX);
     let group = GroupServer::new(group)
         .max_decoding_message_size(MESSAGE_MAX)
         .max_encoding_message_size(MESSAGE_MAX);
-    let admission = AdmissionServer::new(AdmissionService::new(Arc::clone(&shared)))
+    let admission = AdmissionServer::new(AdmissionService::new(Arc::clone(&ctx)))
         .max_decoding_message_size(REQUEST_MAX);
-    shared.refusals.attach_server(server.clone());
-    let arrivals = accept_connections(&shared, &server, listener);
-    let letting_in = joining::run(Arc::clone(&shared), arrivals.joining);
-    let packages = PackagesServer::new(packages::PackageService::new(Arc::clone(&shared)))
+    ctx.refusals.attach_server(server.clone());
+    let arrivals = accept_connections(&ctx, &server, listener);
+    let letting_in = joining::run(Arc::clone(&ctx), arrivals.joining);
+    let packages = PackagesServer::new(packages::PackageService::new(Arc::clone(&ctx)))
         .max_decoding_message_size(PIECE_REQUEST_MAX);
-    let fleet = FleetServer::new(fleet::FleetService::new(Arc::clone(&shared)))
+    let fleet = FleetServer::new(fleet::FleetService::new(Arc::clone(&ctx)))
         .max_decoding_message_size(REQUEST_MAX)
         .max_encoding_message_size(MESSAGE_MAX);
-    let notices = NoticesServer::new(notifications::NoticeService::new(Arc::clone(&shared)))
+    let notices = NoticesServer::new(notifications::NoticeService::new(Arc::clone(&ctx)))
         .max_decoding_message_size(REQUEST_MAX);
     let pages = WebServer::new(pages)
         .max_decoding_message_size(REQUEST_MAX)
         .max_encoding_message_size(MESSAGE_MAX);
-    let renewing = certificates::run(Arc::clone(&shared), server.clone());
-    let (refusing, stopping) = (sync_revocations(&shared, &server), Arc::clone(&shared));
+    let renewing = certificates::run(Arc::clone(&ctx), server.clone());
+    let (refusing, stopping) = (sync_revocations(&ctx, &server), Arc::clone(&ctx));
     let serving = tonic::transport::Server::builder()
         .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
         .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
         .max_concurrent_streams(Some(CALLS_MAX))
-        .add_service(AuthLayer::for_users(operators, &shared.store))
+        .add_service(AuthLayer::for_users(operators, &ctx.store))
         .add_service(AuthLayer::for_host_agents(agents))
         .add_service(AuthLayer::for_coordinators(group))
-        .add_service(AuthLayer::for_any_role(admission, &shared.store))
-        .add_service(AuthLayer::for_any_role(packages, &shared.store))
-        .add_service(AuthLayer::for_users(notices, &shared.store))
-        .add_service(AuthLayer::for_users(fleet, &shared.store))
-        .add_service(AuthLayer::for_any_role(pages, &shared.store))
+        .add_service(AuthLayer::for_any_role(admission, &ctx.store))
+        .add_service(AuthLayer::for_any_role(packages, &ctx.store))
+        .add_service(AuthLayer::for_users(notices, &ctx.store))
+        .add_service(AuthLayer::for_users(fleet, &ctx.store))
+        .add_service(AuthLayer::for_any_role(pages, &ctx.store))
         .serve_with_incoming_shutdown(arrivals.members, async move {
             stopping.stopped().await;
         });
@@ -353,11 +353,11 @@ pub async fn serve_grpc(
 
 /// Clients without a certificate are accepted only if this coordinator issues certificates.
 fn accept_connections(
-    shared: &CoordinatorContext,
+    ctx: &CoordinatorContext,
     server: &server::TlsServer,
     listener: TcpListener,
 ) -> Incoming {
-    if shared.config.issuer_dir.is_some() {
+    if ctx.config.issuer_dir.is_some() {
         server.accept_with_joining(listener)
     } else {
         server.accept_members(listener)
@@ -365,11 +365,11 @@ fn accept_connections(
 }
 
 /// Periodically passes the revoked certificates to the TLS server, which refuses them.
-async fn sync_revocations(shared: &CoordinatorContext, server: &server::TlsServer) -> Infallible {
+async fn sync_revocations(ctx: &CoordinatorContext, server: &server::TlsServer) -> Infallible {
     let mut look = tokio::time::interval(REVOKED_WITHIN);
     loop {
         look.tick().await;
-        server.set_revoked(shared.store.state().coordinators.revoked.clone());
+        server.set_revoked(ctx.store.state().coordinators.revoked.clone());
     }
 }
 

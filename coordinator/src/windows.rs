@@ -212,21 +212,17 @@ const DAYS_MAX: usize = 800;
 
 /// Records the calendars that a host agent reports, and returns those that its clusters should be queried for.
 pub(crate) async fn handle_calendars(
-    shared: &CoordinatorContext,
+    ctx: &CoordinatorContext,
     host: &HostId,
     said: &Document,
 ) -> Result<CalendarsWanted, Status> {
     let said: Vec<CalendarFacts> = documents::read("CalendarFacts", Some(said))
         .map_err(|e| auth::bad_request(&e.to_string()))?;
-    let commands = calendar_commands(&shared.store.state(), host, said, wall_ms());
+    let commands = calendar_commands(&ctx.store.state(), host, said, wall_ms());
     if !commands.is_empty() {
-        shared
-            .store
-            .propose_all(commands)
-            .await
-            .map_err(|refused| auth::refusal_status(&refused))?;
+        ctx.store.propose_all(commands).await.map_err(|refused| auth::refusal_status(&refused))?;
     }
-    let (state, now_ms) = (shared.store.state(), wall_ms());
+    let (state, now_ms) = (ctx.store.state(), wall_ms());
     let wanted = host_clusters(&state, host).into_iter().filter_map(|cluster| {
         let market = state.fleet.market_to_query(cluster, now_ms)?.to_owned();
         Some(CalendarWanted { cluster: cluster.to_string(), market })
@@ -339,14 +335,14 @@ calendar = { market = "XSHG" }
             last_orders: BTreeMap::new(),
             ledger: None,
         };
-        let wish = FleetChangeRequest {
+        let request = FleetChangeRequest {
             request_id: "apply".to_owned(),
             act: FleetAction::Declare { settings: Box::new(settings) },
             reason: String::new(),
             by: "ann".to_owned(),
         };
         let mut state = State::default();
-        for command in [Cmd::Enrol(enrol), Cmd::Fleet(FleetCmd::Wish(wish))] {
+        for command in [Cmd::Enrol(enrol), Cmd::Fleet(FleetCmd::Wish(request))] {
             let hasher = |bytes: &[u8]| bytes.len().to_string();
             let applied = apply(&mut state, &StampedCmd::new(1, command), &hasher);
             assert_eq!(applied.violations, []);

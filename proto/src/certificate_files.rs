@@ -292,7 +292,8 @@ fn is_issued_by(chain: &[CertificateDer<'static>], roots: rustls::RootCertStore)
     let built = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build();
     let (Ok(verifier), Some((own, rest))) = (built, chain.split_first()) else { return false };
     // Verify in the middle of the validity period, so that expiry does not hide the issuer.
-    let at_ms = Validity::from_der(own).map_or(0, |life| life.from_ms.midpoint(life.until_ms));
+    let at_ms =
+        Validity::from_der(own).map_or(0, |validity| validity.from_ms.midpoint(validity.until_ms));
     let at = UnixTime::since_unix_epoch(Duration::from_millis(at_ms));
     let verified = verifier.verify_client_cert(own, rest, at);
     !matches!(verified, Err(rustls::Error::InvalidCertificate(why)) if is_untrusted_issuer(&why))
@@ -584,9 +585,9 @@ mod tests {
         // A run that was cut off has left it.
         fs::write(dir.join("own.pem.new"), "half").unwrap();
         let linked = TlsFiles { cert: link.clone(), ..files.clone() };
-        let life = linked.renew_with_ca(dir).unwrap();
-        assert!(!life.is_renewal_due(system_ms()) && life.from_ms < system_ms());
-        assert_eq!((files.validity().unwrap(), owner(&files.cert)), (life, before));
+        let validity = linked.renew_with_ca(dir).unwrap();
+        assert!(!validity.is_renewal_due(system_ms()) && validity.from_ms < system_ms());
+        assert_eq!((files.validity().unwrap(), owner(&files.cert)), (validity, before));
         assert!(fs::symlink_metadata(&link).unwrap().is_symlink());
         assert!(!dir.join("own.pem.new").exists());
         files.check().unwrap();

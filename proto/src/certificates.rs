@@ -87,11 +87,11 @@ impl CertParams<'_> {
     }
 }
 
-fn set_validity(params: &mut CertificateParams, life: Duration) {
+fn set_validity(params: &mut CertificateParams, validity: Duration) {
     let since_1970 = Duration::from_millis(crate::clock::system_ms());
     let epoch = rcgen::date_time_ymd(1970, 1, 1);
     params.not_before = epoch + since_1970.saturating_sub(CLOCKS_DIFFER);
-    params.not_after = epoch + since_1970 + life;
+    params.not_after = epoch + since_1970 + validity;
 }
 
 /// Creates a CA in `dir`: `ca.pem` and `ca.key`. A key without a certificate is left from an interrupted run, and is
@@ -127,9 +127,9 @@ pub fn issue(ca_dir: &Path, identity: &Identity, out: &Path) -> Result<(), Error
 }
 
 /// Like `issue`, with explicit clusters and lifetime.
-pub fn issue_with_params(ca_dir: &Path, terms: &CertParams<'_>, out: &Path) -> Result<(), Error> {
+pub fn issue_with_params(ca_dir: &Path, params: &CertParams<'_>, out: &Path) -> Result<(), Error> {
     let key = KeyPair::generate()?;
-    let certificate = terms.to_rcgen()?.signed_by(&key, &load_issuer(ca_dir)?)?;
+    let certificate = params.to_rcgen()?.signed_by(&key, &load_issuer(ca_dir)?)?;
     write_new(&with_suffix(out, ".key"), key.serialize_pem().as_bytes(), 0o600)?;
     write_new(&with_suffix(out, ".pem"), certificate.pem().as_bytes(), 0o644)
 }
@@ -177,9 +177,9 @@ pub fn csr_key_hash(request: &str) -> Result<String, Error> {
 }
 
 /// Issues a certificate for the key of a CSR. Everything else in the CSR is ignored.
-pub fn sign_csr(ca_dir: &Path, terms: &CertParams<'_>, request: &str) -> Result<String, Error> {
+pub fn sign_csr(ca_dir: &Path, params: &CertParams<'_>, request: &str) -> Result<String, Error> {
     let asked = CertificateSigningRequestParams::from_pem(request)?;
-    Ok(terms.to_rcgen()?.signed_by(&asked.public_key, &load_issuer(ca_dir)?)?.pem())
+    Ok(params.to_rcgen()?.signed_by(&asked.public_key, &load_issuer(ca_dir)?)?.pem())
 }
 
 fn load_issuer(ca_dir: &Path) -> Result<Issuer<'static, KeyPair>, Error> {

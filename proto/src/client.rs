@@ -109,7 +109,7 @@ impl TlsFiles {
             config: Arc::new(self.client_config()?),
             ca: format!("`{}`", self.ca.display()),
             cert: self.cert.display().to_string(),
-            ends_ms: self.validity().map_or(0, |life| life.until_ms),
+            ends_ms: self.validity().map_or(0, |validity| validity.until_ms),
             ping_after: KEEPALIVE_INTERVAL,
         })
     }

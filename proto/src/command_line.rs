@@ -38,7 +38,7 @@ impl LanguageOption {
     /// Sets the language of this process, and prints a warning if it is not the requested one.
     pub fn apply(self) {
         let chosen = Language::choose(self.lang, &locale(), io::stdout().is_terminal());
-        if self.lang.is_some_and(|wish| wish != chosen) {
+        if self.lang.is_some_and(|language_option| language_option != chosen) {
             let why = "This locale is not UTF-8, so the language is English. For Chinese, set the terminal to UTF-8, and `export LC_ALL=zh_CN.UTF-8`.";
             drop(writeln!(io::stderr(), "{}", format_for_stderr(why)));
         }

@@ -311,32 +311,34 @@ fn precopy_name(host: &HostId, cluster: &ClusterId, token: Token) -> String {
 }
 
 /// Precopies as much as possible. Fails only if the precopy cannot be written, and then removes it.
-pub fn run_precopy(how: &PrecopyRequest<'_>) -> Result<PrecopySummary, Error> {
-    remove_precopies(how.disk, how.backup_dir, (how.host, how.cluster), None)?;
-    let folder = how.backup_dir.join(precopy_name(how.host, how.cluster, how.token));
-    write_precopy(how, &folder).inspect_err(|_| {
+pub fn run_precopy(request: &PrecopyRequest<'_>) -> Result<PrecopySummary, Error> {
+    remove_precopies(request.disk, request.backup_dir, (request.host, request.cluster), None)?;
+    let folder =
+        request.backup_dir.join(precopy_name(request.host, request.cluster, request.token));
+    write_precopy(request, &folder).inspect_err(|_| {
         // Disk space may be the cause.
-        drop(remove_tree(how.disk, &folder));
+        drop(remove_tree(request.disk, &folder));
     })
 }
 
-fn write_precopy(how: &PrecopyRequest<'_>, folder: &Path) -> Result<PrecopySummary, Error> {
-    let disk = how.disk;
+fn write_precopy(request: &PrecopyRequest<'_>, folder: &Path) -> Result<PrecopySummary, Error> {
+    let disk = request.disk;
     let tree = folder.join(TREE);
     create_dir_durably(disk, folder, 0o700)?;
     create_dir_durably(disk, &tree, 0o700)?;
-    let left_out: Vec<Exclusions> = how.parts.iter().map(BackupSource::exclusions).collect();
-    let both = how.parts.iter().zip(&left_out);
+    let left_out: Vec<Exclusions> = request.parts.iter().map(BackupSource::exclusions).collect();
+    let both = request.parts.iter().zip(&left_out);
     let trees: Vec<Tree<'_>> = both
         .map(|(part, skip)| Tree { from: part.path(), to: tree.join(&part.id), skip: &**skip })
         .collect();
     let go_on = |bytes: u64| {
         let space =
             disk.space(folder).map_err(Error::with_context("ask for the free space of", folder))?;
-        let has_room = space.free_bytes >= how.floor_bytes.saturating_add(bytes);
-        Ok(has_room && Instant::now() < how.until)
+        let has_room = space.free_bytes >= request.floor_bytes.saturating_add(bytes);
+        Ok(has_room && Instant::now() < request.until)
     };
-    let copied = precopy_trees(&Copier::new(disk, how.control), &trees, how.expect, &go_on)?;
+    let copied =
+        precopy_trees(&Copier::new(disk, request.control), &trees, request.expect, &go_on)?;
     let mut done = PrecopySummary::default();
     let mut lines = Vec::with_capacity(copied.len());
     for Precopy { tree, path, copy, content } in copied {
@@ -345,7 +347,7 @@ fn write_precopy(how: &PrecopyRequest<'_>, folder: &Path) -> Result<PrecopySumma
         done.bytes += size;
         lines.push(PrecopyLine(tree, path, copy, sha256, quick, size, attributes));
     }
-    let parts = how.parts.iter().map(|part| part.id.clone()).collect();
+    let parts = request.parts.iter().map(|part| part.id.clone()).collect();
     write_manifest(disk, &folder.join(EARLY), &PrecopyHeader { parts }, &lines)?;
     Ok(done)
 }

@@ -374,7 +374,7 @@ impl Canaries {
             return Ok(None);
         }
         let (command, commands) = watch::channel(WriterCommand::for_order(order));
-        let news = Arc::new(Notify::new());
+        let changed = Arc::new(Notify::new());
         let (mut all, mut journals, mut writers) = (Vec::new(), Vec::new(), Vec::new());
         let count = u32::try_from(targets.len()).unwrap_or(u32::MAX);
         for target in targets {
@@ -388,7 +388,7 @@ impl Canaries {
             let (site, engine) = (Arc::clone(site), target.engine.clone());
             let from = (journal, &told);
             let mut writer =
-                Writer::new(site, target, count, from, Arc::clone(&news), commands.clone());
+                Writer::new(site, target, count, from, Arc::clone(&changed), commands.clone());
             // Rows that this writer may have sent before are evidence.
             writer.reset = order.reset && told.tally.planned == 0;
             all.push((engine_name(order, &engine).to_owned(), Arc::clone(&writer.shown)));
@@ -398,7 +398,7 @@ impl Canaries {
         tracing::info!(%cluster, rollout = %order.rollout, epoch = order.epoch, engines = names.join(", "), "the canary's writer starts");
         let mut helpers: Vec<_> =
             all.iter().map(|(_, shown)| tokio::spawn(detect_stalls(Arc::clone(shown)))).collect();
-        let shown = Arc::new(Writers { host: self.host.clone(), all, others, news });
+        let shown = Arc::new(Writers { host: self.host.clone(), all, others, changed });
         let reports =
             report_loop(cluster.clone(), order.clone(), Arc::clone(&shown), self.reports.clone());
         helpers.push(tokio::spawn(reports));
@@ -501,8 +501,8 @@ impl Canaries {
 }
 
 /// The status of a stopped writer, from its journal.
-fn journal_status(told: &JournalContents) -> CanaryStatus {
-    CanaryStatus { problem: told.damage.clone(), ..told.tally.status("ended") }
+fn journal_status(journal: &JournalContents) -> CanaryStatus {
+    CanaryStatus { problem: journal.damage.clone(), ..journal.tally.status("ended") }
 }
 
 /// Reads back the rows that one epoch's tally records as acknowledged in one engine.
@@ -541,7 +541,7 @@ async fn report_loop(
         // If the channel is full, the next report covers this one.
         drop(reports.try_send(build_report(&cluster, &order, &status)));
         // The next host is locked only after a row was acknowledged, so report that immediately.
-        drop(tokio::time::timeout(REPORT_EVERY, writers.news.notified()).await);
+        drop(tokio::time::timeout(REPORT_EVERY, writers.changed.notified()).await);
     }
 }
 

@@ -85,7 +85,7 @@ pub(super) struct SharedWriterState {
     stalled_ms: AtomicU64,
     /// Fires at the first acknowledged row, and at the first after a problem or a change of rate. One task waits on it
     /// for all writers.
-    pub(super) news: Arc<Notify>,
+    pub(super) changed: Arc<Notify>,
 }
 
 /// The canary writer's live counters, from which its status is derived.
@@ -114,11 +114,11 @@ struct WriterState {
 }
 
 impl SharedWriterState {
-    fn new(told: &JournalContents, news: Arc<Notify>) -> Self {
-        let mut tally = told.tally.clone();
-        if told.last_ms > 0 && !told.ended {
+    fn new(journal: &JournalContents, changed: Arc<Notify>) -> Self {
+        let mut tally = journal.tally.clone();
+        if journal.last_ms > 0 && !journal.ended {
             // The writer's process died. Nothing was written between its last journal entry and now.
-            tally.record_outage(wall_ms().saturating_sub(told.last_ms));
+            tally.record_outage(wall_ms().saturating_sub(journal.last_ms));
         }
         let resumed = tally.acked.count() > 0;
         let last_ack = resumed.then(|| (Instant::now(), 0));
@@ -136,7 +136,7 @@ impl SharedWriterState {
             probes: WriteProbes::default(),
             probe_ms: 0,
         };
-        Self { state: Mutex::new(state), stalled_ms: AtomicU64::new(0), news }
+        Self { state: Mutex::new(state), stalled_ms: AtomicU64::new(0), changed }
     }
 
     fn state(&self) -> MutexGuard<'_, WriterState> {
@@ -222,7 +222,7 @@ impl SharedWriterState {
         state.probe_ms = 0;
         state.tally.record_ack(batch.from, batch.to, millis(took), gap);
         if state.last_ack.is_none() || state.problem.is_some() || state.idle != idle {
-            self.news.notify_one();
+            self.changed.notify_one();
         }
         state.idle = idle;
         state.last_ack = Some((Instant::now(), stalled));
@@ -288,7 +288,7 @@ impl Writer {
         target: CanaryTable,
         writers: u32,
         (journal, told): (Journal, &JournalContents),
-        news: Arc<Notify>,
+        changed: Arc<Notify>,
         command: watch::Receiver<WriterCommand>,
     ) -> Self {
         let epoch = epoch_column_value(&told.order.rollout, told.order.epoch);
@@ -301,7 +301,7 @@ impl Writer {
             unsure: false,
             reset: false,
             site,
-            shown: Arc::new(SharedWriterState::new(told, news)),
+            shown: Arc::new(SharedWriterState::new(told, changed)),
             command,
             journal: Arc::new(Mutex::new(journal)),
             epoch,
@@ -682,7 +682,7 @@ pub(super) struct Writers {
     /// Engines in use that the canary cannot write to.
     pub(super) others: Vec<EngineRows>,
     /// Fires when a writer's status should be reported immediately.
-    pub(super) news: Arc<Notify>,
+    pub(super) changed: Arc<Notify>,
 }
 
 impl Writers {
@@ -737,18 +737,18 @@ mod tests {
         let order = CanaryOrder::new(grayfin_types::RolloutId::new("r1").unwrap(), 1, spec);
         let (_, told) = Journal::open(&dir.path().join("j"), &order, "").unwrap();
         let shown = SharedWriterState::new(&told, Arc::default());
-        let news = async || tokio::time::timeout(Duration::ZERO, shown.news.notified()).await;
+        let changed = async || tokio::time::timeout(Duration::ZERO, shown.changed.notified()).await;
         let row = |from| {
             shown.record_ack(&Batch { from, to: from + 1, part: 0, attempt: 1 }, PULSE, false);
         };
-        assert!(news().await.is_err());
+        assert!(changed().await.is_err());
         row(0);
-        assert!(news().await.is_ok());
+        assert!(changed().await.is_ok());
         row(1);
-        assert!(news().await.is_err());
+        assert!(changed().await.is_err());
         shown.set_problem("for a moment".to_owned());
         row(2);
-        assert!(news().await.is_ok());
+        assert!(changed().await.is_ok());
     }
 
     fn writer(engine: &str, state: &str, rows: u64, problem: Option<&str>) -> CanaryStatus {

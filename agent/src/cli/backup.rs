@@ -210,7 +210,7 @@ impl RestoreArgs {
         backup: Backup,
         settings: &AgentConfig,
         installation: &Installation,
-        person: &mut impl Prompter,
+        prompter: &mut impl Prompter,
     ) -> Result<Backup, Error> {
         // An unreadable ledger vouches for no backup.
         let is_ours =
@@ -230,24 +230,24 @@ impl RestoreArgs {
             backup.check_destinations(&writes, owner.uid, &installation.server_dir)?;
         }
         let whose = user_name(owner.uid).unwrap_or_else(|| format!("user {}", owner.uid));
-        person.print(&format!(
+        prompter.print(&format!(
             "Somebody else may have made or changed `{name}`: {doubt}, and the ledger does not know this backup. It \
              would write, as {whose}:"
         ));
         for one in &writes {
             let place = self.to.as_ref().map_or_else(|| one.place.clone(), |to| to.join(&one.id));
             let (files, size) = (pluralize(one.files, "file"), text::format_bytes(one.bytes));
-            person.print(&format!("  {}  {files}, {size}", place.display()));
+            prompter.print(&format!("  {}  {files}, {size}", place.display()));
         }
         if !self.yes {
-            if !person.is_interactive() {
+            if !prompter.is_interactive() {
                 return Err(refused(format!(
                     "{doubt}, and the ledger does not know this backup. Nobody can be asked here: add `--yes` if you \
                      know that it is good"
                 )));
             }
             let answer =
-                confirm_default_no(person, "Do you know that it is good, and want it written?");
+                confirm_default_no(prompter, "Do you know that it is good, and want it written?");
             if !answer.map_err(|failure| refused(failure.words))? {
                 return Err(refused("nothing was changed".to_owned()));
             }
@@ -278,10 +278,10 @@ pub(super) struct MoveArgs {
 }
 
 /// Changes `backup_dir`, and restarts the host agent if it runs as a service.
-fn move_backups(asked: &MoveArgs) -> Result<(), CliError> {
-    let (settings, installation) = select_installation(&asked.chosen)?;
+fn move_backups(args: &MoveArgs) -> Result<(), CliError> {
+    let (settings, installation) = select_installation(&args.chosen)?;
     request::ensure_nothing_open(&settings)?;
-    let new = absolute_path(asked.to.as_deref())?
+    let new = absolute_path(args.to.as_deref())?
         .unwrap_or_else(|| default_cluster_dir(&settings, &installation));
     let old = &installation.backup_dir;
     let refused = |words: String| CliError { exit: 1, code: Some(Code::BackupsExposed), words };
@@ -438,21 +438,21 @@ mod tests {
             in_place: false,
             yes: false,
         };
-        let settle = |person: &mut ScriptedPrompter| {
-            what.confirm_and_sanitize(store.open("b1").unwrap(), &settings, &installation, person)
+        let settle = |prompter: &mut ScriptedPrompter| {
+            what.confirm_and_sanitize(store.open("b1").unwrap(), &settings, &installation, prompter)
         };
-        let mut person = ScriptedPrompter::with_answers(&[]);
-        settle(&mut person).unwrap();
-        assert!(person.heard.is_empty(), "only root can have made it: {:?}", person.heard);
+        let mut prompter = ScriptedPrompter::with_answers(&[]);
+        settle(&mut prompter).unwrap();
+        assert!(prompter.heard.is_empty(), "only root can have made it: {:?}", prompter.heard);
 
         let open = fs::Permissions::from_mode(0o777);
         fs::set_permissions(&installation.backup_dir, open).unwrap();
         for (answers, restored) in
             [(&[][..], false), (&[""], false), (&["no"], false), (&["yes"], true)]
         {
-            let mut person = ScriptedPrompter::with_answers(answers);
-            assert_eq!(settle(&mut person).is_ok(), restored, "{answers:?}");
-            let heard = person.heard.join("\n");
+            let mut prompter = ScriptedPrompter::with_answers(answers);
+            assert_eq!(settle(&mut prompter).is_ok(), restored, "{answers:?}");
+            let heard = prompter.heard.join("\n");
             assert!(heard.contains("/scratch/executable  1 file, 3 B"), "{heard}");
         }
     }

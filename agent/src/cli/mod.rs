@@ -48,7 +48,7 @@ use crate::{
 #[command(name = "grayfin-agent", version, after_help = EXIT_CODES)]
 pub(crate) struct Cli {
     #[command(flatten)]
-    wish: command_line::LanguageOption,
+    language_option: command_line::LanguageOption,
     #[command(subcommand)]
     command: Command,
 }
@@ -102,7 +102,7 @@ pub fn main(args: impl IntoIterator<Item = OsString>, commit: &str) -> ExitCode 
     };
     // The service's output is a log, which is not translated.
     if !matches!(cli.command, Command::Run(_)) {
-        cli.wish.apply();
+        cli.language_option.apply();
     }
     match dispatch(&cli.command) {
         Ok(()) => ExitCode::SUCCESS,
@@ -273,16 +273,16 @@ fn check_config(file: &Path) -> Result<(), CliError> {
             warn(&format!("the accounts of `{}` cannot be used: {complaint}", one.cluster));
         }
     }
-    let (life, now_ms) = (settings.tls.validity(), system_ms());
-    if let Some(life) = life.ok().filter(|life| life.is_renewal_due(now_ms)) {
+    let (validity, now_ms) = (settings.tls.validity(), system_ms());
+    if let Some(validity) = validity.ok().filter(|validity| validity.is_renewal_due(now_ms)) {
         let cert = settings.tls.cert.display();
-        warn(&if life.until_ms <= now_ms {
+        warn(&if validity.until_ms <= now_ms {
             format!(
                 "`{cert}` has expired: no coordinator accepts it any more. {} gets a new one",
                 renew_command()
             )
         } else {
-            format!("`{cert}` expires in {} days", life.days_left(now_ms))
+            format!("`{cert}` expires in {} days", validity.days_left(now_ms))
         });
     }
     check_coordinators(&settings, &mut out)

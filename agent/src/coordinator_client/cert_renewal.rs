@@ -32,7 +32,8 @@ pub(super) async fn renewal_loop(link: Arc<Link>) {
             return;
         };
         if let Some(session) = session
-            && run_blocking(|| tls.validity()).is_ok_and(|life| life.is_renewal_due(system_ms()))
+            && run_blocking(|| tls.validity())
+                .is_ok_and(|validity| validity.is_renewal_due(system_ms()))
         {
             match renew(tls, session.channel).await {
                 Ok(days) => tracing::info!(days, "this host agent's certificate was renewed"),
@@ -67,7 +68,7 @@ impl CertExpiryCache {
         if known.is_none_or(|(at, _)| at != changed) {
             *known = Some((changed, tls.validity().ok()?));
         }
-        known.map(|(_, life)| life)
+        known.map(|(_, validity)| validity)
     }
 }
 

@@ -110,7 +110,7 @@ pub struct Link {
     revoked: RevocationFile,
     connected: watch::Sender<Option<ActiveSession>>,
     trust: watch::Sender<LedgerTrust>,
-    wish: watch::Sender<Option<ReadmissionRequest>>,
+    readmission_request: watch::Sender<Option<ReadmissionRequest>>,
     /// Permit requests that await their response.
     gos: Mutex<BTreeMap<u64, oneshot::Sender<v1::GoAnswer>>>,
     /// The counter for permit request and session ids. It starts at a random value, so that a restart does not repeat
@@ -172,7 +172,7 @@ impl Link {
             boot_id,
             connected: watch::Sender::new(None),
             trust: watch::Sender::new(trust),
-            wish: watch::Sender::new(None),
+            readmission_request: watch::Sender::new(None),
             gos: Mutex::default(),
             numbers: AtomicU64::new(uuid::Uuid::new_v4().as_u64_pair().0 >> 1),
             passing,
@@ -212,7 +212,7 @@ impl Link {
 
     /// Subscribes to readmission requests from a coordinator (S8).
     pub fn watch_readmission(&self) -> watch::Receiver<Option<ReadmissionRequest>> {
-        self.wish.subscribe()
+        self.readmission_request.subscribe()
     }
 
     fn watch_session(&self) -> watch::Receiver<Option<ActiveSession>> {

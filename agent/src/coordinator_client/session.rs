@@ -352,9 +352,9 @@ impl<'a, L: FactSource> Session<'a, L> {
         match documents::read::<Readmit>("readmission", Some(document)) {
             Ok(readmit) => {
                 self.readmission = Some(readmit.act.clone());
-                let wish =
+                let readmission_request =
                     ReadmissionRequest { readmit, by: by.clone(), stale_ledger: self.stale_ledger };
-                self.link.wish.send_replace(Some(wish));
+                self.link.readmission_request.send_replace(Some(readmission_request));
             }
             Err(error) => {
                 tracing::warn!(%error, "cannot read the readmission that the coordinator sent");
@@ -366,7 +366,7 @@ impl<'a, L: FactSource> Session<'a, L> {
     fn end_if_readmitted(&self) -> Result<(), SessionEnd> {
         let taken = self.link.ledger.state(|state| state.readmitted.clone());
         if self.readmission.is_some() && self.readmission == taken {
-            self.link.wish.send_replace(None);
+            self.link.readmission_request.send_replace(None);
             return Err(self.broken("the host is readmitted: connecting again"));
         }
         Ok(())

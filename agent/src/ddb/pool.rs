@@ -80,7 +80,7 @@ impl IdleConnections {
 pub struct Pool {
     credentials: Arc<Credentials>,
     tls: Option<Tls>,
-    shelf: Mutex<IdleConnections>,
+    idle_connections: Mutex<IdleConnections>,
 }
 
 impl fmt::Debug for Pool {
@@ -206,12 +206,12 @@ impl PooledConnection<'_> {
 impl Drop for PooledConnection<'_> {
     fn drop(&mut self) {
         let Some(connection) = self.connection.take() else { return };
-        let mut shelf = self.pool.lock_idle();
+        let mut idle_connections = self.pool.lock_idle();
         let is_good = connection.is_usable() && !self.logged_out;
-        if !is_good || shelf.generation != self.generation {
+        if !is_good || idle_connections.generation != self.generation {
             return;
         }
-        let idle = shelf.idle.entry(self.key.clone()).or_default();
+        let idle = idle_connections.idle.entry(self.key.clone()).or_default();
         if idle.len() < IDLE_MAX {
             idle.push((Instant::now(), connection));
         }
@@ -220,11 +220,11 @@ impl Drop for PooledConnection<'_> {
 
 impl Pool {
     pub fn new(credentials: Arc<Credentials>, tls: Option<Tls>) -> Self {
-        Self { credentials, tls, shelf: Mutex::default() }
+        Self { credentials, tls, idle_connections: Mutex::default() }
     }
 
     fn lock_idle(&self) -> MutexGuard<'_, IdleConnections> {
-        self.shelf.lock()
+        self.idle_connections.lock()
     }
 
     pub fn credentials(&self) -> &Credentials {
@@ -241,12 +241,12 @@ impl Pool {
         let key = (endpoint(spec), account);
         let generation = self.credentials.generation();
         let idle = {
-            let mut shelf = self.lock_idle();
-            if shelf.generation != generation {
-                shelf.idle.clear();
-                shelf.generation = generation;
+            let mut idle_connections = self.lock_idle();
+            if idle_connections.generation != generation {
+                idle_connections.idle.clear();
+                idle_connections.generation = generation;
             }
-            shelf.take(&key)
+            idle_connections.take(&key)
         };
         match idle {
             Some(connection) => Ok(self.lease(key, generation, connection, true)),

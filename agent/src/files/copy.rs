@@ -125,7 +125,7 @@ impl<'a> Copier<'a> {
     /// and mtime are trusted only if they differ.
     pub(super) fn matches_copy(
         &self,
-        hand: &mut WorkerBuffer,
+        buffer: &mut WorkerBuffer,
         path: &Path,
         found: &Metadata,
         copy: &CopiedFile,
@@ -133,23 +133,23 @@ impl<'a> Copier<'a> {
         if found.len() != copy.size || mtime_nanos(found) != copy.attributes.mtime_ns {
             return Ok(false);
         }
-        let (file, _, attributes) = self.open_unchanged(hand, path, found)?;
+        let (file, _, attributes) = self.open_unchanged(buffer, path, found)?;
         if attributes != copy.attributes {
             return Ok(false);
         }
         let (quick, size) =
-            blake3_open_file(self.disk, (&file, path), &mut hand.buffer, self.control)?;
+            blake3_open_file(self.disk, (&file, path), &mut buffer.buffer, self.control)?;
         Ok(size == copy.size && quick == copy.quick)
     }
 
     fn open_unchanged(
         &self,
-        hand: &mut WorkerBuffer,
+        buffer: &mut WorkerBuffer,
         path: &Path,
         found: &Metadata,
     ) -> Result<(File, Metadata, Attributes), Error> {
         let folder =
-            hand.source_dir(path).map_err(map_source_error("open the directory of", path))?;
+            buffer.source_dir(path).map_err(map_source_error("open the directory of", path))?;
         let file = self.disk.open_read_in(folder, path).map_err(map_source_error("open", path))?;
         let metadata = file.metadata().map_err(Error::with_context("inspect", path))?;
         if FileStamp::from_metadata(&metadata) != FileStamp::from_metadata(found) {
@@ -164,19 +164,19 @@ impl<'a> Copier<'a> {
     /// walk, or is written during the copy.
     pub(super) fn copy_walked(
         &self,
-        hand: &mut WorkerBuffer,
+        buffer: &mut WorkerBuffer,
         from: &Path,
         to: &Path,
         found: &Metadata,
     ) -> Result<CopiedFile, Error> {
-        let (source, metadata, attributes) = self.open_unchanged(hand, from, found)?;
+        let (source, metadata, attributes) = self.open_unchanged(buffer, from, found)?;
         let folder =
-            hand.target_dir(to).map_err(Error::with_context("open the directory of", to))?;
+            buffer.target_dir(to).map_err(Error::with_context("open the directory of", to))?;
         let target = self
             .disk
             .create_file_in(folder, to, 0o600)
             .map_err(Error::with_context("create", to))?;
-        let done = self.transfer(hand, (&source, from), (&target, to), &metadata)?;
+        let done = self.transfer(buffer, (&source, from), (&target, to), &metadata)?;
         let after = source.metadata().map_err(Error::with_context("inspect", from))?;
         if FileStamp::from_metadata(&after) != FileStamp::from_metadata(&metadata) {
             return Err(source_changed_error(from, "it was written"));
@@ -200,16 +200,16 @@ impl<'a> Copier<'a> {
     /// Copies a file up to the size in `found`, preserving holes. The digests cover holes as zeros.
     fn transfer(
         &self,
-        hand: &mut WorkerBuffer,
+        buffer: &mut WorkerBuffer,
         (source, from): (&File, &Path),
         (target, to): (&File, &Path),
         found: &Metadata,
     ) -> Result<Digests, Error> {
         let size = found.len();
-        let shared = hand.shares
+        let shared = buffer.shares
             && size >= SHARED_MIN
             && self.disk.reflink(source, target, to).map_err(Error::with_context("write", to))?;
-        hand.shares &= shared || size < SHARED_MIN;
+        buffer.shares &= shared || size < SHARED_MIN;
         let has_holes = found.blocks().saturating_mul(STAT_BLOCK) < size;
         let mut digests = Digests::default();
         let mut position = 0;
@@ -217,7 +217,7 @@ impl<'a> Copier<'a> {
             let (data, hole) =
                 if has_holes { next_data_extent(source, position, size) } else { (position, size) };
             if data > position {
-                self.skip_hole(&mut digests, &mut hand.buffer, data - position)?;
+                self.skip_hole(&mut digests, &mut buffer.buffer, data - position)?;
             }
             let mut at = data;
             if has_holes {
@@ -226,8 +226,8 @@ impl<'a> Copier<'a> {
             }
             while at < hole {
                 let want = usize::try_from(hole - at).unwrap_or(usize::MAX);
-                let want = want.min(hand.buffer.len());
-                let room = hand.buffer.get_mut(..want).unwrap_or_default();
+                let want = want.min(buffer.buffer.len());
+                let room = buffer.buffer.get_mut(..want).unwrap_or_default();
                 let count = self
                     .disk
                     .read(source, from, room)
@@ -235,7 +235,7 @@ impl<'a> Copier<'a> {
                 if count == 0 {
                     return Err(source_changed_error(from, "it became shorter"));
                 }
-                let bytes = hand.buffer.get(..count).unwrap_or_default();
+                let bytes = buffer.buffer.get(..count).unwrap_or_default();
                 digests.update(bytes);
                 if !shared {
                     self.disk

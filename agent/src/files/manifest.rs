@@ -249,17 +249,22 @@ impl<'a> CompareOptions<'a> {
         let from_disk = self.from_disk && !is_tmpfs(root);
         let mut ordered: Vec<&TreeEntry> = entries.iter().collect();
         ordered.sort_by_key(|entry| Reverse(entry.kind.bytes() / BIG));
-        parallel_for_each_init(&ordered, self.workers, WorkerBuffer::default, |hand, _, entry| {
-            self.control.check_cancelled()?;
-            let (difference, bytes) = self.compare_entry(hand, root, entry, from_disk)?;
-            let mut all = result.lock();
-            if matches!(entry.kind, FileKind::File { .. }) {
-                all.files += 1;
-                all.bytes += bytes;
-            }
-            all.differences.extend(difference);
-            Ok(())
-        })?;
+        parallel_for_each_init(
+            &ordered,
+            self.workers,
+            WorkerBuffer::default,
+            |buffer, _, entry| {
+                self.control.check_cancelled()?;
+                let (difference, bytes) = self.compare_entry(buffer, root, entry, from_disk)?;
+                let mut all = result.lock();
+                if matches!(entry.kind, FileKind::File { .. }) {
+                    all.files += 1;
+                    all.bytes += bytes;
+                }
+                all.differences.extend(difference);
+                Ok(())
+            },
+        )?;
         let mut compared = result.into_inner();
         if let Some(skip) = self.extra {
             compared.differences.extend(find_extra_entries(root, entries, skip));
@@ -271,7 +276,7 @@ impl<'a> CompareOptions<'a> {
 
     fn compare_entry(
         &self,
-        hand: &mut WorkerBuffer,
+        buffer: &mut WorkerBuffer,
         root: &Path,
         entry: &TreeEntry,
         from_disk: bool,
@@ -281,13 +286,13 @@ impl<'a> CompareOptions<'a> {
             return Ok((Some(Difference { path, what: "is no path inside".into() }), 0));
         };
         let path = crate::files::join_relative(root, &relative);
-        let (what, bytes) = self.compare_path(hand, &path, entry, from_disk)?;
+        let (what, bytes) = self.compare_path(buffer, &path, entry, from_disk)?;
         Ok((what.map(|what| Difference { path, what }), bytes))
     }
 
     fn compare_path(
         &self,
-        hand: &mut WorkerBuffer,
+        buffer: &mut WorkerBuffer,
         path: &Path,
         entry: &TreeEntry,
         from_disk: bool,
@@ -317,11 +322,11 @@ impl<'a> CompareOptions<'a> {
                 Some(format!("has {} bytes, expected {size}", metadata.len()))
             }
             FileKind::File { sha256, .. } => {
-                let file = open_for_verify(self.disk, hand, path, from_disk);
+                let file = open_for_verify(self.disk, buffer, path, from_disk);
                 let quick = self.quick.and_then(|quick| quick.get(sha256));
                 let read = if quick.is_some() { blake3_open_file } else { sha256_open_file };
                 let hashed = file.and_then(|file| {
-                    read(self.disk, (&file, path), &mut hand.buffer, self.control)
+                    read(self.disk, (&file, path), &mut buffer.buffer, self.control)
                 });
                 match hashed {
                     Ok((digest, length)) => {
@@ -348,23 +353,23 @@ impl<'a> CompareOptions<'a> {
 /// Computes the BLAKE3 of a file in a tree; with `from_disk`, its page cache is dropped first.
 pub(super) fn rehash_blake3(
     disk: &dyn Disk,
-    hand: &mut WorkerBuffer,
+    buffer: &mut WorkerBuffer,
     path: &Path,
     control: &IoControl,
     from_disk: bool,
 ) -> Result<(String, u64), Error> {
-    let file = open_for_verify(disk, hand, path, from_disk)?;
-    blake3_open_file(disk, (&file, path), &mut hand.buffer, control)
+    let file = open_for_verify(disk, buffer, path, from_disk)?;
+    blake3_open_file(disk, (&file, path), &mut buffer.buffer, control)
 }
 
 fn open_for_verify(
     disk: &dyn Disk,
-    hand: &mut WorkerBuffer,
+    buffer: &mut WorkerBuffer,
     path: &Path,
     from_disk: bool,
 ) -> Result<File, Error> {
     let folder =
-        hand.source_dir(path).map_err(Error::with_context("open the directory of", path))?;
+        buffer.source_dir(path).map_err(Error::with_context("open the directory of", path))?;
     let file = disk.open_read_in(folder, path).map_err(Error::with_context("open", path))?;
     if from_disk {
         // Only advisory: a failure makes the verification weaker, not wrong.

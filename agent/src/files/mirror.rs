@@ -233,9 +233,9 @@ impl<'a> Mirror<'a> {
             &self.files,
             copier.workers,
             WorkerBuffer::default,
-            |hand, number, one| {
+            |buffer, number, one| {
                 copier.control.check_cancelled()?;
-                let copied = match self.copy_if_changed(hand, one, read) {
+                let copied = match self.copy_if_changed(buffer, one, read) {
                     Ok(None) => return Ok(()),
                     Ok(Some(content)) => Ok(content),
                     Err(error @ Error::SourceChanged { .. }) => Err(error),
@@ -273,7 +273,7 @@ impl<'a> Mirror<'a> {
     /// new copy.
     fn copy_if_changed(
         &self,
-        hand: &mut WorkerBuffer,
+        buffer: &mut WorkerBuffer,
         one: &FileJob,
         read: &SourceCache,
     ) -> Result<Option<CopiedFile>, Error> {
@@ -281,7 +281,7 @@ impl<'a> Mirror<'a> {
         if let Some(copy) = &one.copy {
             let before = read.get(one.tree).and_then(|tree| tree.get(&found.relative));
             let is_read = before.is_some_and(|(stamp, _)| *stamp == found.stamp());
-            if is_read || self.copier.matches_copy(hand, &one.from, &found.metadata, copy)? {
+            if is_read || self.copier.matches_copy(buffer, &one.from, &found.metadata, copy)? {
                 return Ok(None);
             }
             self.copier
@@ -289,7 +289,7 @@ impl<'a> Mirror<'a> {
                 .remove_file(&one.to)
                 .map_err(Error::with_context("remove", &one.to))?;
         }
-        self.copier.copy_walked(hand, &one.from, &one.to, &found.metadata).map(Some)
+        self.copier.copy_walked(buffer, &one.from, &one.to, &found.metadata).map(Some)
     }
 
     /// Files copied in this pass, which need fsync and verification.
@@ -327,9 +327,9 @@ impl<'a> Mirror<'a> {
     fn verify_copies(&self) -> Result<(), Error> {
         let (copier, files) = (self.copier, self.new_files().collect::<Vec<_>>());
         let from_disk = files.first().is_some_and(|one| !is_tmpfs(&one.to));
-        parallel_for_each_init(&files, copier.workers, WorkerBuffer::default, |hand, _, one| {
+        parallel_for_each_init(&files, copier.workers, WorkerBuffer::default, |buffer, _, one| {
             let (quick, size) =
-                rehash_blake3(copier.disk, hand, &one.to, copier.control, from_disk)?;
+                rehash_blake3(copier.disk, buffer, &one.to, copier.control, from_disk)?;
             let is_same = |copy: &CopiedFile| (copy.size, &copy.quick) == (size, &quick);
             if one.copy.as_ref().is_some_and(is_same) {
                 Ok(())
@@ -579,9 +579,9 @@ fn batch_len(rest: &[PrecopyJob]) -> usize {
 fn copy_batch(copier: &Copier<'_>, some: &[PrecopyJob]) -> Result<Vec<Precopy>, Error> {
     let disk = copier.disk;
     let copied = Mutex::new(Vec::new());
-    parallel_for_each_init(some, copier.workers, WorkerBuffer::default, |hand, at, one| {
+    parallel_for_each_init(some, copier.workers, WorkerBuffer::default, |buffer, at, one| {
         copier.control.check_cancelled()?;
-        match copier.copy_walked(hand, &one.from, &one.to, &one.found.metadata) {
+        match copier.copy_walked(buffer, &one.from, &one.to, &one.found.metadata) {
             Ok(file) => copied.lock().push((at, file)),
             Err(error) if is_transient_source_error(&error, &one.from) => {
                 match disk.remove_file(&one.to) {
@@ -604,8 +604,8 @@ fn copy_batch(copier: &Copier<'_>, some: &[PrecopyJob]) -> Result<Vec<Precopy>, 
         &copied,
         copier.workers,
         WorkerBuffer::default,
-        |hand, _, (one, content)| {
-            let (quick, size) = rehash_blake3(disk, hand, &one.to, copier.control, from_disk)?;
+        |buffer, _, (one, content)| {
+            let (quick, size) = rehash_blake3(disk, buffer, &one.to, copier.control, from_disk)?;
             if (size, &quick) != (content.size, &content.quick) {
                 // The copy is a reflink, and its source was written before it was read. It is not recorded, so it is
                 // recreated later.

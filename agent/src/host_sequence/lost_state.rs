@@ -34,32 +34,35 @@ pub struct ReadmissionRequest {
 impl<E: Executor> Runner<E> {
     /// Waits for a readmission that can be recorded now.
     pub(super) async fn wait_for_readmission(&self) {
-        let mut wish = self.parts.wish.clone();
-        let can_be = |wish: &Option<ReadmissionRequest>| {
-            wish.as_ref().is_some_and(|wish| {
-                matches!(self.evaluate_readmission(wish), ReadmissionVerdict::Record(_))
+        let mut readmission_request = self.parts.readmission_request.clone();
+        let can_be = |readmission_request: &Option<ReadmissionRequest>| {
+            readmission_request.as_ref().is_some_and(|readmission_request| {
+                matches!(
+                    self.evaluate_readmission(readmission_request),
+                    ReadmissionVerdict::Record(_)
+                )
             })
         };
-        if wish.wait_for(can_be).await.is_err() {
+        if readmission_request.wait_for(can_be).await.is_err() {
             // The link has shut down, and this process is about to exit.
             std::future::pending::<()>().await;
         }
     }
 
-    fn evaluate_readmission(&self, wish: &ReadmissionRequest) -> ReadmissionVerdict {
-        self.parts.ledger.state(|state| self.evaluate_readmission_in(state, wish))
+    fn evaluate_readmission(&self, readmission_request: &ReadmissionRequest) -> ReadmissionVerdict {
+        self.parts.ledger.state(|state| self.evaluate_readmission_in(state, readmission_request))
     }
 
     fn evaluate_readmission_in(
         &self,
         state: &State,
-        wish: &ReadmissionRequest,
+        readmission_request: &ReadmissionRequest,
     ) -> ReadmissionVerdict {
         fence::check_readmission(
             state,
-            &wish.by,
-            &wish.readmit,
-            wish.stale_ledger,
+            &readmission_request.by,
+            &readmission_request.readmit,
+            readmission_request.stale_ledger,
             &self.parts.boot_id,
         )
     }
@@ -67,8 +70,11 @@ impl<E: Executor> Runner<E> {
     /// Records a pending readmission, if any. No step runs or begins meanwhile, and leftovers of earlier steps' helpers
     /// are terminated first.
     pub(super) async fn readmit(&self) -> Result<(), FatalError> {
-        let Some(wish) = self.parts.wish.borrow().clone() else { return Ok(()) };
-        if !matches!(self.evaluate_readmission(&wish), ReadmissionVerdict::Record(_)) {
+        let Some(readmission_request) = self.parts.readmission_request.borrow().clone() else {
+            return Ok(());
+        };
+        if !matches!(self.evaluate_readmission(&readmission_request), ReadmissionVerdict::Record(_))
+        {
             return Ok(());
         }
         let mut turns = Vec::new();
@@ -85,14 +91,14 @@ impl<E: Executor> Runner<E> {
             }
         }
         let taken = self.parts.ledger.decide_and_append(|state| {
-            match self.evaluate_readmission_in(state, &wish) {
+            match self.evaluate_readmission_in(state, &readmission_request) {
                 ReadmissionVerdict::Record(body) => (Some(*body), true),
                 ReadmissionVerdict::Already | ReadmissionVerdict::Refuse(_) => (None, false),
             }
         });
         match taken {
             Ok((position, true)) => {
-                tracing::warn!(act = wish.readmit.act, floor = %wish.readmit.floor, position, "readmitted");
+                tracing::warn!(act = readmission_request.readmit.act, floor = %readmission_request.readmit.floor, position, "readmitted");
                 Ok(())
             }
             Ok((_, false)) => Ok(()),

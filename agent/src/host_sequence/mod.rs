@@ -91,7 +91,7 @@ pub struct RunnerContext<E> {
     /// The coordinators' verdict on the ledger.
     pub trust: watch::Receiver<LedgerTrust>,
     /// A pending readmission request.
-    pub wish: watch::Receiver<Option<ReadmissionRequest>>,
+    pub readmission_request: watch::Receiver<Option<ReadmissionRequest>>,
 }
 
 /// Runs the host sequence loop and the staging loops.

@@ -40,8 +40,8 @@ pub(crate) struct LeaveArgs {
 }
 
 /// Takes the host out, and removes what `join` created.
-pub(crate) fn run(asked: &LeaveArgs) -> Result<(), CliError> {
-    let file = &asked.config.file();
+pub(crate) fn run(args: &LeaveArgs) -> Result<(), CliError> {
+    let file = &args.config.file();
     if !file.exists() {
         return print(|out| {
             writeln!(out, "No host agent is set up here: there is no {}", file.display())
@@ -53,8 +53,8 @@ pub(crate) fn run(asked: &LeaveArgs) -> Result<(), CliError> {
     if running.is_none() {
         request::ensure_not_running(&settings)?;
     }
-    let mut person = Terminal { asks: !asked.yes && command_line::is_interactive() };
-    if !asked.yes {
+    let mut person = Terminal { asks: !args.yes && command_line::is_interactive() };
+    if !args.yes {
         if !person.is_interactive() {
             let words = "nobody can be asked here: add `--yes` if you mean it".to_owned();
             return Err(CliError::usage(None, words));
@@ -70,7 +70,7 @@ pub(crate) fn run(asked: &LeaveArgs) -> Result<(), CliError> {
     if let Some(service) = running {
         service.stop().map_err(|e| restart_after_failure(running, failed(e)))?;
     }
-    if !asked.alone {
+    if !args.alone {
         notify_coordinators(&settings)
             .map_err(|refusal| restart_after_failure(running, refusal))?;
     }
@@ -85,7 +85,7 @@ pub(crate) fn run(asked: &LeaveArgs) -> Result<(), CliError> {
     let kept = remove_files(&settings)?;
     print(|out| {
         writeln!(out, "`{}` has left. DolphinDB is as it was, and continues.", settings.host)?;
-        print_leftovers(out, &settings, &kept, asked.alone)
+        print_leftovers(out, &settings, &kept, args.alone)
     })
 }
 

@@ -123,29 +123,29 @@ struct JoinPlan {
 }
 
 /// Joins, or reports the status of a host that has already joined.
-pub(crate) fn run(asked: &JoinArgs) -> Result<(), CliError> {
+pub(crate) fn run(args: &JoinArgs) -> Result<(), CliError> {
     let bad = |e: Error| CliError::usage(Some(e.code()), error_chain(&e));
     // The long-running process has other arguments.
     PsIdentity { arguments: Vec::new(), ..PsIdentity::current() }.check().map_err(bad)?;
-    let first = asked.coordinator.as_deref().map(parse_address).transpose()?;
-    let token_file = asked.token_file.as_deref();
+    let first = args.coordinator.as_deref().map(parse_address).transpose()?;
+    let token_file = args.token_file.as_deref();
     token_file.and_then(Path::to_str).map_or(Ok(()), ensure_no_token)?;
-    let places = AgentDirs::resolve(asked.dir.as_deref())?;
-    if places.config.exists() && !asked.replace {
+    let places = AgentDirs::resolve(args.dir.as_deref())?;
+    if places.config.exists() && !args.replace {
         return report_status(&places);
     }
     let is_root = rustix::process::geteuid().is_root();
-    if !is_root && asked.dir.is_none() && !places.config.exists() {
+    if !is_root && args.dir.is_none() && !places.config.exists() {
         ensure_no_root_agent(Path::new(CONFIG))?;
     }
-    let mut person = Terminal { asks: !asked.yes && command_line::is_interactive() };
+    let mut person = Terminal { asks: !args.yes && command_line::is_interactive() };
     confirm_non_root(is_root, &mut person)?;
     let token = command_line::read_token(token_file);
     let token = token.map_err(|e| CliError::usage(None, e.to_string()))?;
     let runtime = crate::terminal::command_runtime()?;
     let asker = JoinClient { runtime: &runtime, token: &token, first: first.as_deref() };
     if places.config.exists() {
-        let without_effect = asked.new_host_options();
+        let without_effect = args.new_host_options();
         if !without_effect.is_empty() {
             let (config, options) = (places.config.display(), without_effect.join(", "));
             person.print(&format!(
@@ -155,26 +155,26 @@ pub(crate) fn run(asked: &JoinArgs) -> Result<(), CliError> {
         return request::renew_certificate(&places, &asker, &mut person);
     }
     // Before any prompt.
-    let known = asker.check_token_and_wait(asked.host.as_ref(), &mut person)?;
-    if asked.host.is_none() && !known.host.is_empty() {
+    let known = asker.check_token_and_wait(args.host.as_ref(), &mut person)?;
+    if args.host.is_none() && !known.host.is_empty() {
         person.print(&format!("This host will be called `{}`, as its token says.", known.host));
     }
-    let named = asked.server_dir.as_slice();
+    let named = args.server_dir.as_slice();
     let discovered = discovery::discover(&Machine::local(), named);
-    let wanted = NamedOnCommandLine { clusters: &asked.cluster, folders: named };
+    let wanted = NamedOnCommandLine { clusters: &args.cluster, folders: named };
     let chosen = prompts::select_installations(discovered, &wanted, &known.clusters, &mut person)?;
     let host =
-        prompts::resolve_host_name(asked.host.as_ref(), &known.host, &machine_name(), &mut person)?;
-    asker.ensure_can_join(&host, asked.replace)?;
+        prompts::resolve_host_name(args.host.as_ref(), &known.host, &machine_name(), &mut person)?;
+    asker.ensure_can_join(&host, args.replace)?;
     let coordinators = files::merge_coordinators(first.as_deref(), &known.coordinators);
-    let site = build_join_plan(asked, &places, &host, &coordinators, chosen)?;
+    let site = build_join_plan(args, &places, &host, &coordinators, chosen)?;
     request::ensure_not_running(&site.settings)?;
     request::ensure_nothing_open(&site.settings)
         .map_err(|refusal| request::with_recovery_hint(&site.settings, refusal))?;
     let mut written = FileTransaction::default();
     prompts::set_up_credentials(
         &site.settings,
-        &asked.credentials,
+        &args.credentials,
         &runtime,
         &mut written,
         &mut person,
@@ -184,7 +184,7 @@ pub(crate) fn run(asked: &JoinArgs) -> Result<(), CliError> {
     let asking = certificates::generate_csr().map_err(|e| CliError::internal(error_chain(&e)))?;
     let room = files::reserve_space(&site.settings)?;
     let answer =
-        asker.join(&site.settings, local_addresses(&site.chosen), asked.replace, &asking)?;
+        asker.join(&site.settings, local_addresses(&site.chosen), args.replace, &asking)?;
     drop(room);
     let given = (&answer, asking.key.as_str());
     store_enrollment(&site.settings, written, given, Some(&site.text), &mut person)?;
@@ -203,7 +203,7 @@ fn store_enrollment(
     mut written: FileTransaction,
     (answer, key): (&JoinAnswer, &str),
     config: Option<&str>,
-    person: &mut impl Prompter,
+    prompter: &mut impl Prompter,
 ) -> Result<(), CliError> {
     let tls = &settings.tls;
     written.write_public(&tls.ca, &answer.ca)?;
@@ -220,7 +220,7 @@ fn store_enrollment(
         failure
     })?;
     if let Some(aside) = aside {
-        person.print(&format!("The ledger of an earlier life is in `{}` now.", aside.display()));
+        prompter.print(&format!("The ledger of an earlier life is in `{}` now.", aside.display()));
     }
     Ok(())
 }
@@ -255,12 +255,12 @@ fn ensure_no_root_agent(of_root: &Path) -> Result<(), CliError> {
 }
 
 /// Explains the limitations of running without root, and asks for confirmation.
-fn confirm_non_root(is_root: bool, person: &mut impl Prompter) -> Result<(), CliError> {
+fn confirm_non_root(is_root: bool, prompter: &mut impl Prompter) -> Result<(), CliError> {
     if is_root {
         return Ok(());
     }
-    person.print(REDUCED);
-    if person.is_interactive() && !confirm_default_no(person, "Continue without root?")? {
+    prompter.print(REDUCED);
+    if prompter.is_interactive() && !confirm_default_no(prompter, "Continue without root?")? {
         let words = "nothing was changed: `sudo grayfin-agent join` does it as root".to_owned();
         return Err(CliError { exit: 1, code: None, words });
     }
@@ -274,16 +274,16 @@ const REDUCED: &str = "This is not root: the host agent will run as your account
 
 /// Renders the configuration, and parses it as the host agent will.
 fn build_join_plan(
-    asked: &JoinArgs,
+    args: &JoinArgs,
     places: &AgentDirs,
     host: &HostId,
     coordinators: &[String],
     chosen: Vec<SelectedInstallation>,
 ) -> Result<JoinPlan, CliError> {
     let storage = Storage {
-        packages: absolute_path(asked.package_dir.as_deref())?,
-        backups: absolute_path(asked.backup_dir.as_deref())?,
-        database_ca: absolute_path(asked.database_ca.as_deref())?,
+        packages: absolute_path(args.package_dir.as_deref())?,
+        backups: absolute_path(args.backup_dir.as_deref())?,
+        database_ca: absolute_path(args.database_ca.as_deref())?,
     };
     let text = files::render_config(places, host, coordinators, &chosen, &storage);
     let settings = AgentConfig::parse(&places.config, &text);

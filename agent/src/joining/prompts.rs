@@ -39,10 +39,10 @@ pub(super) fn select_installations(
     discovered: Discovery,
     wanted: &NamedOnCommandLine<'_>,
     known: &[KnownCluster],
-    person: &mut impl Prompter,
+    prompter: &mut impl Prompter,
 ) -> Result<Vec<SelectedInstallation>, CliError> {
     for note in &discovered.notes {
-        person.print(&format!("Note: {note}."));
+        prompter.print(&format!("Note: {note}."));
     }
     let all = discovered.installations;
     let named: Vec<PathBuf> = wanted.folders.iter().map(|it| canonical_or_given(it)).collect();
@@ -52,11 +52,11 @@ pub(super) fn select_installations(
     let (mut chosen, others): (Vec<DiscoveredInstallation>, Vec<DiscoveredInstallation>) =
         all.into_iter().partition(taken);
     if chosen.is_empty() {
-        chosen = select_stopped_installation(others, person)?;
+        chosen = select_stopped_installation(others, prompter)?;
     } else if named.is_empty() {
         for other in &others {
             let folder = other.server_dir.display();
-            person.print(&format!(
+            prompter.print(&format!(
                 "Left out, for nothing runs there: {folder} (`--server-dir` takes it)."
             ));
         }
@@ -70,11 +70,11 @@ pub(super) fn select_installations(
             );
             return Err(CliError::usage(None, words));
         }
-        person.print(&describe_installation(found));
+        prompter.print(&describe_installation(found));
     }
     let single = chosen.len() == 1;
     let name = |found: DiscoveredInstallation| {
-        let cluster = resolve_cluster_name(&found, single, wanted.clusters, known, person)?;
+        let cluster = resolve_cluster_name(&found, single, wanted.clusters, known, prompter)?;
         Ok(SelectedInstallation { found, cluster })
     };
     let chosen = chosen.into_iter().map(name).collect::<Result<Vec<_>, CliError>>()?;
@@ -95,7 +95,7 @@ pub(super) fn select_installations(
 /// Prompts for an installation when none is running: DolphinDB may be down just now, or was never started.
 fn select_stopped_installation(
     others: Vec<DiscoveredInstallation>,
-    person: &mut impl Prompter,
+    prompter: &mut impl Prompter,
 ) -> Result<Vec<DiscoveredInstallation>, CliError> {
     let folders: Vec<String> =
         others.iter().map(|it| it.server_dir.display().to_string()).collect();
@@ -105,15 +105,15 @@ fn select_stopped_installation(
             "no DolphinDB was found on this machine: `--server-dir DIR` names the directory with its executable".to_owned(),
         ));
     };
-    if !person.is_interactive() {
+    if !prompter.is_interactive() {
         let folders = folders.join(", ");
         let words = format!(
             "no DolphinDB runs on this machine; `--server-dir` takes one of these all the same: {folders}"
         );
         return Err(CliError::usage(None, words));
     }
-    person.print(&format!("No DolphinDB runs here. On the disk: {}", folders.join(", ")));
-    let answer = person.prompt("Which directory joins?", &first)?;
+    prompter.print(&format!("No DolphinDB runs here. On the disk: {}", folders.join(", ")));
+    let answer = prompter.prompt("Which directory joins?", &first)?;
     let chosen: Vec<DiscoveredInstallation> = others
         .into_iter()
         .filter(|it| it.server_dir == canonical_or_given(Path::new(&answer)))
@@ -135,7 +135,7 @@ fn resolve_cluster_name(
     single: bool,
     said: &[String],
     known: &[KnownCluster],
-    person: &mut impl Prompter,
+    prompter: &mut impl Prompter,
 ) -> Result<ClusterId, CliError> {
     let read =
         |name: &str| ClusterId::new(name.trim()).map_err(|e| CliError::usage(None, e.to_string()));
@@ -165,7 +165,7 @@ fn resolve_cluster_name(
         return Ok(cluster);
     }
     if let Some(same) = same {
-        person.print(&format!(
+        prompter.print(&format!(
             "It is part of cluster `{}`, of which other hosts have joined.",
             same.name
         ));
@@ -174,12 +174,12 @@ fn resolve_cluster_name(
     let own = found.cluster.clone().filter(|name| ClusterId::new(name.as_str()).is_ok());
     let offered = own.unwrap_or_else(|| "main".to_owned());
     let taken = |name: &str| known.iter().any(|it| it.name == name && !it.controllers.is_empty());
-    if !person.is_interactive() {
+    if !prompter.is_interactive() {
         // The first cluster of a site needs no name. A second one must not be mistaken for it, nor one that was named
         // together with a different directory.
         let seen = known.iter().all(|it| !it.controllers.is_empty());
         if single && said.is_empty() && seen && !taken(&offered) {
-            person.print(&format!(
+            prompter.print(&format!(
                 "The cluster is called `{offered}`: `--cluster` gives another name."
             ));
             return read(&offered);
@@ -193,14 +193,14 @@ fn resolve_cluster_name(
     }
     loop {
         let offered = if taken(&offered) { "" } else { &offered };
-        let answer = person
+        let answer = prompter
             .prompt("What do you call this cluster? All its hosts need the same name", offered)?;
         match read(&answer) {
-            Ok(cluster) if taken(cluster.as_str()) => person.print(&format!(
+            Ok(cluster) if taken(cluster.as_str()) => prompter.print(&format!(
                 "`{cluster}` is another cluster: its DolphinDB controllers are others. If it is the same one, add `--cluster {cluster}` to the command."
             )),
             Ok(cluster) => return Ok(cluster),
-            Err(failure) => person.print(&failure.words),
+            Err(failure) => prompter.print(&failure.words),
         }
     }
 }
@@ -235,7 +235,7 @@ pub(super) fn resolve_host_name(
     given: Option<&HostId>,
     of_token: &str,
     machine: &str,
-    person: &mut impl Prompter,
+    prompter: &mut impl Prompter,
 ) -> Result<HostId, CliError> {
     let read = |name: &str| HostId::new(name).map_err(|e| CliError::usage(None, e.to_string()));
     if !of_token.is_empty() {
@@ -252,19 +252,19 @@ pub(super) fn resolve_host_name(
     }
     let short = machine.split('.').next().unwrap_or_default();
     let offered = if short == "localhost" { "" } else { short };
-    if !person.is_interactive() {
+    if !prompter.is_interactive() {
         let words = || "this machine has no name of its own: `--host NAME` gives it one".to_owned();
         return read(offered).map_err(|_| CliError::usage(None, words()));
     }
     loop {
-        let answer = person.prompt("What do you call this host?", offered)?;
+        let answer = prompter.prompt("What do you call this host?", offered)?;
         if answer.parse::<JoinToken>().is_ok() {
-            person.print("This is a join token. Type a name, such as `db1`.");
+            prompter.print("This is a join token. Type a name, such as `db1`.");
             continue;
         }
         match read(&answer) {
             Ok(host) => return Ok(host),
-            Err(failure) => person.print(&failure.words),
+            Err(failure) => prompter.print(&failure.words),
         }
     }
 }
@@ -306,7 +306,7 @@ pub(super) fn set_up_credentials(
     given: &[PathBuf],
     runtime: &Runtime,
     written: &mut FileTransaction,
-    person: &mut impl Prompter,
+    prompter: &mut impl Prompter,
 ) -> Result<(), CliError> {
     let clusters: Vec<&ClusterId> = settings.installations.iter().map(|one| &one.cluster).collect();
     let given = clusters
@@ -321,25 +321,25 @@ pub(super) fn set_up_credentials(
         let mut known = file.exists();
         for left in (0..TRIES_MAX).rev() {
             if !known {
-                prompt_credentials(installation, written, person)?;
+                prompt_credentials(installation, written, prompter)?;
             }
             let tried = runtime.block_on(build_prober(settings, installation)?.check_accounts());
-            let Some(trouble) = evaluate_credentials(installation, &tried, person) else { break };
-            if !person.is_interactive() {
+            let Some(trouble) = evaluate_credentials(installation, &tried, prompter) else { break };
+            if !prompter.is_interactive() {
                 return Err(trouble);
             }
-            person.print(&trouble.words);
-            if left > 0 && confirm(person, "Try another one?")? {
+            prompter.print(&trouble.words);
+            if left > 0 && confirm(prompter, "Try another one?")? {
                 known = false;
                 continue;
             }
             let question =
                 "Join without it? Grayfin can do little until there is an account that works";
-            if !confirm(person, question)? {
+            if !confirm(prompter, question)? {
                 return Err(CliError { words: "nothing was changed".to_owned(), ..trouble });
             }
             let file = file.display();
-            person.print(&format!("Put an account that works into `{file}`: it is read again."));
+            prompter.print(&format!("Put an account that works into `{file}`: it is read again."));
             break;
         }
     }
@@ -379,22 +379,22 @@ fn read_credentials(file: &Path) -> Result<String, CliError> {
 fn prompt_credentials(
     installation: &Installation,
     written: &mut FileTransaction,
-    person: &mut impl Prompter,
+    prompter: &mut impl Prompter,
 ) -> Result<(), CliError> {
     let cluster = &installation.cluster;
-    if !person.is_interactive() {
+    if !prompter.is_interactive() {
         let words = format!(
             "Grayfin needs an account of DolphinDB for `{cluster}`: `--credentials FILE` names a file with `[probe]` and `[operate]`, each with `user` and `password`, that only you can read.\n{}",
             create_user_instructions(&[])
         );
         return Err(CliError::usage(Some(Code::CredentialsRefused), words));
     }
-    person.print(&format!(
+    prompter.print(&format!(
         "Grayfin needs an administrator's account in DolphinDB, best one of its own. {}",
         create_user_instructions(&[])
     ));
-    let user = person.prompt(&format!("Account for `{cluster}`"), USER)?;
-    let password = person.prompt_password("Its password (it is not shown): ")?;
+    let user = prompter.prompt(&format!("Account for `{cluster}`"), USER)?;
+    let password = prompter.prompt_password("Its password (it is not shown): ")?;
     let (user, password) = (Value::from(user), Value::from(password));
     let one = |name: &str| format!("[{name}]\nuser = {user}\npassword = {password}\n");
     let text = format!("{}\n{}", one("probe"), one("operate"));
@@ -434,7 +434,7 @@ fn recreate_admin_instructions(user: &str) -> String {
 fn evaluate_credentials(
     installation: &Arc<Installation>,
     tried: &AccountCheck,
-    person: &mut impl Prompter,
+    prompter: &mut impl Prompter,
 ) -> Option<CliError> {
     let cluster = &installation.cluster;
     let (mut serious, mut passing) = (Vec::new(), tried.silent.clone());
@@ -445,16 +445,16 @@ fn evaluate_credentials(
     let Some(first) = tried.problems.iter().find(|problem| problem.code != Code::FactUnknown)
     else {
         if tried.asked.is_empty() {
-            person.print(&format!(
+            prompter.print(&format!(
                 "No controller of `{cluster}` answers, so the account was not tried: {}. `grayfin-agent doctor` tries it later.",
                 passing.join("; ")
             ));
         } else {
-            person.print(&format!(
+            prompter.print(&format!(
                 "The account of `{cluster}` works, and may do what Grayfin needs."
             ));
             for unknown in passing {
-                person.print(&format!("Note: {unknown}"));
+                prompter.print(&format!("Note: {unknown}"));
             }
         }
         return None;
@@ -526,11 +526,11 @@ pub(crate) mod tests {
         found: Vec<DiscoveredInstallation>,
         clusters: &[&str],
         known: &[KnownCluster],
-        person: &mut ScriptedPrompter,
+        prompter: &mut ScriptedPrompter,
     ) -> Result<Vec<(String, String)>, String> {
         let clusters: Vec<String> = clusters.iter().map(|it| (*it).to_owned()).collect();
         let wanted = NamedOnCommandLine { clusters: &clusters, folders: &[] };
-        let chosen = select_installations(discovery_with(found), &wanted, known, person)
+        let chosen = select_installations(discovery_with(found), &wanted, known, prompter)
             .map_err(|e| e.words)?;
         let pair = |it: SelectedInstallation| {
             (it.found.server_dir.display().to_string(), it.cluster.to_string())
@@ -540,14 +540,14 @@ pub(crate) mod tests {
 
     #[test]
     fn what_runs_joins_and_its_name_is_asked_for() {
-        let mut person = ScriptedPrompter::with_answers(&["no name", "trade"]);
+        let mut prompter = ScriptedPrompter::with_answers(&["no name", "trade"]);
         let both = vec![
             discovered_installation("/a/server", true),
             discovered_installation("/b/server", false),
         ];
-        let chosen = choose(both, &[], &[], &mut person).unwrap();
+        let chosen = choose(both, &[], &[], &mut prompter).unwrap();
         assert_eq!(chosen, [("/a/server".to_owned(), "trade".to_owned())]);
-        let heard = person.heard.join("\n");
+        let heard = prompter.heard.join("\n");
         assert!(heard.contains("Left out, for nothing runs there: /b/server"), "{heard}");
         assert!(heard.contains("controller ctl1, process 7, ddb.service"), "{heard}");
         assert!(heard.contains("`no name` is not a valid cluster name"), "{heard}");
@@ -661,18 +661,22 @@ pub(crate) mod tests {
                 choose(one(), &[], &[known], &mut ScriptedPrompter::default()).unwrap_err();
             assert!(refused.contains("`--cluster NAME`"), "{refused}");
         }
-        let mut person = ScriptedPrompter::with_answers(&["main", "risk"]);
-        let chosen = choose(one(), &[], &[known(&["10.0.0.9:8900:ctl9"])], &mut person);
+        let mut prompter = ScriptedPrompter::with_answers(&["main", "risk"]);
+        let chosen = choose(one(), &[], &[known(&["10.0.0.9:8900:ctl9"])], &mut prompter);
         assert_eq!(chosen.unwrap()[0].1, "risk");
-        assert!(person.heard.concat().contains("`main` is another cluster"), "{:?}", person.heard);
+        assert!(
+            prompter.heard.concat().contains("`main` is another cluster"),
+            "{:?}",
+            prompter.heard
+        );
     }
 
     #[test]
     fn a_host_is_called_as_its_token_says_or_as_its_machine() {
         let mut nobody = ScriptedPrompter::default();
         let given: HostId = "db7".parse().unwrap();
-        let name = |given, token: &str, machine: &str, person: &mut ScriptedPrompter| {
-            resolve_host_name(given, token, machine, person)
+        let name = |given, token: &str, machine: &str, prompter: &mut ScriptedPrompter| {
+            resolve_host_name(given, token, machine, prompter)
                 .map(|it| it.to_string())
                 .map_err(|e| e.words)
         };
@@ -705,13 +709,13 @@ pub(crate) mod tests {
         let folder = tempfile::tempdir().unwrap();
         let one = installation(folder.path());
         let mut written = FileTransaction::default();
-        let mut person = ScriptedPrompter::with_answers(&["", "a \"b\" \\ c"]);
-        prompt_credentials(&one, &mut written, &mut person).unwrap();
+        let mut prompter = ScriptedPrompter::with_answers(&["", "a \"b\" \\ c"]);
+        prompt_credentials(&one, &mut written, &mut prompter).unwrap();
         let credentials = Credentials::new(one.credentials_file.clone());
         credentials.refresh();
         assert_eq!(credentials.load_error(), None);
         assert_eq!(credentials.users(), [USER, USER]);
-        assert!(person.heard.concat().contains("createUser(\"grayfin\", \"PASSWORD\", , true)"));
+        assert!(prompter.heard.concat().contains("createUser(\"grayfin\", \"PASSWORD\", , true)"));
         drop(written);
         assert!(!one.credentials_file.exists(), "what nobody kept is gone");
         let refused = prompt_credentials(
@@ -727,7 +731,7 @@ pub(crate) mod tests {
     fn what_is_missing_comes_with_the_statements_that_make_it() {
         let folder = tempfile::tempdir().unwrap();
         let one = installation(folder.path());
-        let mut person = ScriptedPrompter::default();
+        let mut prompter = ScriptedPrompter::default();
         let problem = |code, detail: &str| Problem {
             code,
             subject: String::new(),
@@ -738,21 +742,22 @@ pub(crate) mod tests {
             silent: Vec::new(),
             problems: problems.to_vec(),
         };
-        assert!(evaluate_credentials(&one, &tried(&["ctl1"], &[]), &mut person).is_none());
-        assert!(evaluate_credentials(&one, &tried(&[], &[]), &mut person).is_none());
+        assert!(evaluate_credentials(&one, &tried(&["ctl1"], &[]), &mut prompter).is_none());
+        assert!(evaluate_credentials(&one, &tried(&[], &[]), &mut prompter).is_none());
         let unknown = problem(Code::FactUnknown, "hm");
-        assert!(evaluate_credentials(&one, &tried(&["ctl1"], &[unknown]), &mut person).is_none());
-        assert!(person.heard[0].contains("works") && person.heard[1].contains("was not tried"));
+        assert!(evaluate_credentials(&one, &tried(&["ctl1"], &[unknown]), &mut prompter).is_none());
+        assert!(prompter.heard[0].contains("works") && prompter.heard[1].contains("was not tried"));
         let refused = problem(Code::CredentialsRefused, "wrong password");
         let failure =
-            evaluate_credentials(&one, &tried(&["ctl1"], &[refused]), &mut person).unwrap();
+            evaluate_credentials(&one, &tried(&["ctl1"], &[refused]), &mut prompter).unwrap();
         assert_eq!((failure.exit, failure.code), (1, Some(Code::CredentialsRefused)));
         assert!(failure.words.contains("wrong password") && failure.words.contains("createUser("));
         let plain = Problem {
             subject: START_DATA_NODE.name.to_owned(),
             ..problem(Code::RightMissing, "it is no administrator")
         };
-        let failure = evaluate_credentials(&one, &tried(&["ctl1"], &[plain]), &mut person).unwrap();
+        let failure =
+            evaluate_credentials(&one, &tried(&["ctl1"], &[plain]), &mut prompter).unwrap();
         assert!(failure.words.contains("deleteUser(\"grayfin\")"), "{}", failure.words);
         assert!(
             !recreate_admin_instructions("ann").contains("deleteUser"),

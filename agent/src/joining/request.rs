@@ -71,7 +71,7 @@ impl JoinClient<'_> {
     pub(super) fn check_token_and_wait(
         &self,
         host: Option<&HostId>,
-        person: &mut impl Prompter,
+        prompter: &mut impl Prompter,
     ) -> Result<JoinAnswer, CliError> {
         let (end, mut told) = (Instant::now() + SEEN_WITHIN, false);
         loop {
@@ -81,7 +81,7 @@ impl JoinClient<'_> {
                 return Ok(answer);
             }
             if !std::mem::replace(&mut told, true) {
-                person.print(
+                prompter.print(
                     "Waiting a few seconds for other hosts to say which cluster they are part of.",
                 );
             }
@@ -160,7 +160,7 @@ fn firewall_hint(port: &str) -> String {
 pub(super) fn renew_certificate(
     places: &AgentDirs,
     asker: &JoinClient<'_>,
-    person: &mut impl Prompter,
+    prompter: &mut impl Prompter,
 ) -> Result<(), CliError> {
     let settings = load_config(&places.config)?;
     let (host, config) = (&settings.host, places.config.display());
@@ -194,7 +194,7 @@ pub(super) fn renew_certificate(
     let text = documents::read_text_file(&places.config).ok();
     let text = text.and_then(|text| replace_coordinators(&text, &coordinators));
     let given = (&answer, asking.key.as_str());
-    store_enrollment(&settings, FileTransaction::default(), given, text.as_deref(), person)
+    store_enrollment(&settings, FileTransaction::default(), given, text.as_deref(), prompter)
         .map_err(|failure| restart_after_failure(running, failure))?;
     crate::joining::start_service(places, &load_config(&places.config)?, asker.runtime)?;
     print(|out| {

@@ -284,10 +284,10 @@ fn whoever_forgets_sudo_on_a_host_that_has_joined_makes_no_second_host_agent() {
 fn without_root_one_reads_what_is_reduced_and_may_say_no() {
     // An empty answer means no: most of the time `sudo` was only forgotten.
     for answer in ["no", ""] {
-        let mut person = ScriptedPrompter::with_answers(&[answer]);
-        let refused = confirm_non_root(false, &mut person).unwrap_err();
+        let mut prompter = ScriptedPrompter::with_answers(&[answer]);
+        let refused = confirm_non_root(false, &mut prompter).unwrap_err();
         assert!(refused.words.contains("nothing was changed"), "{}", refused.words);
-        assert_eq!(person.heard[0], REDUCED);
+        assert_eq!(prompter.heard[0], REDUCED);
     }
     confirm_non_root(false, &mut ScriptedPrompter::with_answers(&["yes"])).unwrap();
     // Without a terminal it continues, and has said so.

@@ -43,19 +43,19 @@ pub struct UnpackOptions<'a> {
 /// `target`, parents first, and their BLAKE3 digests. Files are durable when this returns; after a failure the caller
 /// cleans up.
 fn unpack(
-    how: &UnpackOptions<'_>,
+    options: &UnpackOptions<'_>,
     package: &Path,
     target: &Path,
 ) -> Result<(Vec<TreeEntry>, Blake3BySha256), Error> {
     let metadata =
         std::fs::metadata(package).map_err(FilesError::with_context("inspect", package))?;
-    let mut archive = open_package(how.disk, package)?;
+    let mut archive = open_package(options.disk, package)?;
     let safe = archive.entries().to_vec();
     let mtime_ns = crate::files::mtime_nanos(&metadata);
     let attributes = |mode| Attributes {
         mode,
-        uid: how.owner.0,
-        gid: how.owner.1,
+        uid: options.owner.0,
+        gid: options.owner.1,
         mtime_ns,
         ..Attributes::default()
     };
@@ -63,7 +63,8 @@ fn unpack(
     let (mut entries, mut quick) = (Vec::new(), Blake3BySha256::new());
     for (folder, mode) in dirs_with_modes(&safe) {
         let path = join_relative(&top, &folder);
-        how.disk
+        options
+            .disk
             .create_dir(&path, FOLDER_MODE)
             .map_err(FilesError::with_context("create", &path))?;
         let path = encode_path(&join_relative(Path::new(TOP), &folder));
@@ -74,7 +75,8 @@ fn unpack(
         let name = encode_path(&Path::new(TOP).join(&entry.path));
         if let EntryKind::Link(target) = &entry.kind {
             let attributes = attributes(LINK_MODE);
-            how.disk
+            options
+                .disk
                 .create_with_attributes(
                     NewEntry::Link(target),
                     &path,
@@ -86,21 +88,23 @@ fn unpack(
             entries.push(TreeEntry { path: name, kind, attributes });
             continue;
         }
-        let file = how
+        let file = options
             .disk
             .create_file(&path, 0o600)
             .map_err(FilesError::with_context("create", &path))?;
         let mut hasher = Digests::default();
         archive.read::<Error>(entry, &mut |bytes| {
             hasher.update(bytes);
-            how.disk
+            options
+                .disk
                 .write_all(&file, &path, bytes)
                 .map_err(FilesError::with_context("write", &path))?;
-            Ok(how.control.advance(bytes.len() as u64)?)
+            Ok(options.control.advance(bytes.len() as u64)?)
         })?;
         let attributes = attributes(file_mode(entry));
-        apply_attributes(how.disk, &path, &attributes)?;
-        how.disk
+        apply_attributes(options.disk, &path, &attributes)?;
+        options
+            .disk
             .sync_file(&file, &path)
             .map_err(FilesError::with_context("make durable", &path))?;
         let (sha256, quicker) = hasher.finish();
@@ -110,10 +114,10 @@ fn unpack(
     }
     for entry in entries.iter().rev().filter(|e| e.kind == FileKind::Folder) {
         let path = entry.relative_path().map_or_else(|| target.to_path_buf(), |p| target.join(p));
-        apply_attributes(how.disk, &path, &entry.attributes)?;
-        how.disk.sync_dir(&path).map_err(FilesError::with_context("make durable", &path))?;
+        apply_attributes(options.disk, &path, &entry.attributes)?;
+        options.disk.sync_dir(&path).map_err(FilesError::with_context("make durable", &path))?;
     }
-    how.disk.sync_dir(target).map_err(FilesError::with_context("make durable", target))?;
+    options.disk.sync_dir(target).map_err(FilesError::with_context("make durable", target))?;
     Ok((entries, quick))
 }
 
@@ -286,7 +290,7 @@ impl StagedPackage {
 
     /// Unpacks a package whose SHA-256 was checked. What an interrupted attempt left is removed.
     pub fn create(
-        how: &UnpackOptions<'_>,
+        options: &UnpackOptions<'_>,
         package: &Path,
         sha256: &str,
         version: &DdbVersion,
@@ -295,30 +299,30 @@ impl StagedPackage {
         let mut partial = place.as_os_str().to_owned();
         partial.push(".partial");
         let partial = PathBuf::from(partial);
-        remove_tree(how.disk, &partial)?;
-        remove_tree(how.disk, place)?;
+        remove_tree(options.disk, &partial)?;
+        remove_tree(options.disk, place)?;
         let (StagedHeader { sha256, version, quick }, entries) = Self::unpack_with_manifest(
-            how, package, sha256, version, &partial,
+            options, package, sha256, version, &partial,
         )
         .inspect_err(|_| {
             // The most common cause is lack of disk space: free it immediately.
-            drop(remove_tree(how.disk, &partial));
+            drop(remove_tree(options.disk, &partial));
         })?;
-        rename_durably(how.disk, &partial, place)?;
+        rename_durably(options.disk, &partial, place)?;
         Ok(Self { root: place.to_path_buf(), version, sha256, entries, quick })
     }
 
     fn unpack_with_manifest(
-        how: &UnpackOptions<'_>,
+        options: &UnpackOptions<'_>,
         package: &Path,
         sha256: &str,
         version: &DdbVersion,
         partial: &Path,
     ) -> Result<(StagedHeader, Vec<TreeEntry>), Error> {
-        create_dir_durably(how.disk, partial, 0o755)?;
-        let (entries, quick) = unpack(how, package, partial)?;
+        create_dir_durably(options.disk, partial, 0o755)?;
+        let (entries, quick) = unpack(options, package, partial)?;
         let header = StagedHeader { sha256: sha256.to_owned(), version: version.clone(), quick };
-        write_manifest(how.disk, &partial.join(CONTENTS), &header, &entries)?;
+        write_manifest(options.disk, &partial.join(CONTENTS), &header, &entries)?;
         Ok((header, entries))
     }
 

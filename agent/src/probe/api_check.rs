@@ -115,10 +115,10 @@ impl ApiCheckOutcome {
 
 impl Prober {
     /// Probes everything as for a preflight, and waits for the chunk scan however long it takes.
-    pub async fn full_probe(&self, standing: AgentStatus) -> (HostFacts, ClusterFacts) {
+    pub async fn full_probe(&self, status: AgentStatus) -> (HostFacts, ClusterFacts) {
         let cluster = self.probe_cluster(true, None, self.0.options.scan, Duration::ZERO).await;
         let cluster = self.with_progress(cluster).await;
-        let host = self.host_facts(&ProbeDepth::Full { package: None }, standing).await;
+        let host = self.host_facts(&ProbeDepth::Full { package: None }, status).await;
         (host, cluster)
     }
 

@@ -109,7 +109,7 @@ pub trait FactSource: Send + Sync + 'static {
     fn host_facts(
         &self,
         cluster: &ClusterId,
-        standing: AgentStatus,
+        status: AgentStatus,
         package: Option<&str>,
     ) -> impl Future<Output = HostFacts> + Send;
     /// Probes the whole cluster, as its designated observer. Scans the chunks if requested, subject to its own rate
@@ -505,7 +505,7 @@ impl FactSource for Probers {
     async fn host_facts(
         &self,
         cluster: &ClusterId,
-        standing: AgentStatus,
+        status: AgentStatus,
         package: Option<&str>,
     ) -> HostFacts {
         let depth = match package {
@@ -513,7 +513,7 @@ impl FactSource for Probers {
             // An unreadable version names no package; the rest of a full look is still wanted.
             Some(version) => ProbeDepth::Full { package: version.parse().ok() },
         };
-        self.prober(cluster).host_facts(&depth, standing).await
+        self.prober(cluster).host_facts(&depth, status).await
     }
 
     async fn cluster_facts(

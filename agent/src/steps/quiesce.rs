@@ -393,9 +393,9 @@ async fn read_launch_specs(host: &HostSteps, ctx: &Context) -> Result<Vec<Launch
 }
 
 /// The environment goes into a file of its own that only root reads, and is removed with the lock.
-fn save_environment(host: &HostSteps, ctx: &Context, how: &LaunchSpec) -> Result<(), StepError> {
-    let path = environment_file(ctx, &how.spec.alias);
-    let bytes = serde_json::to_vec(&how.environment()).unwrap_or_default();
+fn save_environment(host: &HostSteps, ctx: &Context, spec: &LaunchSpec) -> Result<(), StepError> {
+    let path = environment_file(ctx, &spec.spec.alias);
+    let bytes = serde_json::to_vec(&spec.environment()).unwrap_or_default();
     write_durably(&*host.disk, &path, &bytes, 0o600)
         .map_err(|e| file_error(ctx, Code::FactUnknown, &e))
 }

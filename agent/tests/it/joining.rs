@@ -134,10 +134,10 @@ fn a_certificate_that_has_ended_is_told_before_anybody_refuses_it() {
     let site = Site::new();
     let host = HOST.parse().unwrap();
     let identity = Identity::HostAgent { host, generation: Generation(1) };
-    let terms =
+    let params =
         certificates::CertParams { identity: &identity, clusters: &[], life: Duration::ZERO };
     let out = site.path().join("pki/ended");
-    certificates::issue_with_params(&site.path().join("pki"), &terms, &out).unwrap();
+    certificates::issue_with_params(&site.path().join("pki"), &params, &out).unwrap();
     let own = site.files("agent");
     fs::copy(out.with_extension("pem"), &own.cert).unwrap();
     fs::copy(out.with_extension("key"), &own.key).unwrap();

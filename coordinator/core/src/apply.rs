@@ -85,12 +85,11 @@ impl Applier<'_> {
         match cmd {
             Cmd::Found { group, incarnation } => self.found_group(group, *incarnation),
             Cmd::Lease { coordinator, term } => self.record_lease(*coordinator, *term),
-            Cmd::Coordinators(wish) => {
-                self.run_idempotent(&wish.request_id, |applier| applier.apply_group_change(wish))
-            }
-            Cmd::Admission(wish) => self.apply_admission(wish),
-            Cmd::Package(wish) => {
-                self.run_idempotent(&wish.request_id, |applier| applier.apply_package(wish))
+            Cmd::Coordinators(request) => self
+                .run_idempotent(&request.request_id, |applier| applier.apply_group_change(request)),
+            Cmd::Admission(request) => self.apply_admission(request),
+            Cmd::Package(request) => {
+                self.run_idempotent(&request.request_id, |applier| applier.apply_package(request))
             }
             Cmd::Notice(act) => self.apply_notice(act),
             Cmd::Fleet(cmd) => self.apply_fleet_cmd(cmd),

@@ -22,8 +22,8 @@ fn join_refusal(why: impl Into<String>) -> Response {
     Response::refused(Code::JoinRefused, why)
 }
 
-fn lock_refusal(held: &HostLock) -> Response {
-    let HostLock { host, rollout, token, .. } = held;
+fn lock_refusal(lock: &HostLock) -> Response {
+    let HostLock { host, rollout, token, .. } = lock;
     let why = format!(
         "rollout `{rollout}` upgrades `{host}` now, under fencing token {token}: wait for its end (`grayfin rollout watch {rollout}`)"
     );
@@ -31,8 +31,8 @@ fn lock_refusal(held: &HostLock) -> Response {
 }
 
 impl Applier<'_> {
-    pub(crate) fn apply_admission(&mut self, wish: &Admission) -> Response {
-        match wish {
+    pub(crate) fn apply_admission(&mut self, request: &Admission) -> Response {
+        match request {
             Admission::Offer { id, secret, admits, until_ms, by } => {
                 self.evict_old_tokens();
                 if self.state.joining.tokens.len() >= TOKENS_KEPT {
@@ -240,27 +240,27 @@ impl Applier<'_> {
 }
 
 impl Applier<'_> {
-    pub(crate) fn apply_group_change(&mut self, wish: &GroupChangeRequest) -> Response {
+    pub(crate) fn apply_group_change(&mut self, request: &GroupChangeRequest) -> Response {
         let group = &mut self.state.coordinators;
-        match wish.what {
-            GroupAction::Add if group.removed.contains(&wish.id) => {
+        match request.what {
+            GroupAction::Add if group.removed.contains(&request.id) => {
                 return Response::refused(
                     Code::GroupChange,
                     format!(
                         "coordinator {} was removed, and an id is never given again: use another one",
-                        wish.id
+                        request.id
                     ),
                 );
             }
             GroupAction::Remove => {
-                group.removed.insert(wish.id);
+                group.removed.insert(request.id);
             }
             GroupAction::Revoke => {
-                let both = [&wish.certificate, &wish.holder];
+                let both = [&request.certificate, &request.holder];
                 group.revoked.extend(both.into_iter().filter(|it| !it.is_empty()).cloned());
                 // What a stolen certificate's holder reported about other ledgers proves nothing. The host's real agent
                 // reports it again.
-                let host = holder_host(&wish.holder);
+                let host = holder_host(&request.holder);
                 self.state.witnessed.retain(|_, word| Some(word.by.as_str()) != host);
             }
             GroupAction::Add | GroupAction::TransferLead => {}
@@ -271,21 +271,21 @@ impl Applier<'_> {
         }
         group.record(GroupChangeRecord {
             at_ms: self.at_ms,
-            by: wish.by.clone(),
+            by: request.by.clone(),
             signed_with: self.signed_with.clone(),
-            what: wish.what,
-            id: wish.id,
-            address: wish.address.clone(),
-            certificate: wish.certificate.clone(),
-            reason: wish.reason.clone(),
+            what: request.what,
+            id: request.id,
+            address: request.address.clone(),
+            certificate: request.certificate.clone(),
+            reason: request.reason.clone(),
         });
-        let action = if wish.what == GroupAction::Revoke {
-            format!("revoke certificate {}", wish.certificate)
+        let action = if request.what == GroupAction::Revoke {
+            format!("revoke certificate {}", request.certificate)
         } else {
-            format!("coordinator {} {}", wish.what, wish.id)
+            format!("coordinator {} {}", request.what, request.id)
         };
-        let body = EventBody::Operator { action, reason: wish.reason.clone() };
-        self.broadcast_action(&wish.by, &body);
+        let body = EventBody::Operator { action, reason: request.reason.clone() };
+        self.broadcast_action(&request.by, &body);
         Response::Done
     }
 }

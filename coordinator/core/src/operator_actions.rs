@@ -229,16 +229,16 @@ pub fn unknown_lock_remedy(cluster: &ClusterId, host: &HostId) -> String {
 }
 
 /// Returns the command that breaks a lock.
-pub(crate) fn break_command(state: &State, held: &HostLock) -> String {
-    let rollout = state.rollouts.get(&held.rollout);
+pub(crate) fn break_command(state: &State, lock: &HostLock) -> String {
+    let rollout = state.rollouts.get(&lock.rollout);
     rollout.map_or_else(
         || "grayfin lock show".to_owned(),
-        |it| format_break_command(&it.cluster, held),
+        |it| format_break_command(&it.cluster, lock),
     )
 }
 
-fn format_break_command(cluster: &ClusterId, held: &HostLock) -> String {
-    format!("grayfin lock break {cluster} --token {}", held.token)
+fn format_break_command(cluster: &ClusterId, lock: &HostLock) -> String {
+    format!("grayfin lock break {cluster} --token {}", lock.token)
 }
 
 /// Returns why a host's agent is read-only, and how to recover the host (S8); `None` if it may work. `held` means that

@@ -89,21 +89,23 @@ pub(crate) fn incoming_package(input: &GateInput<'_>) -> Option<Package> {
 const ADDED_MAX: usize = 50;
 
 impl Applier<'_> {
-    pub(crate) fn apply_package(&mut self, wish: &PackageRequest) -> Response {
-        let file = &wish.file;
-        let (word, done) = match &wish.what {
-            PackageAction::Add { sha256, bytes } => ("add", self.add_package(wish, sha256, *bytes)),
+    pub(crate) fn apply_package(&mut self, request: &PackageRequest) -> Response {
+        let file = &request.file;
+        let (word, done) = match &request.what {
+            PackageAction::Add { sha256, bytes } => {
+                ("add", self.add_package(request, sha256, *bytes))
+            }
             PackageAction::Remove => ("remove", self.remove_package(file)),
         };
         if done == Response::Done {
-            let (action, reason) = (format!("package {word} {file}"), wish.reason.clone());
-            self.broadcast_action(&wish.by, &EventBody::Operator { action, reason });
+            let (action, reason) = (format!("package {word} {file}"), request.reason.clone());
+            self.broadcast_action(&request.by, &EventBody::Operator { action, reason });
         }
         done
     }
 
-    fn add_package(&mut self, wish: &PackageRequest, sha256: &str, bytes: u64) -> Response {
-        let file = &wish.file;
+    fn add_package(&mut self, request: &PackageRequest, sha256: &str, bytes: u64) -> Response {
+        let file = &request.file;
         if parse_name(file).is_none() {
             return Response::refused(Code::BadRequest, format!("`{file}` is no package's name"));
         }
@@ -127,7 +129,7 @@ impl Applier<'_> {
                 ),
             );
         }
-        let (sha256, by, at_ms) = (sha256.to_owned(), wish.by.clone(), self.at_ms);
+        let (sha256, by, at_ms) = (sha256.to_owned(), request.by.clone(), self.at_ms);
         self.state.packages.insert(file.clone(), PackageRecord { sha256, bytes, by, at_ms });
         Response::Done
     }

@@ -101,7 +101,7 @@ pub fn permit(state: &State, view: &View, ask: &Request, now_ms: u64) -> Permit 
 fn evaluate(
     state: &State,
     view: &View,
-    held: &HostLock,
+    lock: &HostLock,
     rollout: &Rollout,
     ask: &Request,
     now_ms: u64,
@@ -128,7 +128,7 @@ fn evaluate(
         }
     }
     let mut input =
-        GateInput::for_rollout(state, view, rollout, GatePhase::Permit, Some(&held.host), now_ms);
+        GateInput::for_rollout(state, view, rollout, GatePhase::Permit, Some(&lock.host), now_ms);
     let own = match input.nodes_of(&ask.host) {
         Ok(own) => own,
         Err(why) => return vec![why],
@@ -159,13 +159,13 @@ fn evaluate(
     let mut against = gates::failures(&gates::evaluate_all(&input));
     against.extend(turns::unrenewed_reason(view, rollout, now_ms));
     if begins && !mutant_active("promise-gone-with-ledger") {
-        against.extend(lost_promises(state, held));
+        against.extend(lost_promises(state, lock));
     }
     // Since the grant, a controller may have restarted, or the settings may have been dropped because the host was left
     // alone and is being retried.
     let again = run.is_some_and(|run| run.last_go.as_ref().is_none_or(|last| !last.allowed));
     if (begins || again) && !mutant_active("settings-before-stop") {
-        against.extend(missing_protection(state, view, rollout, held.token, now_ms));
+        against.extend(missing_protection(state, view, rollout, lock.token, now_ms));
     }
     against
 }
@@ -189,8 +189,8 @@ fn follows_data_nodes(
 
 /// A host agent that lost its ledger has forgotten its promise (S2). It could obey another copy of these
 /// coordinators.
-pub(crate) fn lost_promises(state: &State, held: &HostLock) -> Vec<Reason> {
-    let mut promised = locks::required_promises(state, &held.host, &held.covers);
+pub(crate) fn lost_promises(state: &State, lock: &HostLock) -> Vec<Reason> {
+    let mut promised = locks::required_promises(state, &lock.host, &lock.covers);
     // A host may have promised for several clusters.
     promised.dedup_by(|(one, _), (next, _)| one == next);
     let lost = promised.iter();

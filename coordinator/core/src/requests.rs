@@ -38,15 +38,18 @@ pub fn digest(command: &Cmd, hasher: Hasher<'_>) -> String {
             return json_digest((asked, &control.rollout, host, facts, resume), hasher);
         }
         json_digest((asked, &control.rollout, &control.action), hasher)
-    } else if let Cmd::Coordinators(wish) = command {
-        if wish.what == GroupAction::TransferLead {
+    } else if let Cmd::Coordinators(request) = command {
+        if request.what == GroupAction::TransferLead {
             return transfer_digest(hasher);
         }
-        json_digest((wish.what, wish.id, &wish.address, &wish.certificate, &wish.holder), hasher)
-    } else if let Cmd::Package(wish) = command {
-        json_digest((&wish.what, &wish.file), hasher)
-    } else if let Cmd::Fleet(FleetCmd::Wish(wish)) = command {
-        json_digest((&wish.act, &wish.reason), hasher)
+        json_digest(
+            (request.what, request.id, &request.address, &request.certificate, &request.holder),
+            hasher,
+        )
+    } else if let Cmd::Package(request) = command {
+        json_digest((&request.what, &request.file), hasher)
+    } else if let Cmd::Fleet(FleetCmd::Wish(request)) = command {
+        json_digest((&request.act, &request.reason), hasher)
     } else {
         String::new()
     }

@@ -467,7 +467,7 @@ impl Applier<'_> {
             run.record_sequence(state);
             return;
         }
-        let wish = run.on_reported(state);
+        let request = run.on_reported(state);
         match state {
             SequenceState::Up if mutant_active("close-before-release") => {
                 run.on_close_ordered(Some(CloseAs::Done));
@@ -481,7 +481,7 @@ impl Applier<'_> {
             }
             SequenceState::Refused { code, message, .. }
             | SequenceState::Undone { code, message, .. }
-            | SequenceState::Failed { code, message, .. } => match wish {
+            | SequenceState::Failed { code, message, .. } => match request {
                 Some(PendingHostAction::Close(close_as)) => {
                     self.order_close(rollout, host, close_as);
                 }

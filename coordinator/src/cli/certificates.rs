@@ -76,8 +76,9 @@ pub(crate) fn run(pki: &PkiCommand, output: Output) -> Result<Exit, Error> {
             let identity = subject_identity(party)?;
             let life = Duration::from_secs(u64::from(*days) * 24 * 60 * 60);
             let clusters = subject_clusters(party);
-            let terms = certificates::CertParams { identity: &identity, clusters: &clusters, life };
-            certificates::issue_with_params(dir, &terms, out).map_err(failed)?;
+            let params =
+                certificates::CertParams { identity: &identity, clusters: &clusters, life };
+            certificates::issue_with_params(dir, &params, out).map_err(failed)?;
             let text = format!("made `{0}.pem` and `{0}.key` for {identity}\n", out.display());
             output.print_json_or_text(
                 &json!({ "identity": identity.to_string(), "out": out }),

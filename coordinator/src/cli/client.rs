@@ -191,15 +191,15 @@ impl Client {
 
     /// Returns a warning if the caller's own certificate expires soon, or has expired.
     pub(crate) fn expiry_warning(&self) -> Option<String> {
-        let (life, now_ms) = (self.files.validity().ok()?, system_ms());
-        let how = if life.until_ms <= now_ms {
+        let (validity, now_ms) = (self.files.validity().ok()?, system_ms());
+        let how = if validity.until_ms <= now_ms {
             "has expired".to_owned()
         } else {
-            format!("expires in {} days", life.days_left(now_ms))
+            format!("expires in {} days", validity.days_left(now_ms))
         };
         let (code, file) = (Code::CertificateEnds, self.files.cert.display());
         let text = format!("{code}: your certificate `{file}` {how}; {RENEW}");
-        life.is_renewal_due(now_ms).then_some(text)
+        validity.is_renewal_due(now_ms).then_some(text)
     }
 
     /// Calls the leader, with a timeout for each attempt, and retries until there is a response.

@@ -39,7 +39,7 @@ pub(crate) async fn run(
         FleetCommand::Apply(asked) => windows::apply(client, asked, output).await,
         FleetCommand::Show => windows::show(client, output).await,
         FleetCommand::Plan(asked) => plan(client, asked, output).await,
-        FleetCommand::Start { asked, how } => start(client, asked, how, output).await,
+        FleetCommand::Start { asked, start_args } => start(client, asked, start_args, output).await,
         FleetCommand::Status(which) => status(client, which, output).await,
         FleetCommand::Report(which) => report(client, which, output).await,
         FleetCommand::Watch(which) => watch(client, which.id.as_ref(), output).await,
@@ -81,7 +81,7 @@ pub(crate) enum FleetCommand {
         #[command(flatten)]
         asked: FleetPlanArgs,
         #[command(flatten)]
-        how: StartArgs,
+        start_args: StartArgs,
     },
     /// Show how far each wave is, and why it waits
     Status(CampaignArg),
@@ -154,8 +154,8 @@ impl FleetPlanArgs {
 const PLAN_MAX: Duration = Duration::from_mins(15);
 
 /// `fleet plan`.
-async fn plan(client: &Client, asked: &FleetPlanArgs, output: Output) -> Result<Exit, Error> {
-    let plan = fetch_plan(client, &asked.to_request(), output).await?;
+async fn plan(client: &Client, args: &FleetPlanArgs, output: Output) -> Result<Exit, Error> {
+    let plan = fetch_plan(client, &args.to_request(), output).await?;
     output.print_view(&plan, |width| fleet_view::render_plan(&plan, &TimeZone::system(), width))?;
     let blocked = cluster_readiness(&plan).any(|it| it == Readiness::Blocked);
     Ok(if plan.ready && !blocked { Exit::Done } else { Exit::Refused })
@@ -185,19 +185,19 @@ fn cluster_readiness(plan: &FleetPlan) -> impl Iterator<Item = Readiness> {
 /// `fleet start`: shows the plan, prompts, starts, and watches if requested.
 async fn start(
     client: &Client,
-    asked: &FleetPlanArgs,
-    how: &StartArgs,
+    args: &FleetPlanArgs,
+    start_args: &StartArgs,
     output: Output,
 ) -> Result<Exit, Error> {
-    if !how.yes && !output.is_interactive() {
+    if !start_args.yes && !output.is_interactive() {
         let hint = "add `--yes` to start without a question; `grayfin fleet plan` shows the plan";
         return Err(Error::no_terminal(hint));
     }
-    let mut request = asked.to_request();
+    let mut request = args.to_request();
     let failed = |code, why: String| {
-        Error::refused(code, format!("no fleet rollout to {} was started", asked.to)).cause(why)
+        Error::refused(code, format!("no fleet rollout to {} was started", args.to)).cause(why)
     };
-    if !how.yes {
+    if !start_args.yes {
         // A user who can be prompted need not know the option.
         let given = std::mem::replace(&mut request.terms.accept_proof, true);
         let plan = fetch_plan(client, &request, output).await?;
@@ -220,7 +220,7 @@ async fn start(
         }
     }
     let start = CampaignStart {
-        request_id: how.request_id.clone().unwrap_or_else(new_request_id),
+        request_id: start_args.request_id.clone().unwrap_or_else(new_request_id),
         request: Some(to_document(&request)),
     };
     let started = client
@@ -231,7 +231,7 @@ async fn start(
         return Err(failed(code, started.why));
     };
     output.print_json_or_text(&json!({ "id": id }), || format!("fleet rollout {id} started\n"))?;
-    if how.watch {
+    if start_args.watch {
         return watch(client, Some(&id), output).await;
     }
     output.print_note("`grayfin fleet watch` shows how it goes.");
@@ -252,13 +252,13 @@ async fn fetch_status(client: &Client, id: Option<&CampaignId>) -> Result<Campai
 async fn status(client: &Client, which: &CampaignArg, output: Output) -> Result<Exit, Error> {
     let status = fetch_status(client, which.id.as_ref()).await?;
     output.print_view(&status, |width| {
-        let frame = FleetLayout {
+        let layout = FleetLayout {
             width,
             rows_each: fleet_view::ROWS_EACH,
             later_ms: 0,
             zone: TimeZone::system(),
         };
-        fleet_view::render_status(&status, &frame)
+        fleet_view::render_status(&status, &layout)
     })?;
     Ok(Exit::Done)
 }

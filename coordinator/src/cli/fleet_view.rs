@@ -335,17 +335,17 @@ pub(crate) const ROWS_EACH: usize = 4;
 const SAME: &str = "for the same reason";
 
 /// Renders a fleet rollout: first what is happening or why nothing is, then each wave.
-pub(crate) fn render_status(status: &CampaignStatus, frame: &FleetLayout) -> Text {
-    let (mut out, width) = (Text::default(), frame.width.min(WIDTH));
+pub(crate) fn render_status(status: &CampaignStatus, layout: &FleetLayout) -> Text {
+    let (mut out, width) = (Text::default(), layout.width.min(WIDTH));
     out.paragraph(campaign_tone(status.state), "", &append_code(&status.text, status.code), width);
     if let Some(who) = status.who.filter(|_| !status.remedy.is_empty()) {
         out.paragraph(Tone::Plain, &format!("  {}: ", who.describe()), &status.remedy, width);
     }
-    let now_ms = status.at_ms.saturating_add(frame.later_ms);
+    let now_ms = status.at_ms.saturating_add(layout.later_ms);
     let took = status.ended_ms.unwrap_or(now_ms).saturating_sub(status.started_ms);
     let ends = status.ends_ms.filter(|_| !status.state.is_final());
     let ends = ends.map_or_else(String::new, |ms| {
-        format!(", done about {}", format_day_time(ms, &frame.zone))
+        format!(", done about {}", format_day_time(ms, &layout.zone))
     });
     let text = format!(
         "fleet rollout {} to {} by {}: {}{ends}",
@@ -365,7 +365,7 @@ pub(crate) fn render_status(status: &CampaignStatus, frame: &FleetLayout) -> Tex
         let groups = if all > ROWS_MAX {
             // The number of finished clusters is shown next to the wave.
             let left = clusters.filter(|(_, key)| key.state != ClusterState::Succeeded);
-            merge_groups(group_clusters(left), frame.rows_each)
+            merge_groups(group_clusters(left), layout.rows_each)
         } else {
             clusters.map(|(cluster, key)| ClusterGroup { key, clusters: vec![cluster] }).collect()
         };

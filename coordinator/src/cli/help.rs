@@ -79,13 +79,13 @@ struct HelpRequest {
     #[command(flatten)]
     _common: ConnectionArgs,
     #[command(flatten)]
-    wish: LanguageOption,
+    language_option: LanguageOption,
     words: Vec<String>,
 }
 
 /// Returns the topic of a `help` invocation, unless it is a command: the parser explains those.
 pub(crate) fn parse_topic(args: &[OsString]) -> Option<(String, LanguageOption)> {
-    let HelpRequest { wish, words, .. } = HelpRequest::try_parse_from(args).ok()?;
+    let HelpRequest { language_option, words, .. } = HelpRequest::try_parse_from(args).ok()?;
     let topic = match words.as_slice() {
         [verb, topic @ ..] if verb == "help" => topic.join("-").replace(' ', "-"),
         _ => return None,
@@ -93,7 +93,7 @@ pub(crate) fn parse_topic(args: &[OsString]) -> Option<(String, LanguageOption)>
     let is_code = topic.get(..2).is_some_and(|start| start.eq_ignore_ascii_case("GF"));
     // Some have the name of a command: `assess.md` is the page, `assess` the command.
     let is_command = Cli::command().find_subcommand(&topic).is_some();
-    (is_code || !is_command && has_page(&topic)).then_some((topic, wish))
+    (is_code || !is_command && has_page(&topic)).then_some((topic, language_option))
 }
 
 /// Returns whether there is a page for a topic from [`parse_topic`].

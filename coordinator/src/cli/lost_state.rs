@@ -31,7 +31,7 @@ pub(crate) enum LockCommand {
         #[arg(long)]
         token: u64,
         #[command(flatten)]
-        sure: ConfirmationArgs,
+        confirmation: ConfirmationArgs,
     },
     /// `host declare-dead`, as it was called at first
     #[command(hide = true)]
@@ -47,7 +47,7 @@ pub(crate) enum HostCommand {
         #[arg(value_name = "CLUSTER/HOST")]
         place: ClusterHost,
         #[command(flatten)]
-        sure: ConfirmationArgs,
+        confirmation: ConfirmationArgs,
     },
     /// Declare that a host has no power and does not come back, so that nobody waits for it. DANGER: if
     /// it still runs, two hosts can be down at once. To come back it needs a new certificate
@@ -71,7 +71,7 @@ pub(crate) struct DeclareDeadArgs {
     #[arg(long)]
     pub(crate) token: u64,
     #[command(flatten)]
-    sure: ConfirmationArgs,
+    confirmation: ConfirmationArgs,
 }
 
 /// Confirmation flags of destructive commands.
@@ -91,7 +91,7 @@ pub(crate) async fn break_lock(
     client: &Client,
     cluster: &ClusterId,
     token: u64,
-    sure: &ConfirmationArgs,
+    confirmation: &ConfirmationArgs,
     output: Output,
 ) -> Result<Exit, Error> {
     let locks = show::fetch_locks(client).await?;
@@ -126,13 +126,13 @@ pub(crate) async fn break_lock(
         host: host.to_string(),
         ..ControlRequest::default()
     };
-    confirm_and_send(client, request, sure, "break its lock", output).await
+    confirm_and_send(client, request, confirmation, "break its lock", output).await
 }
 
 /// Declares a host dead: shows what is known of it, warns, and requires a reason and the host's name.
 pub(crate) async fn declare_dead(
     client: &Client,
-    DeclareDeadArgs { host, token, sure }: &DeclareDeadArgs,
+    DeclareDeadArgs { host, token, confirmation }: &DeclareDeadArgs,
     output: Output,
 ) -> Result<Exit, Error> {
     show_host(client, host, output).await?;
@@ -145,7 +145,7 @@ pub(crate) async fn declare_dead(
         host: host.to_string(),
         ..ControlRequest::default()
     };
-    confirm_and_send(client, request, sure, "declare it dead", output).await
+    confirm_and_send(client, request, confirmation, "declare it dead", output).await
 }
 
 /// Readmits a host: shows what is known of it, explains the effect, and requires a reason and the host's name. The
@@ -153,7 +153,7 @@ pub(crate) async fn declare_dead(
 pub(crate) async fn readmit(
     client: &Client,
     place: &ClusterHost,
-    sure: &ConfirmationArgs,
+    confirmation: &ConfirmationArgs,
     output: Output,
 ) -> Result<Exit, Error> {
     let ClusterHost { cluster, host } = place;
@@ -167,7 +167,7 @@ pub(crate) async fn readmit(
         cluster: cluster.to_string(),
         ..ControlRequest::default()
     };
-    confirm_and_send(client, request, sure, "readmit it", output).await
+    confirm_and_send(client, request, confirmation, "readmit it", output).await
 }
 
 async fn show_host(client: &Client, host: &HostId, output: Output) -> Result<(), Error> {
@@ -185,11 +185,11 @@ async fn show_host(client: &Client, host: &HostId, output: Output) -> Result<(),
 async fn confirm_and_send(
     client: &Client,
     request: ControlRequest,
-    sure: &ConfirmationArgs,
+    confirmation: &ConfirmationArgs,
     what: &str,
     output: Output,
 ) -> Result<Exit, Error> {
-    let reason = confirm_host(sure, &request.host, what, output)?;
+    let reason = confirm_host(confirmation, &request.host, what, output)?;
     rollout::send_control(
         client,
         ControlRequest { request_id: new_request_id(), reason, ..request },
@@ -200,13 +200,13 @@ async fn confirm_and_send(
 
 /// Returns the reason, once the host's name was typed or given.
 fn confirm_host(
-    sure: &ConfirmationArgs,
+    confirmation: &ConfirmationArgs,
     host: &str,
     what: &str,
     output: Output,
 ) -> Result<String, Error> {
-    let mut reason = sure.reason.clone().unwrap_or_default();
-    if sure.confirm.is_none() && !output.is_interactive() {
+    let mut reason = confirmation.reason.clone().unwrap_or_default();
+    if confirmation.confirm.is_none() && !output.is_interactive() {
         let hint = format!("add `--confirm {host}` and `--reason` to do it without a question");
         return Err(Error::no_terminal(hint));
     }
@@ -216,7 +216,7 @@ fn confirm_host(
     if reason.trim().is_empty() {
         return Err(Error::usage(format!("to {what}, give a `--reason`")));
     }
-    let named = match &sure.confirm {
+    let named = match &confirmation.confirm {
         Some(named) => named.to_string(),
         None => output.prompt(&format!("Type `{host}` to {what}: "))?,
     };

@@ -49,9 +49,9 @@ use crate::config;
 pub fn main(args: impl IntoIterator<Item = OsString>, commit: &str) -> ExitCode {
     let args = join_canary(args);
     let json = args.iter().take_while(|arg| *arg != "--").any(|arg| arg == "--json");
-    if let Some((topic, wish)) = help::parse_topic(&args) {
+    if let Some((topic, language_option)) = help::parse_topic(&args) {
         if !json {
-            wish.apply();
+            language_option.apply();
         }
         return report_outcome(help::run(&topic, Output::new(json, false)), json);
     }
@@ -74,7 +74,7 @@ pub fn main(args: impl IntoIterator<Item = OsString>, commit: &str) -> ExitCode 
     let output = Output::new(cli.common.json, cli.common.quiet);
     // Documents, logs and what our own scripts read are in English.
     if !output.json && !matches!(cli.command, Command::Serve { .. } | Command::Relied { .. }) {
-        cli.wish.apply();
+        cli.language_option.apply();
     }
     warn_of_bare_numbers(&matches, output);
     grayfin_proto::certificate_files::install_provider();
@@ -269,21 +269,21 @@ async fn run_remote(client: &Client, cli: &Cli, output: Output) -> Result<Exit, 
             plan::preflight(client, asked, *verbose, output).await
         }
         Command::Plan { plan: asked, verbose } => plan::plan(client, asked, *verbose, output).await,
-        Command::Rollout(verb) => rollout::run(client, verb, cli.wish, output).await,
+        Command::Rollout(verb) => rollout::run(client, verb, cli.language_option, output).await,
         Command::Turn(asked) => turn::run(client, asked, output).await,
         Command::Hosts => show::hosts(client, output).await,
         Command::Lock(LockCommand::Show { cluster }) => {
             show::locks(client, cluster.as_ref(), output).await
         }
-        Command::Lock(LockCommand::Break { cluster, token, sure }) => {
-            lost_state::break_lock(client, cluster, *token, sure, output).await
+        Command::Lock(LockCommand::Break { cluster, token, confirmation }) => {
+            lost_state::break_lock(client, cluster, *token, confirmation, output).await
         }
         Command::Lock(LockCommand::Attest(dead))
         | Command::Host(HostCommand::DeclareDead(dead)) => {
             lost_state::declare_dead(client, dead, output).await
         }
-        Command::Host(HostCommand::Readmit { place, sure }) => {
-            lost_state::readmit(client, place, sure, output).await
+        Command::Host(HostCommand::Readmit { place, confirmation }) => {
+            lost_state::readmit(client, place, confirmation, output).await
         }
         Command::Host(HostCommand::Remove { host, reason }) => {
             joining::remove_host(client, host, reason, output).await
@@ -343,7 +343,7 @@ struct Cli {
     #[command(flatten)]
     common: ConnectionArgs,
     #[command(flatten)]
-    wish: LanguageOption,
+    language_option: LanguageOption,
     #[command(subcommand)]
     pub(crate) command: Command,
 }

@@ -41,11 +41,11 @@ const PLAN_MAX: Duration = Duration::from_secs(75);
 /// Checks whether a rollout could start now.
 pub(crate) async fn preflight(
     client: &Client,
-    asked: &PlanArgs,
+    args: &PlanArgs,
     verbose: bool,
     output: Output,
 ) -> Result<Exit, Error> {
-    let answer = fetch_plan(client, &asked.to_request(client, "preflight").await?, output).await?;
+    let answer = fetch_plan(client, &args.to_request(client, "preflight").await?, output).await?;
     output.print_view(&answer, |width| {
         let mut text = status_view::draw_preflight(&answer, verbose, width);
         append_assessment(&mut text, &answer, width);
@@ -57,11 +57,11 @@ pub(crate) async fn preflight(
 /// Shows what a rollout would do.
 pub(crate) async fn plan(
     client: &Client,
-    asked: &PlanArgs,
+    args: &PlanArgs,
     verbose: bool,
     output: Output,
 ) -> Result<Exit, Error> {
-    let answer = fetch_plan(client, &asked.to_request(client, "plan").await?, output).await?;
+    let answer = fetch_plan(client, &args.to_request(client, "plan").await?, output).await?;
     output.print_view(&answer, |width| draw_plan_response(&answer, verbose, width))?;
     Ok(plan_exit_code(&answer))
 }
@@ -83,18 +83,18 @@ pub(crate) struct StartArgs {
 /// Shows the plan, asks for confirmation, starts the rollout, and optionally watches it.
 pub(crate) async fn start(
     client: &Client,
-    asked: &PlanArgs,
-    how: &StartArgs,
+    args: &PlanArgs,
+    start_args: &StartArgs,
     until_halt: bool,
     output: Output,
 ) -> Result<Exit, Error> {
-    if !how.yes && !output.is_interactive() {
+    if !start_args.yes && !output.is_interactive() {
         let hint = "add `--yes` to start without a question; `grayfin plan` shows the plan first";
         return Err(Error::no_terminal(hint));
     }
-    let mut request = asked.to_request(client, "rollout start").await?;
+    let mut request = args.to_request(client, "rollout start").await?;
     let mut plan_hash = String::new();
-    if !how.yes {
+    if !start_args.yes {
         // An interactive user is prompted instead of having to know the option.
         let given = std::mem::replace(&mut request.accept_proof, true);
         let answer = fetch_plan(client, &request, output).await?;
@@ -118,7 +118,7 @@ pub(crate) async fn start(
         }
         plan_hash.clone_from(&plan.hash);
     }
-    let request_id = how.request_id.clone().unwrap_or_else(new_request_id);
+    let request_id = start_args.request_id.clone().unwrap_or_else(new_request_id);
     let started = tokio::select! {
         started = send_start(client, &request, request_id, plan_hash) => started?,
         () = watch::wait_for_interrupt() => {
@@ -135,7 +135,7 @@ pub(crate) async fn start(
     output.print_json_or_text(&json!({ "id": id, "plan_hash": hash }), || {
         format!("rollout {id} started\n")
     })?;
-    if how.watch {
+    if start_args.watch {
         return watch::run(client, Some(&id), None, until_halt, output).await;
     }
     output.print_note(&format!("`grayfin rollout watch {id}` shows its progress."));
@@ -213,7 +213,7 @@ fn plan_exit_code(answer: &PlanResponse) -> Exit {
 
 /// Builds the error for a rollout that was not started: from the findings that an operator must fix or, if there are
 /// none, from those that may clear automatically.
-pub(crate) fn not_started_error(asked: &PlanRequest, findings: &[Finding]) -> Error {
+pub(crate) fn not_started_error(request: &PlanRequest, findings: &[Finding]) -> Error {
     let against = |stop: bool| {
         findings
             .iter()
@@ -225,9 +225,9 @@ pub(crate) fn not_started_error(asked: &PlanRequest, findings: &[Finding]) -> Er
     let stops: Vec<_> = against(true).collect();
     let held = stops.is_empty();
     let reasons = if held { against(false).collect() } else { stops };
-    let message = match &asked.turn {
+    let message = match &request.turn {
         Some(turn) => format!("the {turn} has not come"),
-        None => format!("the upgrade of {} to {} was not started", asked.cluster, asked.target),
+        None => format!("the upgrade of {} to {} was not started", request.cluster, request.target),
     };
     let mut error = Error::from_reasons(message, &reasons);
     if held {
@@ -354,7 +354,7 @@ impl RolloutOptionArgs {
     }
 }
 
-fn build_request(asked: &PlanArgs, cluster: ClusterId) -> PlanRequest {
+fn build_request(args: &PlanArgs, cluster: ClusterId) -> PlanRequest {
     let RolloutOptions {
         accept_compat_risk,
         accept_proof,
@@ -363,24 +363,24 @@ fn build_request(asked: &PlanArgs, cluster: ClusterId) -> PlanRequest {
         soak_ms,
         recovery,
         allow_kill,
-    } = asked.terms.to_options();
+    } = args.terms.to_options();
     PlanRequest {
         cluster,
-        target: asked.to.clone(),
-        mode: match asked.mode {
+        target: args.to.clone(),
+        mode: match args.mode {
             None | Some(Mode::Native) => UpgradeMode::Native,
             Some(Mode::Script) => UpgradeMode::Script,
         },
-        mode_of_hosts: asked.mode.is_none(),
+        mode_of_hosts: args.mode.is_none(),
         accept_compat_risk,
         accept_proof,
         overrides,
-        accept_losses: asked.accept_loss.clone(),
+        accept_losses: args.accept_loss.clone(),
         canary,
         soak_ms,
         recovery,
         allow_kill,
-        pause_after: match asked.pause_after {
+        pause_after: match args.pause_after {
             PauseAfter::Never => plan::PauseAfter::Never,
             PauseAfter::First => plan::PauseAfter::First,
             PauseAfter::Each => plan::PauseAfter::Each,

@@ -22,7 +22,7 @@ pub(crate) enum RolloutCommand {
         #[command(flatten)]
         plan: PlanArgs,
         #[command(flatten)]
-        how: StartArgs,
+        start_args: StartArgs,
         /// With `--watch`: stop watching when it halts, also without a terminal
         #[arg(long, requires = "watch")]
         until_halt: bool,
@@ -124,12 +124,12 @@ pub(crate) struct RolloutActionArgs {
 pub(crate) async fn run(
     client: &Client,
     verb: &RolloutCommand,
-    wish: command_line::LanguageOption,
+    language_option: command_line::LanguageOption,
     output: Output,
 ) -> Result<Exit, Error> {
     match verb {
-        RolloutCommand::Start { plan: asked, how, until_halt } => {
-            plan::start(client, asked, how, *until_halt, output).await
+        RolloutCommand::Start { plan: asked, start_args, until_halt } => {
+            plan::start(client, asked, start_args, *until_halt, output).await
         }
         RolloutCommand::Watch { id, from, until_halt } => {
             watch::run(client, id.as_ref(), *from, *until_halt, output).await
@@ -137,7 +137,7 @@ pub(crate) async fn run(
         RolloutCommand::Status { id } => show::status(client, id.as_ref(), output).await,
         RolloutCommand::List { cluster } => show::list(client, cluster.as_ref(), output).await,
         RolloutCommand::Report { id, output: file } => {
-            web::report(client, id.as_ref(), file, wish.lang, output).await
+            web::report(client, id.as_ref(), file, language_option.lang, output).await
         }
         RolloutCommand::Pause(act) => {
             control_rollout(client, control_request(ControlAction::Pause, None), act, output).await

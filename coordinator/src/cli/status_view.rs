@@ -51,56 +51,56 @@ pub(crate) fn from_status(status: &RolloutStatus) -> StatusView {
     status.situation.clone().unwrap_or_else(|| fallback_status(status))
 }
 
-pub(crate) fn draw_rollout(status: &RolloutStatus, frame: StatusLayout) -> Text {
+pub(crate) fn draw_rollout(status: &RolloutStatus, layout: StatusLayout) -> Text {
     let now = &from_status(status);
-    let frame = StatusLayout { width: frame.width.min(WIDTH), ..frame };
-    let now_ms = now.at_ms.saturating_add(frame.later_ms);
+    let layout = StatusLayout { width: layout.width.min(WIDTH), ..layout };
+    let now_ms = now.at_ms.saturating_add(layout.later_ms);
     let mut out = Text::default();
     let title = format!("{}: {}", rollout_title(status), now.now);
-    out.paragraph(title_tone(status, now), "", &title, frame.width);
+    out.paragraph(title_tone(status, now), "", &title, layout.width);
     let took = format_duration(status.ended_ms.unwrap_or(now_ms).saturating_sub(status.started_ms));
-    let left = now.left.as_ref().map(|left| left.ms.saturating_sub(frame.later_ms));
+    let left = now.left.as_ref().map(|left| left.ms.saturating_sub(layout.later_ms));
     let left = left.map_or_else(String::new, |ms| format!(", about {} left", format_estimate(ms)));
     let begun = format!("rollout {} by {}: {took}{left}", status.id, status.by);
-    out.paragraph(Tone::Plain, "", &begun, frame.width);
+    out.paragraph(Tone::Plain, "", &begun, layout.width);
     if let Some(lasts) = describe_elapsed(now, now_ms) {
         out.line(Tone::Plain, lasts);
     }
     if status.stale {
         let text = "This may be old: the leading coordinator does not answer.";
-        out.paragraph(Tone::Wait, "", text, frame.width);
+        out.paragraph(Tone::Wait, "", text, layout.width);
     }
     out.blank_line();
-    draw_host_table(&mut out, now, now_ms, frame);
+    draw_host_table(&mut out, now, now_ms, layout);
     // On a small terminal this goes before any host does.
-    if frame.hosts_max == usize::MAX {
-        draw_comparison(&mut out, now, frame.width);
+    if layout.hosts_max == usize::MAX {
+        draw_comparison(&mut out, now, layout.width);
     }
     let is_halted = now.standing == RolloutHealth::Halted;
     let mut against = now.waits.clone();
     if is_halted {
         // This output is final. An on-call operator reads its last lines: whether writes continue, what is wrong, and
         // what to do first.
-        draw_actions(&mut out, now, frame);
+        draw_actions(&mut out, now, layout);
         out.blank_line();
         against.reverse();
     }
-    out.paragraph(Tone::Plain, "canary: ", &now.canary, frame.width);
+    out.paragraph(Tone::Plain, "canary: ", &now.canary, layout.width);
     let waited_ms = status.waiting_since_ms.map_or(0, |since| now_ms.saturating_sub(since));
     draw_waits(
         &mut out,
         &against,
-        StatusLayout { full: frame.full || waited_ms >= LONG_MS, ..frame },
+        StatusLayout { full: layout.full || waited_ms >= LONG_MS, ..layout },
     );
-    draw_failed_notifications(&mut out, now, frame.width);
+    draw_failed_notifications(&mut out, now, layout.width);
     if !is_halted
-        && (frame.full || !matches!(now.standing, RolloutHealth::Works | RolloutHealth::Waits))
+        && (layout.full || !matches!(now.standing, RolloutHealth::Works | RolloutHealth::Waits))
     {
-        draw_actions(&mut out, now, frame);
+        draw_actions(&mut out, now, layout);
     }
     if status.situation.is_none() {
         out.blank_line();
-        out.paragraph(Tone::Faint, "", &fallback_note(&status.id), frame.width);
+        out.paragraph(Tone::Faint, "", &fallback_note(&status.id), layout.width);
     }
     out
 }
@@ -131,8 +131,8 @@ pub(super) fn describe_elapsed(now: &StatusView, now_ms: u64) -> Option<String> 
     Some(format!("{label} {}{limit}", format_duration(now_ms.saturating_sub(since_ms))))
 }
 
-fn draw_host_table(out: &mut Text, now: &StatusView, now_ms: u64, frame: StatusLayout) {
-    let (shown, hidden) = visible_hosts(&now.hosts, frame.hosts_max);
+fn draw_host_table(out: &mut Text, now: &StatusView, now_ms: u64, layout: StatusLayout) {
+    let (shown, hidden) = visible_hosts(&now.hosts, layout.hosts_max);
     let timed = shown.iter().any(|host| host.left_ms.is_some());
     // Padding keeps the columns stable while their contents change.
     let step = format!("{:<STEP_WIDTH$}", "STEP");
@@ -142,14 +142,14 @@ fn draw_host_table(out: &mut Text, now: &StatusView, now_ms: u64, frame: StatusL
         let time = host.started_ms.map_or_else(String::new, |started| {
             format_duration(host.ended_ms.unwrap_or(now_ms).saturating_sub(started))
         });
-        let later_ms = if host.group == HostGroup::InTurn { frame.later_ms } else { 0 };
+        let later_ms = if host.group == HostGroup::InTurn { layout.later_ms } else { 0 };
         let left = host.left_ms.map_or_else(String::new, |ms| {
             format!("about {}", format_estimate(ms.saturating_sub(later_ms)))
         });
         host_row(host_tone(host), [&name, &host.step, &time, &left], timed)
     }));
     if !now.hosts.is_empty() {
-        out.table(&rows, 1, frame.width);
+        out.table(&rows, 1, layout.width);
     }
     if !hidden.is_empty() {
         out.line(Tone::Faint, hidden);
@@ -160,7 +160,7 @@ fn draw_host_table(out: &mut Text, now: &StatusView, now_ms: u64, frame: StatusL
         let is_shown = shown.iter().any(|host| host.leads);
         let name = if is_shown { "*" } else { host.host.as_str() };
         let text = format!("{name} has the leading DolphinDB controller, {leader}");
-        out.paragraph(Tone::Plain, "", &text, frame.width);
+        out.paragraph(Tone::Plain, "", &text, layout.width);
     }
 }
 
@@ -245,17 +245,17 @@ const fn responsible_label(who: Responsible) -> &'static str {
 }
 
 /// Draws what blocks progress, and who can clear it.
-pub(super) fn draw_waits(out: &mut Text, waits: &[Wait], frame: StatusLayout) {
+pub(super) fn draw_waits(out: &mut Text, waits: &[Wait], layout: StatusLayout) {
     if !waits.is_empty() {
         out.blank_line();
     }
     for wait in waits {
         let itself = wait.who == Responsible::Itself;
         let tone = if itself { Tone::Wait } else { Tone::Bad };
-        out.paragraph(tone, "", &format!("{} ({})", wait.text, wait.code), frame.width);
-        if !wait.remedy.is_empty() && (frame.full || !itself) {
+        out.paragraph(tone, "", &format!("{} ({})", wait.text, wait.code), layout.width);
+        if !wait.remedy.is_empty() && (layout.full || !itself) {
             let label = format!("  {}: ", responsible_label(wait.who));
-            out.paragraph(Tone::Plain, &label, &wait.remedy, frame.width);
+            out.paragraph(Tone::Plain, &label, &wait.remedy, layout.width);
         }
     }
 }
@@ -271,9 +271,9 @@ pub(super) fn draw_failed_notifications(out: &mut Text, now: &StatusView, width:
 }
 
 /// Draws the available actions. The live view omits the `watch` command.
-pub(super) fn draw_actions(out: &mut Text, now: &StatusView, frame: StatusLayout) {
+pub(super) fn draw_actions(out: &mut Text, now: &StatusView, layout: StatusLayout) {
     let mut rows = vec![TableRow::new(Tone::Title, ["YOU CAN", ""])];
-    let watches = |command: &str| !frame.full && command.starts_with("grayfin rollout watch ");
+    let watches = |command: &str| !layout.full && command.starts_with("grayfin rollout watch ");
     for action in now.actions.iter().filter(|action| !watches(&action.command)) {
         rows.push(TableRow::new(Tone::Plain, [&format!("  {}", action.command), &action.effect]));
     }
@@ -283,7 +283,7 @@ pub(super) fn draw_actions(out: &mut Text, now: &StatusView, frame: StatusLayout
     }
     if rows.len() > 1 {
         out.blank_line();
-        out.table(&rows, 1, frame.width);
+        out.table(&rows, 1, layout.width);
     }
 }
 

@@ -81,13 +81,13 @@ struct TurnContext<'a> {
 }
 
 /// Takes the turn, runs the command, and releases the turn if the command has provably finished.
-pub(crate) async fn run(client: &Client, asked: &TurnArgs, output: Output) -> Result<Exit, Error> {
-    let Some((program, arguments)) = asked.command.split_first() else {
-        return end_turn(client, &asked.host, output).await;
+pub(crate) async fn run(client: &Client, args: &TurnArgs, output: Output) -> Result<Exit, Error> {
+    let Some((program, arguments)) = args.command.split_first() else {
+        return end_turn(client, &args.host, output).await;
     };
     let tool = Path::new(program).file_name().unwrap_or(program).to_string_lossy().into_owned();
     let turn =
-        MaintenanceTurn { host: asked.host.clone(), tool, boot_id: boot_id().ok(), renews: true };
+        MaintenanceTurn { host: args.host.clone(), tool, boot_id: boot_id().ok(), renews: true };
     let hosts = show::fetch_hosts(client).await?;
     // Any of its clusters: the coordinators lock and check all that the host serves.
     let line = hosts.iter().find(|line| line.host == turn.host);
@@ -101,11 +101,11 @@ pub(crate) async fn run(client: &Client, asked: &TurnArgs, output: Output) -> Re
     print_command_location(&hosts, &turn, output);
     let request = PlanRequest {
         turn: Some(turn.clone()),
-        overrides: asked.overrides.iter().map(|it| (it.gate.clone(), it.reason.clone())).collect(),
+        overrides: args.overrides.iter().map(|it| (it.gate.clone(), it.reason.clone())).collect(),
         ..PlanRequest::new(cluster.clone(), "")
     };
     let mut signals = Signals::new().map_err(|e| Error::from_chain(Exit::Internal, &e))?;
-    let until = Instant::now() + Duration::from_millis(asked.wait.ms);
+    let until = Instant::now() + Duration::from_millis(args.wait.ms);
     let mut taking = TurnContext { client, output, turn: &turn, until, said: None };
     let Some(id) = taking.request_turn(&request, &mut signals).await? else {
         return Ok(Exit::Interrupted);

@@ -456,9 +456,9 @@ impl WatchTarget for RolloutStatus {
 
     fn draw(&self, size: TerminalSize, silent: Duration) -> Text {
         let width = size.columns.saturating_sub(1);
-        let frame =
+        let layout =
             StatusLayout { width, hosts_max: usize::MAX, later_ms: millis(silent), full: false };
-        let whole = draw_rollout(self, frame);
+        let whole = draw_rollout(self, layout);
         if whole.height() <= size.rows {
             return whole;
         }
@@ -467,10 +467,10 @@ impl WatchTarget for RolloutStatus {
         // A host may take several lines.
         let mut fewer = (least..size.rows)
             .rev()
-            .map(|hosts_max| draw_rollout(self, StatusLayout { hosts_max, ..frame }));
+            .map(|hosts_max| draw_rollout(self, StatusLayout { hosts_max, ..layout }));
         let fits = fewer.find(|text| text.height() <= size.rows);
         fits.unwrap_or_else(|| {
-            let mut text = draw_rollout(self, StatusLayout { hosts_max: least, ..frame });
+            let mut text = draw_rollout(self, StatusLayout { hosts_max: least, ..layout });
             if !ends {
                 text.truncate(size.rows.saturating_sub(1));
                 text.line(Tone::Wait, format!("… `grayfin explain {}` says more", self.id));

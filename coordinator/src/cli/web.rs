@@ -59,10 +59,10 @@ pub(crate) async fn report(
 ) -> Result<Exit, Error> {
     let id = show::fetch_rollout(client, id).await?.id;
     let language = language.map(Language::code).unwrap_or_default().to_owned();
-    let wish = PageWish { path: format!("/report/{id}"), for_operator: false, language };
+    let language_option = PageWish { path: format!("/report/{id}"), for_operator: false, language };
     let call = async |channel| {
         let mut pages = WebClient::new(channel).max_decoding_message_size(MESSAGE_MAX);
-        pages.draw(wish.clone()).await.map_err(map_unimplemented)
+        pages.draw(language_option.clone()).await.map_err(map_unimplemented)
     };
     let page: Page = client.fetch_document("Page", DRAW_MAX, call).await?;
     if page.is_missing {

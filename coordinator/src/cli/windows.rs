@@ -88,16 +88,16 @@ pub(crate) struct ApplyArgs {
 /// `fleet apply`.
 pub(super) async fn apply(
     client: &Client,
-    asked: &ApplyArgs,
+    args: &ApplyArgs,
     output: Output,
 ) -> Result<Exit, Error> {
-    let file = &asked.file;
+    let file = &args.file;
     let (settings, of_file) =
         crate::fleet::file::read(file).map_err(|e| Error::from_chain(Exit::Usage, &e))?;
     let request = build_apply_request(file, &settings)?;
     let mut found = review::review(&settings, &fetch_overview(client).await?);
     found.warnings.splice(..0, of_file);
-    if asked.dry_run {
+    if args.dry_run {
         output.print_view(&found, |width| draw_changes(&found.changes, width))?;
         found.warnings.iter().for_each(|text| output.print_warning(text));
         return Ok(Exit::Done);
@@ -107,7 +107,7 @@ pub(super) async fn apply(
     others.iter().for_each(|change| output.print_note(&change.text));
     let warnings = removals.iter().map(|it| &it.text).chain(&found.warnings);
     warnings.for_each(|text| output.print_warning(text));
-    let must_ask = !removals.is_empty() && !asked.yes && output.is_interactive();
+    let must_ask = !removals.is_empty() && !args.yes && output.is_interactive();
     if must_ask && !output.confirm("This removes protection. Apply it?")? {
         return Err(Error { exit: Exit::Refused, ..Error::usage("nothing was changed") });
     }
@@ -183,7 +183,7 @@ pub(crate) async fn freeze(
             output.print_view(&shown.freezes, |width| draw_freeze_list(&shown, width))?;
         }
         FreezeCommand::Add { from, until, reason, select } => {
-            let wish = FreezeWish {
+            let request = FreezeWish {
                 request_id: new_request_id(),
                 end: 0,
                 from_ms: from.ms,
@@ -191,7 +191,7 @@ pub(crate) async fn freeze(
                 reason: reason.clone(),
                 select: select.to_string(),
             };
-            change_freeze(client, wish, "the freeze").await?;
+            change_freeze(client, request, "the freeze").await?;
             // The list shows the new freeze's number, and all other freezes in force.
             let shown = fetch_overview(client).await?;
             output.print_view(&shown.freezes, |width| draw_freeze_list(&shown, width))?;
@@ -202,13 +202,13 @@ pub(crate) async fn freeze(
             }
         }
         FreezeCommand::End { id, reason } => {
-            let wish = FreezeWish {
+            let request = FreezeWish {
                 request_id: new_request_id(),
                 end: *id,
                 reason: reason.clone(),
                 ..FreezeWish::default()
             };
-            change_freeze(client, wish, &format!("the end of freeze {id}")).await?;
+            change_freeze(client, request, &format!("the end of freeze {id}")).await?;
             let document = json!({ "freeze": id, "action": "end", "accepted": true });
             output.print_json_or_text(&document, || format!("Freeze {id} has ended.\n"))?;
         }
@@ -222,9 +222,11 @@ fn draw_freeze_list(shown: &FleetOverview, width: usize) -> Text {
     text
 }
 
-async fn change_freeze(client: &Client, wish: FreezeWish, what: &str) -> Result<(), Error> {
+async fn change_freeze(client: &Client, request: FreezeWish, what: &str) -> Result<(), Error> {
     let answer = client
-        .call(CONTROL_MAX, async |channel| fleet_client(channel).change_freeze(wish.clone()).await)
+        .call(CONTROL_MAX, async |channel| {
+            fleet_client(channel).change_freeze(request.clone()).await
+        })
         .await?;
     ensure_accepted(answer, format!("{what} was refused"))
 }

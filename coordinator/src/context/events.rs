@@ -33,7 +33,7 @@ struct Feed {
     rollout: RolloutId,
     kept: Mutex<EventBuffer>,
     /// Counts updates; its receivers are the subscribers.
-    news: watch::Sender<u64>,
+    last_seq: watch::Sender<u64>,
 }
 
 /// The newest events of a rollout, without gaps.
@@ -51,39 +51,38 @@ struct EventBuffer {
 #[derive(Debug)]
 pub(crate) struct EventSubscriber {
     feed: Arc<Feed>,
-    news: watch::Receiver<u64>,
+    last_seq: watch::Receiver<u64>,
 }
 
 impl Feeds {
     /// Subscribes to a rollout. The first subscriber spawns the shared reader task.
     pub(crate) fn subscribe(
         &self,
-        shared: &Arc<CoordinatorContext>,
+        ctx: &Arc<CoordinatorContext>,
         rollout: &RolloutId,
     ) -> EventSubscriber {
         let mut feeds = self.lock();
         if let Some(feed) = feeds.get(rollout) {
             return feed.subscribe();
         }
-        let last =
-            shared.store.state().rollouts.get(rollout).map_or(Seq(0), |known| known.last_seq);
+        let last = ctx.store.state().rollouts.get(rollout).map_or(Seq(0), |known| known.last_seq);
         let kept = u64::try_from(KEPT_MAX).unwrap_or(u64::MAX);
         let next = Seq(last.0.saturating_sub(kept)).next();
         let feed = Arc::new(Feed {
             rollout: rollout.clone(),
             kept: Mutex::new(EventBuffer::new(next)),
-            news: watch::channel(0).0,
+            last_seq: watch::channel(0).0,
         });
         feeds.insert(rollout.clone(), Arc::clone(&feed));
         let follower = feed.subscribe();
-        tokio::spawn(run_feed(Arc::clone(shared), feed));
+        tokio::spawn(run_feed(Arc::clone(ctx), feed));
         follower
     }
 
     /// Removes a feed that has no subscribers. Returns false if it still has some.
     fn remove_if_unused(&self, feed: &Feed) -> bool {
         let mut feeds = self.lock();
-        let nobody = feed.news.receiver_count() == 0;
+        let nobody = feed.last_seq.receiver_count() == 0;
         if nobody {
             feeds.remove(&feed.rollout);
         }
@@ -96,18 +95,18 @@ impl Feeds {
 }
 
 /// Reads new events for as long as the feed has subscribers.
-async fn run_feed(shared: Arc<CoordinatorContext>, feed: Arc<Feed>) {
-    let mut changes = shared.store.changes();
+async fn run_feed(ctx: Arc<CoordinatorContext>, feed: Arc<Feed>) {
+    let mut changes = ctx.store.changes();
     loop {
         changes.borrow_and_update();
-        if feed.read_new(shared.store.as_ref()) {
-            feed.news.send_modify(|count| *count = count.wrapping_add(1));
+        if feed.read_new(ctx.store.as_ref()) {
+            feed.last_seq.send_modify(|count| *count = count.wrapping_add(1));
         }
         tokio::select! {
             // The sender is part of the store, which is shared.
             _ = changes.changed() => {}
-            () = feed.news.closed() => {
-                if shared.feeds.remove_if_unused(&feed) {
+            () = feed.last_seq.closed() => {
+                if ctx.feeds.remove_if_unused(&feed) {
                     return;
                 }
             }
@@ -117,7 +116,7 @@ async fn run_feed(shared: Arc<CoordinatorContext>, feed: Arc<Feed>) {
 
 impl Feed {
     fn subscribe(self: &Arc<Self>) -> EventSubscriber {
-        EventSubscriber { feed: Arc::clone(self), news: self.news.subscribe() }
+        EventSubscriber { feed: Arc::clone(self), last_seq: self.last_seq.subscribe() }
     }
 
     fn lock(&self) -> MutexGuard<'_, EventBuffer> {
@@ -191,13 +190,13 @@ impl EventBuffer {
 impl EventSubscriber {
     /// Marks all updates so far as seen.
     pub(crate) fn mark_seen(&mut self) {
-        self.news.borrow_and_update();
+        self.last_seq.borrow_and_update();
     }
 
     /// Waits for an update that has not been seen.
     pub(crate) async fn changed(&mut self) {
         // The sender is part of the feed, so it cannot be gone.
-        drop(self.news.changed().await);
+        drop(self.last_seq.changed().await);
     }
 
     /// Returns events from a sequence number on, in order; empty if there are none yet.

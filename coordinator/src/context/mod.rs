@@ -55,7 +55,7 @@ pub struct CoordinatorContext {
     /// Held while a page or the metrics are rendered, so that any number of viewers use at most one processor.
     pub(crate) drawing: tokio::sync::Mutex<()>,
     /// The packages that were added.
-    pub shelf: Arc<PackageStore>,
+    pub package_store: Arc<PackageStore>,
     /// The term in which this coordinator drives: its leadership is confirmed and recorded.
     pub(crate) driving: watch::Sender<Option<Term>>,
     stopping: watch::Sender<bool>,
@@ -64,7 +64,7 @@ pub struct CoordinatorContext {
 impl CoordinatorContext {
     pub fn new(config: Config, store: Arc<dyn Store>) -> Arc<Self> {
         Arc::new(Self {
-            shelf: Arc::new(PackageStore::new(&config)),
+            package_store: Arc::new(PackageStore::new(&config)),
             agent_sessions: AgentSessions::new(config.host_agents_max),
             config,
             store,

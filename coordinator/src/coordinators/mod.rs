@@ -27,10 +27,10 @@ use crate::{
 };
 
 /// Fails unless this coordinator is the confirmed leader, and drives.
-pub(crate) async fn require_leader(shared: &CoordinatorContext) -> Result<(), Status> {
-    let Err(why) = confirm_leadership(shared).await else { return Ok(()) };
+pub(crate) async fn require_leader(ctx: &CoordinatorContext) -> Result<(), Status> {
+    let Err(why) = confirm_leadership(ctx).await else { return Ok(()) };
     if matches!(why, StoreRefusal::NoQuorum | StoreRefusal::NotLeader { leader: None })
-        && let Some(missing) = explain_no_leader(shared).await
+        && let Some(missing) = explain_no_leader(ctx).await
     {
         return Err(auth::status_with(Code::NoQuorum, tonic::Code::Unavailable, &missing));
     }
@@ -38,10 +38,10 @@ pub(crate) async fn require_leader(shared: &CoordinatorContext) -> Result<(), St
 }
 
 /// Confirms that this coordinator is the leader and drives.
-pub(crate) async fn confirm_leadership(shared: &CoordinatorContext) -> Result<(), StoreRefusal> {
-    shared.store.ensure_linearizable().await?;
+pub(crate) async fn confirm_leadership(ctx: &CoordinatorContext) -> Result<(), StoreRefusal> {
+    ctx.store.ensure_linearizable().await?;
     // A leader may not be ready yet: it drives only after its leadership was recorded.
-    if shared.is_driving() { Ok(()) } else { Err(StoreRefusal::NotLeader { leader: None }) }
+    if ctx.is_driving() { Ok(()) } else { Err(StoreRefusal::NotLeader { leader: None }) }
 }
 
 /// A change waits up to a minute for a new member to catch up, and then for two quorums.
@@ -51,21 +51,21 @@ pub(crate) const CHANGE_MAX: Duration = Duration::from_secs(90);
 const ADDRESS_MAX: usize = 4_096;
 
 /// Describes the group as this coordinator sees it.
-pub(crate) async fn describe_group(shared: &CoordinatorContext) -> CoordinatorsAnswer {
-    let members = shared.store.members();
+pub(crate) async fn describe_group(ctx: &CoordinatorContext) -> CoordinatorsAnswer {
+    let members = ctx.store.members();
     let (confirmed, reached) = tokio::join!(
-        shared.store.ensure_linearizable(),
-        probe_members(&shared.config.tls, shared.store.as_ref(), &members)
+        ctx.store.ensure_linearizable(),
+        probe_members(&ctx.config.tls, ctx.store.as_ref(), &members)
     );
-    let leadership = shared.leadership();
-    let state = shared.store.state();
+    let leadership = ctx.leadership();
+    let state = ctx.store.state();
     let line = |member: Member| {
         let found = reached.iter().find(|reached| reached.id == member.id);
         let silent = found.and_then(|reached| reached.silent.clone());
         let who = found.and_then(|reached| reached.who.as_ref());
         let (group, incarnation, diverged) = match who {
-            _ if member.id == shared.store.id() => {
-                (state.group.clone(), state.incarnation.0, shared.store.is_diverged())
+            _ if member.id == ctx.store.id() => {
+                (state.group.clone(), state.incarnation.0, ctx.store.is_diverged())
             }
             Some(who) => {
                 (who.group.clone(), who.incarnation.unwrap_or(0), is_diverged(&state, &member, who))
@@ -86,12 +86,11 @@ pub(crate) async fn describe_group(shared: &CoordinatorContext) -> CoordinatorsA
     };
     let coordinators: Vec<CoordinatorLine> = members.into_iter().map(line).collect();
     // A diverged coordinator starts no election, so it remembers its last leader forever.
-    let is_gone =
-        |one: &CoordinatorLine| one.diverged || !one.reached && shared.store.is_diverged();
+    let is_gone = |one: &CoordinatorLine| one.diverged || !one.reached && ctx.store.is_diverged();
     let leader = leadership.leader.map(|(id, _)| id);
     let leader = leader.filter(|id| !coordinators.iter().any(|one| one.id == *id && is_gone(one)));
     CoordinatorsAnswer {
-        answering: shared.store.id(),
+        answering: ctx.store.id(),
         leader: leader.unwrap_or(0),
         term: leadership.term.0,
         coordinators,
@@ -134,13 +133,13 @@ fn record_to_proto(act: &GroupChangeRecord) -> CoordinatorsAct {
 }
 
 /// Explains why there is no leader: which coordinators are unreachable, or diverged. `None` if no cause is found.
-async fn explain_no_leader(shared: &CoordinatorContext) -> Option<String> {
-    let voters: Vec<Member> = shared.store.members().into_iter().filter(|m| m.voter).collect();
+async fn explain_no_leader(ctx: &CoordinatorContext) -> Option<String> {
+    let voters: Vec<Member> = ctx.store.members().into_iter().filter(|m| m.voter).collect();
     if voters.len() < 2 {
         return None;
     }
-    let reached = probe_members(&shared.config.tls, shared.store.as_ref(), &voters).await;
-    let diverged = diverged_members(&shared.store.state(), &voters, &reached);
+    let reached = probe_members(&ctx.config.tls, ctx.store.as_ref(), &voters).await;
+    let diverged = diverged_members(&ctx.store.state(), &voters, &reached);
     let silent: Vec<String> = reached
         .into_iter()
         .filter_map(|reached| {
@@ -164,26 +163,26 @@ async fn explain_no_leader(shared: &CoordinatorContext) -> Option<String> {
 
 /// Changes the group in steps; a retry resumes where the first attempt stopped.
 pub(crate) async fn change_group(
-    shared: &CoordinatorContext,
-    wish: CoordinatorsRequest,
+    ctx: &CoordinatorContext,
+    request: CoordinatorsRequest,
     by: auth::Operator,
 ) -> Result<ControlAnswer, Status> {
-    check_request_id(&wish.request_id)?;
-    check_reason(&wish.reason)?;
-    if wish.address.len() > ADDRESS_MAX {
+    check_request_id(&request.request_id)?;
+    check_reason(&request.reason)?;
+    if request.address.len() > ADDRESS_MAX {
         let why = format!("an address has {ADDRESS_MAX} bytes at most");
         return Err(auth::bad_request(&why));
     }
     // Before a repair, there may be no possible leader.
-    if wish.action() != CoordinatorsAction::Repair {
-        require_leader(shared).await?;
+    if request.action() != CoordinatorsAction::Repair {
+        require_leader(ctx).await?;
     }
-    let done = match wish.action() {
-        CoordinatorsAction::Add => add_member(shared, wish, by).await,
-        CoordinatorsAction::Remove => remove_member(shared, wish, by).await,
-        CoordinatorsAction::TransferLead => transfer_leadership(shared, wish, by).await,
-        CoordinatorsAction::Revoke => revoke_certificate(shared, wish, by).await,
-        CoordinatorsAction::Repair => repair_diverged(shared, by).await,
+    let done = match request.action() {
+        CoordinatorsAction::Add => add_member(ctx, request, by).await,
+        CoordinatorsAction::Remove => remove_member(ctx, request, by).await,
+        CoordinatorsAction::TransferLead => transfer_leadership(ctx, request, by).await,
+        CoordinatorsAction::Revoke => revoke_certificate(ctx, request, by).await,
+        CoordinatorsAction::Repair => repair_diverged(ctx, by).await,
         CoordinatorsAction::Unspecified => {
             return Err(auth::bad_request("the action is missing or unknown"));
         }
@@ -199,50 +198,50 @@ pub(crate) async fn change_group(
 
 /// Learner first, then voter: a new member that is still empty must not count towards the quorum.
 async fn add_member(
-    shared: &CoordinatorContext,
-    wish: CoordinatorsRequest,
+    ctx: &CoordinatorContext,
+    request: CoordinatorsRequest,
     by: auth::Operator,
 ) -> Result<(), StoreRefusal> {
-    let (id, address) = (wish.id, wish.address.clone());
-    let revoked = revoked_certificates(shared.store.as_ref());
-    let who = identify_peer(&shared.config.tls, &address, revoked).await.map_err(|why| {
+    let (id, address) = (request.id, request.address.clone());
+    let revoked = revoked_certificates(ctx.store.as_ref());
+    let who = identify_peer(&ctx.config.tls, &address, revoked).await.map_err(|why| {
         StoreRefusal::Group(format!(
             "no new coordinator answers at `{address}`: {why}; start `grayfin serve` there with `id = {id}`, `join = true` and an empty state directory"
         ))
     })?;
-    check_new_member(shared, &wish, &who)?;
-    record_change(shared, wish, GroupAction::Add, by).await?;
-    let known = || shared.store.members().into_iter().find(|member| member.id == id);
+    check_new_member(ctx, &request, &who)?;
+    record_change(ctx, request, GroupAction::Add, by).await?;
+    let known = || ctx.store.members().into_iter().find(|member| member.id == id);
     if known().is_none() {
         tracing::info!(coordinator = id, address, "a newcomer learns the log");
         let instance = who.instance;
         let address = address.clone();
-        shared.store.change_membership(MembershipChange::Learn { id, address, instance }).await?;
+        ctx.store.change_membership(MembershipChange::Learn { id, address, instance }).await?;
     }
     if known().is_some_and(|member| member.address != address) {
         tracing::info!(coordinator = id, address, "it is reached at another address");
-        shared.store.change_membership(MembershipChange::Move { id, address }).await?;
+        ctx.store.change_membership(MembershipChange::Move { id, address }).await?;
     }
     if known().is_some_and(|member| !member.voter) {
-        shared.store.change_membership(MembershipChange::Vote(id)).await?;
+        ctx.store.change_membership(MembershipChange::Vote(id)).await?;
     }
     tracing::info!(coordinator = id, "it votes");
     Ok(())
 }
 
 fn check_new_member(
-    shared: &CoordinatorContext,
-    wish: &CoordinatorsRequest,
+    ctx: &CoordinatorContext,
+    request: &CoordinatorsRequest,
     who: &Introduction,
 ) -> Result<(), StoreRefusal> {
-    let (id, address) = (wish.id, &wish.address);
+    let (id, address) = (request.id, &request.address);
     if who.id != id {
         return Err(StoreRefusal::Group(format!(
             "coordinator {} answers at `{address}`, not coordinator {id}",
             who.id
         )));
     }
-    match shared.store.members().into_iter().find(|member| member.id == id) {
+    match ctx.store.members().into_iter().find(|member| member.id == id) {
         Some(known) if known.instance == who.instance && !known.voter && who.diverged => {
             Err(StoreRefusal::Group(auth::describe_divergence(id)))
         }
@@ -260,18 +259,15 @@ fn check_new_member(
 
 /// Copies this coordinator's state to every diverged member. The log cannot record this, as there may be no leader;
 /// nothing that the group has committed changes.
-async fn repair_diverged(
-    shared: &CoordinatorContext,
-    by: auth::Operator,
-) -> Result<(), StoreRefusal> {
-    let (state, members) = (shared.store.state(), shared.store.members());
+async fn repair_diverged(ctx: &CoordinatorContext, by: auth::Operator) -> Result<(), StoreRefusal> {
+    let (state, members) = (ctx.store.state(), ctx.store.members());
     if !is_restored(state.incarnation) {
         return Err(StoreRefusal::Group(format!(
             "coordinator {} does not have a restored state",
-            shared.store.id()
+            ctx.store.id()
         )));
     }
-    let reached = probe_members(&shared.config.tls, shared.store.as_ref(), &members).await;
+    let reached = probe_members(&ctx.config.tls, ctx.store.as_ref(), &members).await;
     let mut outcome = Ok(());
     for id in diverged_members(&state, &members, &reached) {
         tracing::info!(
@@ -281,19 +277,19 @@ async fn repair_diverged(
             "repair the state"
         );
         // Continue after a failure: a repaired member may make a leader possible, which the next one needs.
-        outcome = outcome.and(shared.store.change_membership(MembershipChange::Repair(id)).await);
+        outcome = outcome.and(ctx.store.change_membership(MembershipChange::Repair(id)).await);
     }
     outcome
 }
 
 async fn remove_member(
-    shared: &CoordinatorContext,
-    wish: CoordinatorsRequest,
+    ctx: &CoordinatorContext,
+    request: CoordinatorsRequest,
     by: auth::Operator,
 ) -> Result<(), StoreRefusal> {
-    let id = wish.id;
-    let members = shared.store.members();
-    let gone = shared.store.state().coordinators.removed.contains(&id);
+    let id = request.id;
+    let members = ctx.store.members();
+    let gone = ctx.store.state().coordinators.removed.contains(&id);
     let Some(member) = members.iter().find(|member| member.id == id) else {
         return if gone {
             Ok(())
@@ -301,7 +297,7 @@ async fn remove_member(
             Err(StoreRefusal::Group(format!("there is no coordinator {id} in the group")))
         };
     };
-    if id == shared.store.id() {
+    if id == ctx.store.id() {
         return Err(StoreRefusal::Group(format!(
             "coordinator {id} leads: `grayfin coordinator transfer-lead` first"
         )));
@@ -309,7 +305,7 @@ async fn remove_member(
     if member.voter {
         let rest: Vec<Member> =
             members.iter().filter(|it| it.voter && it.id != id).cloned().collect();
-        let reached = probe_members(&shared.config.tls, shared.store.as_ref(), &rest).await;
+        let reached = probe_members(&ctx.config.tls, ctx.store.as_ref(), &rest).await;
         let silent: Vec<u64> =
             reached.iter().filter(|it| it.silent.is_some()).map(|it| it.id).collect();
         if rest.len() - silent.len() < rest.len() / 2 + 1 {
@@ -319,26 +315,26 @@ async fn remove_member(
             )));
         }
     }
-    record_change(shared, wish, GroupAction::Remove, by).await?;
-    shared.store.change_membership(MembershipChange::Drop(id)).await?;
+    record_change(ctx, request, GroupAction::Remove, by).await?;
+    ctx.store.change_membership(MembershipChange::Drop(id)).await?;
     tracing::info!(coordinator = id, "it was removed from the group");
     Ok(())
 }
 
 async fn transfer_leadership(
-    shared: &CoordinatorContext,
-    mut wish: CoordinatorsRequest,
+    ctx: &CoordinatorContext,
+    mut request: CoordinatorsRequest,
     by: auth::Operator,
 ) -> Result<(), StoreRefusal> {
-    let own = shared.store.id();
-    if is_already_transferred(&shared.store.state(), own, &wish.request_id) {
+    let own = ctx.store.id();
+    if is_already_transferred(&ctx.store.state(), own, &request.request_id) {
         // Otherwise each retry would transfer the leadership again.
         return Ok(());
     }
-    let voters: Vec<Member> = shared.store.members().into_iter().filter(|m| m.voter).collect();
-    let reached = probe_members(&shared.config.tls, shared.store.as_ref(), &voters).await;
+    let voters: Vec<Member> = ctx.store.members().into_iter().filter(|m| m.voter).collect();
+    let reached = probe_members(&ctx.config.tls, ctx.store.as_ref(), &voters).await;
     let alive = reached.iter().filter(|it| it.silent.is_none()).count();
-    if let Some(id) = diverged_members(&shared.store.state(), &voters, &reached).first() {
+    if let Some(id) = diverged_members(&ctx.store.state(), &voters, &reached).first() {
         return Err(StoreRefusal::Group(auth::describe_divergence(*id)));
     }
     // The others elect a leader while this one stays silent, though it still votes.
@@ -348,9 +344,9 @@ async fn transfer_leadership(
             voters.len()
         )));
     }
-    wish.id = own;
-    record_change(shared, wish, GroupAction::TransferLead, by).await?;
-    shared.store.change_membership(MembershipChange::StepAside).await
+    request.id = own;
+    record_change(ctx, request, GroupAction::TransferLead, by).await?;
+    ctx.store.change_membership(MembershipChange::StepAside).await
 }
 
 /// Whether another coordinator has already transferred the leadership for this request. A transfer is recorded first
@@ -365,32 +361,33 @@ fn is_already_transferred(state: &State, own: u64, request_id: &str) -> bool {
 
 /// Revokes a certificate. Every coordinator refuses it from then on, and host agents learn of it at their next hello.
 async fn revoke_certificate(
-    shared: &CoordinatorContext,
-    mut wish: CoordinatorsRequest,
+    ctx: &CoordinatorContext,
+    mut request: CoordinatorsRequest,
     by: auth::Operator,
 ) -> Result<(), StoreRefusal> {
-    wish.certificate = certificates::normalize_serial(&wish.certificate).ok_or_else(|| {
-        StoreRefusal::Group(format!(
-            "`{}` is not the serial number of a certificate",
-            wish.certificate
-        ))
-    })?;
+    request.certificate =
+        certificates::normalize_serial(&request.certificate).ok_or_else(|| {
+            StoreRefusal::Group(format!(
+                "`{}` is not the serial number of a certificate",
+                request.certificate
+            ))
+        })?;
     let agent = |holder: &str| matches!(holder.parse(), Ok(Identity::HostAgent { .. }));
-    if !wish.holder.is_empty() && !agent(&wish.holder) {
-        return Err(StoreRefusal::Group(format!("`{}` is not a host agent", wish.holder)));
+    if !request.holder.is_empty() && !agent(&request.holder) {
+        return Err(StoreRefusal::Group(format!("`{}` is not a host agent", request.holder)));
     }
-    let own = shared.config.tls.serial().map_err(|e| StoreRefusal::Group(e.to_string()))?;
-    if own == wish.certificate {
+    let own = ctx.config.tls.serial().map_err(|e| StoreRefusal::Group(e.to_string()))?;
+    if own == request.certificate {
         return Err(StoreRefusal::Group(
             "it is the certificate of the coordinator that leads: copy the file, give the coordinator another key and certificate, then revoke the copy"
                 .to_owned(),
         ));
     }
-    record_change(shared, wish, GroupAction::Revoke, by).await?;
+    record_change(ctx, request, GroupAction::Revoke, by).await?;
     // Some of these hosts are read-only because of what the certificate's holder reported.
-    let state = shared.store.state();
+    let state = ctx.store.state();
     for host in state.hosts.values().filter(|it| it.stale_ledger.is_some()) {
-        shared.agent_sessions.disconnect(
+        ctx.agent_sessions.disconnect(
             &host.host,
             Status::unavailable("a certificate was revoked: connect again"),
         );
@@ -399,16 +396,13 @@ async fn revoke_certificate(
 }
 
 /// Updates this coordinator's address in the membership to match its configuration.
-pub(crate) async fn sync_own_address(shared: &CoordinatorContext) {
-    let (id, address) = (shared.store.id(), shared.config.advertise.clone());
-    let members = shared.store.members();
+pub(crate) async fn sync_own_address(ctx: &CoordinatorContext) {
+    let (id, address) = (ctx.store.id(), ctx.config.advertise.clone());
+    let members = ctx.store.members();
     if members.iter().all(|member| member.id != id || member.address == address) {
         return;
     }
-    match shared
-        .store
-        .change_membership(MembershipChange::Move { id, address: address.clone() })
-        .await
+    match ctx.store.change_membership(MembershipChange::Move { id, address: address.clone() }).await
     {
         Ok(()) => tracing::info!(address, "others reach this coordinator at another address now"),
         Err(error) => tracing::warn!(%error, address, "the group keeps the old address for now"),
@@ -416,32 +410,32 @@ pub(crate) async fn sync_own_address(shared: &CoordinatorContext) {
 }
 
 /// Returns an id that no coordinator of the group ever had.
-pub(crate) fn next_member_id(shared: &CoordinatorContext) -> u64 {
-    let state = shared.store.state();
-    let members = shared.store.members().into_iter().map(|member| member.id);
+pub(crate) fn next_member_id(ctx: &CoordinatorContext) -> u64 {
+    let state = ctx.store.state();
+    let members = ctx.store.members().into_iter().map(|member| member.id);
     let given = state.coordinators.removed.iter().chain(&state.joining.coordinators).copied();
     members.chain(given).max().unwrap_or_default().saturating_add(1)
 }
 
 /// Persists who requested a change and when, before it is carried out.
 async fn record_change(
-    shared: &CoordinatorContext,
-    wish: CoordinatorsRequest,
+    ctx: &CoordinatorContext,
+    request: CoordinatorsRequest,
     what: GroupAction,
     by: auth::Operator,
 ) -> Result<(), StoreRefusal> {
-    tracing::info!(%what, coordinator = wish.id, by = by.name, reason = wish.reason, "operator's request");
+    tracing::info!(%what, coordinator = request.id, by = by.name, reason = request.reason, "operator's request");
     let command = Cmd::Coordinators(GroupChangeRequest {
-        request_id: wish.request_id,
+        request_id: request.request_id,
         what,
-        id: wish.id,
-        address: wish.address,
-        certificate: wish.certificate,
-        holder: wish.holder,
-        reason: wish.reason,
+        id: request.id,
+        address: request.address,
+        certificate: request.certificate,
+        holder: request.holder,
+        reason: request.reason,
         by: by.name,
     });
-    let answer = control_answer(shared.store.propose_signed(&by.certificate, command).await?);
+    let answer = control_answer(ctx.store.propose_signed(&by.certificate, command).await?);
     if answer.accepted { Ok(()) } else { Err(StoreRefusal::Group(answer.why)) }
 }
 

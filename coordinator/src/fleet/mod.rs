@@ -49,7 +49,7 @@ const ASKED_PLANS_AT_ONCE: usize = 8;
 /// The `Fleet` service of this coordinator.
 #[derive(Debug, Clone)]
 pub(crate) struct FleetService {
-    shared: Arc<CoordinatorContext>,
+    ctx: Arc<CoordinatorContext>,
 }
 
 fn not_found(why: &str) -> Status {
@@ -68,8 +68,8 @@ fn campaign_id_for(request_id: &str) -> CampaignId {
 
 impl FleetService {
     /// Serves operators and viewers.
-    pub(crate) const fn new(shared: Arc<CoordinatorContext>) -> Self {
-        Self { shared }
+    pub(crate) const fn new(ctx: Arc<CoordinatorContext>) -> Self {
+        Self { ctx }
     }
 
     async fn propose_action(
@@ -81,15 +81,15 @@ impl FleetService {
     ) -> Result<ControlAnswer, Status> {
         check_request_id(&request_id)?;
         check_reason(&reason)?;
-        require_leader(&self.shared).await?;
-        let wish = FleetCmd::Wish(FleetChangeRequest { request_id, act, reason, by: by.name });
-        let applied = self.shared.store.propose_signed(&by.certificate, Cmd::Fleet(wish)).await;
+        require_leader(&self.ctx).await?;
+        let request = FleetCmd::Wish(FleetChangeRequest { request_id, act, reason, by: by.name });
+        let applied = self.ctx.store.propose_signed(&by.certificate, Cmd::Fleet(request)).await;
         applied.map(control_answer).map_err(|e| auth::refusal_status(&e))
     }
 
     /// A repeated request finds its fleet rollout started, and is not judged again.
     fn unmatched_approval(&self, wanted: &FleetRequest, campaign: &CampaignId) -> Option<String> {
-        let state = self.shared.store.state();
+        let state = self.ctx.store.state();
         let strategy = fleet::find_strategy(state.fleet.settings(), &wanted.strategy).ok()?;
         fleet::unmatched_approval(&state, &strategy)
             .filter(|_| !state.fleet.campaigns.contains_key(campaign))
@@ -103,7 +103,7 @@ impl FleetService {
         target: &DdbVersion,
         campaign: &CampaignId,
     ) -> Option<String> {
-        let state = self.shared.store.state();
+        let state = self.ctx.store.state();
         let terms = &wanted.terms;
         let answered = terms.accept_proof || terms.accept_compat_risk.is_some();
         if answered || state.fleet.campaigns.contains_key(campaign) {
@@ -112,7 +112,7 @@ impl FleetService {
         let strategy = fleet::find_strategy(state.fleet.settings(), &wanted.strategy).ok()?;
         let clusters = fleet::assign_waves(&state, &strategy).of;
         let proven = self
-            .shared
+            .ctx
             .view
             .read(|view| proofs::find_unaccepted_proof(&state, view, clusters.keys(), target))?;
         Some(format!(
@@ -129,12 +129,12 @@ impl FleetService {
         target: &DdbVersion,
         by: &str,
     ) -> Result<BTreeMap<ClusterId, Candidate>, Status> {
-        let state = self.shared.store.state();
+        let state = self.ctx.store.state();
         let mut candidates = BTreeMap::new();
         let mut there = Vec::new();
         for cluster in fleet::assign_waves(&state, strategy).of.into_keys() {
             let all = self
-                .shared
+                .ctx
                 .view
                 .read(|view| state.hosts_of(&cluster).all(|it| view.is_connected(&it.host)));
             if all {
@@ -151,8 +151,8 @@ impl FleetService {
                 && let Some(cluster) = left.next()
             {
                 let request = wanted.terms.plan_request(&cluster, target, by);
-                let (shared, by) = (Arc::clone(&self.shared), by.to_owned());
-                looking.spawn(async move { (cluster, planning::plan(&shared, request, by).await) });
+                let (ctx, by) = (Arc::clone(&self.ctx), by.to_owned());
+                looking.spawn(async move { (cluster, planning::plan(&ctx, request, by).await) });
             }
             let Some(looked) = looking.join_next().await else { return Ok(candidates) };
             let (cluster, answer) = looked.map_err(|e| {
@@ -173,9 +173,9 @@ fn parse_version(text: &str) -> Result<DdbVersion, Status> {
 impl Fleet for FleetService {
     async fn show(&self, request: Request<Empty>) -> Result<Response<Document>, Status> {
         auth::require_viewer(&request)?;
-        require_leader(&self.shared).await?;
-        let state = self.shared.store.state();
-        let shown = self.shared.view.read(|view| fleet::fleet_overview(&state, view));
+        require_leader(&self.ctx).await?;
+        let state = self.ctx.store.state();
+        let shown = self.ctx.view.read(|view| fleet::fleet_overview(&state, view));
         Ok(Response::new(documents::to_document(&shown)))
     }
 
@@ -184,11 +184,11 @@ impl Fleet for FleetService {
         request: Request<FleetSettings>,
     ) -> Result<Response<ControlAnswer>, Status> {
         let by = auth::require_operator(&request)?;
-        let wish = request.into_inner();
-        let settings: FleetConfig = parse_document("Settings", wish.settings.as_ref())?;
+        let message = request.into_inner();
+        let settings: FleetConfig = parse_document("Settings", message.settings.as_ref())?;
         file::validate(&settings).map_err(|wrong| bad_request(&wrong.to_string()))?;
         let act = FleetAction::Declare { settings: Box::new(settings) };
-        self.propose_action(by, wish.request_id, act, String::new()).await.map(Response::new)
+        self.propose_action(by, message.request_id, act, String::new()).await.map(Response::new)
     }
 
     async fn change_freeze(
@@ -196,40 +196,39 @@ impl Fleet for FleetService {
         request: Request<FreezeWish>,
     ) -> Result<Response<ControlAnswer>, Status> {
         let by = auth::require_operator(&request)?;
-        let wish = request.into_inner();
+        let message = request.into_inner();
         // An older command line passes on what was typed.
-        let select =
-            grayfin_proto::input::parse_selector(&wish.select).map_err(|why| bad_request(&why))?;
-        let state = self.shared.store.state();
+        let select = grayfin_proto::input::parse_selector(&message.select)
+            .map_err(|why| bad_request(&why))?;
+        let state = self.ctx.store.state();
         let declared = state.fleet.settings().into_iter().flat_map(|it| it.clusters.values());
         let select = grayfin_proto::input::respell(&select, declared.map(|it| &it.labels));
         drop(state);
-        let act = if wish.end == 0 {
-            FleetAction::Freeze { from_ms: wish.from_ms, until_ms: wish.until_ms, select }
+        let act = if message.end == 0 {
+            FleetAction::Freeze { from_ms: message.from_ms, until_ms: message.until_ms, select }
         } else {
-            FleetAction::Unfreeze { id: wish.end }
+            FleetAction::Unfreeze { id: message.end }
         };
-        self.propose_action(by, wish.request_id, act, wish.reason).await.map(Response::new)
+        self.propose_action(by, message.request_id, act, message.reason).await.map(Response::new)
     }
 
     async fn plan(&self, request: Request<Document>) -> Result<Response<Document>, Status> {
         let by = auth::require_viewer(&request)?;
         let wanted: FleetRequest = parse_document("FleetRequest", Some(request.get_ref()))?;
         let target = parse_version(&wanted.target)?;
-        require_leader(&self.shared).await?;
+        require_leader(&self.ctx).await?;
         let strategy = |state: &grayfin_coordinator_core::State| {
             fleet::find_strategy(state.fleet.settings(), &wanted.strategy)
                 .map_err(|why| not_found(&why))
         };
         // Fail fast on an unknown strategy name.
-        let planned = strategy(&self.shared.store.state())?;
+        let planned = strategy(&self.ctx.store.state())?;
         let candidates = self.check_candidates(&wanted, &planned, &target, &by).await?;
-        let state = self.shared.store.state();
+        let state = self.ctx.store.state();
         let strategy = strategy(&state)?;
         let named = (wanted.strategy.as_str(), &strategy);
         let wished = (&target, &wanted.terms);
-        let plan =
-            self.shared.view.read(|view| fleet::plan(&state, view, named, wished, &candidates));
+        let plan = self.ctx.view.read(|view| fleet::plan(&state, view, named, wished, &candidates));
         Ok(Response::new(documents::to_document(&plan)))
     }
 
@@ -242,7 +241,7 @@ impl Fleet for FleetService {
         let wanted: FleetRequest = parse_document("FleetRequest", request.as_ref())?;
         let target = parse_version(&wanted.target)?;
         let campaign = campaign_id_for(&request_id);
-        require_leader(&self.shared).await?;
+        require_leader(&self.ctx).await?;
         if let Some(why) = self.unmatched_approval(&wanted, &campaign) {
             let code = Code::BadRequest.to_string();
             return Ok(Response::new(CampaignStarted { campaign: String::new(), code, why }));
@@ -262,9 +261,9 @@ impl Fleet for FleetService {
 
     async fn status(&self, request: Request<CampaignName>) -> Result<Response<Document>, Status> {
         auth::require_viewer(&request)?;
-        require_leader(&self.shared).await?;
+        require_leader(&self.ctx).await?;
         let id = &request.get_ref().id;
-        let state = self.shared.store.state();
+        let state = self.ctx.store.state();
         let campaign = if id.is_empty() {
             state.fleet.newest().ok_or_else(|| {
                 not_found(
@@ -282,7 +281,7 @@ impl Fleet for FleetService {
         };
         let now_ms = monotonic_ms();
         let status =
-            self.shared.view.read(|view| fleet::campaign_status(&state, view, campaign, now_ms));
+            self.ctx.view.read(|view| fleet::campaign_status(&state, view, campaign, now_ms));
         Ok(Response::new(documents::to_document(&status)))
     }
 
@@ -291,8 +290,8 @@ impl Fleet for FleetService {
         request: Request<CampaignControl>,
     ) -> Result<Response<ControlAnswer>, Status> {
         let by = auth::require_operator(&request)?;
-        let wish = request.into_inner();
-        let steer = match wish.action() {
+        let message = request.into_inner();
+        let steer = match message.action() {
             v1::CampaignAction::Unspecified => {
                 return Err(bad_request("the action is missing or unknown"));
             }
@@ -300,17 +299,17 @@ impl Fleet for FleetService {
             v1::CampaignAction::Resume => CampaignAction::Resume,
             v1::CampaignAction::Approve => CampaignAction::Approve,
             v1::CampaignAction::Skip => {
-                CampaignAction::Skip { cluster: parse_cluster(&wish.cluster)? }
+                CampaignAction::Skip { cluster: parse_cluster(&message.cluster)? }
             }
             v1::CampaignAction::Retry => {
-                CampaignAction::Retry { cluster: parse_cluster(&wish.cluster)? }
+                CampaignAction::Retry { cluster: parse_cluster(&message.cluster)? }
             }
             v1::CampaignAction::Stop => CampaignAction::Stop,
         };
-        let named = Some(wish.campaign).filter(|id| !id.is_empty()).map(CampaignId::new);
+        let named = Some(message.campaign).filter(|id| !id.is_empty()).map(CampaignId::new);
         let campaign = named.transpose().map_err(|e| bad_request(&e.to_string()))?;
         let act = FleetAction::Steer { campaign, steer };
-        self.propose_action(by, wish.request_id, act, wish.reason).await.map(Response::new)
+        self.propose_action(by, message.request_id, act, message.reason).await.map(Response::new)
     }
 }
 
@@ -321,7 +320,7 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 const OWN_PLANS_AT_ONCE: usize = 4;
 
 /// Drives fleet rollouts while this coordinator is the leader.
-pub(crate) async fn run(shared: &Arc<CoordinatorContext>) {
+pub(crate) async fn run(ctx: &Arc<CoordinatorContext>) {
     let mut plans = JoinSet::new();
     let mut planned: HashMap<Id, ClusterId> = HashMap::new();
     loop {
@@ -332,17 +331,17 @@ pub(crate) async fn run(shared: &Arc<CoordinatorContext>) {
                 planned.remove(&id);
             }
         }
-        let state = shared.store.state();
+        let state = ctx.store.state();
         let Some(campaign) = state.fleet.active().map(|campaign| campaign.id.clone()) else {
             continue;
         };
-        if !shared.is_driving() {
+        if !ctx.is_driving() {
             continue;
         }
-        let decision = shared.view.read(|view| decide(&state, view, monotonic_ms()));
+        let decision = ctx.view.read(|view| decide(&state, view, monotonic_ms()));
         drop(state);
         if !decision.commands.is_empty()
-            && let Err(refused) = shared.store.propose_all(decision.commands).await
+            && let Err(refused) = ctx.store.propose_all(decision.commands).await
         {
             tracing::warn!(%refused, "the coordinators could not record the next step of a fleet rollout; this one retries");
         }
@@ -351,9 +350,9 @@ pub(crate) async fn run(shared: &Arc<CoordinatorContext>) {
             if plans.len() >= OWN_PLANS_AT_ONCE || planned.values().any(|other| other == &cluster) {
                 continue;
             }
-            let (shared, campaign, of) = (Arc::clone(shared), campaign.clone(), cluster.clone());
+            let (ctx, campaign, of) = (Arc::clone(ctx), campaign.clone(), cluster.clone());
             let plan = plans.spawn(async move {
-                if let Err(why) = check_and_start(&shared, campaign, wanted).await {
+                if let Err(why) = check_and_start(&ctx, campaign, wanted).await {
                     tracing::warn!(cluster = %of, %why, "the fleet rollout cannot continue with this cluster yet; it retries later");
                 }
             });
@@ -364,13 +363,13 @@ pub(crate) async fn run(shared: &Arc<CoordinatorContext>) {
 
 /// Checks a cluster, and starts its rollout if it is due and nothing blocks it.
 async fn check_and_start(
-    shared: &Arc<CoordinatorContext>,
+    ctx: &Arc<CoordinatorContext>,
     campaign: CampaignId,
     wanted: PendingPlan,
 ) -> Result<(), String> {
     let PendingPlan { request, start } = wanted;
     let (cluster, by) = (request.cluster.clone(), request.by.clone());
-    let answer = planning::plan(shared, request, by.clone()).await;
+    let answer = planning::plan(ctx, request, by.clone()).await;
     let answer = answer.map_err(|status| status.message().to_owned())?;
     let found = preflight_outcome(&answer);
     let hosts_ms = found.hosts_ms.clone();
@@ -378,8 +377,8 @@ async fn check_and_start(
     let plan = answer.plan.filter(|_| may_start);
     let checked =
         |found| FleetCmd::Checked { campaign: campaign.clone(), cluster: cluster.clone(), found };
-    let Some(plan) = plan else { return propose(shared, checked(found)).await.map(drop) };
-    let rollout = auth::new_rollout_id(&shared.store.state());
+    let Some(plan) = plan else { return propose(ctx, checked(found)).await.map(drop) };
+    let rollout = auth::new_rollout_id(&ctx.store.state());
     let start = RolloutStart {
         request_id: format!("{campaign}/{rollout}"),
         rollout,
@@ -389,9 +388,7 @@ async fn check_and_start(
     };
     let begin = FleetCmd::Begin { campaign: campaign.clone(), start: Box::new(start), hosts_ms };
     // An ignored command came too late. The same cause also keeps the cluster from being requested again.
-    if let grayfin_coordinator_core::Response::Refused { code, why } =
-        propose(shared, begin).await?
-    {
+    if let grayfin_coordinator_core::Response::Refused { code, why } = propose(ctx, begin).await? {
         let remedy = if code == Code::PackageDiffers {
             "give its hosts the package with which the fleet rollout began, and it is retried automatically; if this one is right, `grayfin fleet stop` and start another fleet rollout"
         } else {
@@ -399,15 +396,15 @@ async fn check_and_start(
         };
         let reason = Reason::new(code, cluster.as_str(), why, remedy);
         let found = CheckOutcome { reason: Some(reason), ..found };
-        propose(shared, checked(found)).await?;
+        propose(ctx, checked(found)).await?;
     }
     Ok(())
 }
 
 async fn propose(
-    shared: &CoordinatorContext,
+    ctx: &CoordinatorContext,
     cmd: FleetCmd,
 ) -> Result<grayfin_coordinator_core::Response, String> {
-    let applied = shared.store.propose(Cmd::Fleet(cmd)).await;
+    let applied = ctx.store.propose(Cmd::Fleet(cmd)).await;
     applied.map_err(|refused: StoreRefusal| refused.to_string())
 }

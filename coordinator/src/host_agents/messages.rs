@@ -364,12 +364,12 @@ pub(crate) enum AgentUpdate {
 /// Commits until the session ends, and returns the reason. The host agent then reconnects, and resends whatever is
 /// unanswered.
 pub(crate) async fn commit_in_order(
-    shared: Arc<CoordinatorContext>,
+    ctx: Arc<CoordinatorContext>,
     peer: Peer,
     mut queue: mpsc::Receiver<AgentUpdate>,
     out: Outgoing,
 ) -> Status {
-    let committer = Committer { shared, peer, out };
+    let committer = Committer { ctx, peer, out };
     let mut taken = Vec::new();
     while queue.recv_many(&mut taken, BATCH_MAX).await > 0 {
         let mut batch = Vec::new();
@@ -396,7 +396,7 @@ pub(crate) async fn commit_in_order(
 
 /// Commits what one host agent reports to the Raft log, in order.
 struct Committer {
-    shared: Arc<CoordinatorContext>,
+    ctx: Arc<CoordinatorContext>,
     peer: Peer,
     out: Outgoing,
 }
@@ -408,14 +408,11 @@ impl Committer {
         }
         let commands = std::mem::take(batch);
         let telling = commands.iter().any(is_cluster_change);
-        let responses = self.shared.store.propose_all(commands).await;
+        let responses = self.ctx.store.propose_all(commands).await;
         let responses = responses.map_err(|refused| auth::refusal_status(&refused))?;
         if telling {
             // Nodes have just come up or gone down: the next step depends on fresh facts about the cluster.
-            self.peer
-                .clusters
-                .iter()
-                .for_each(|cluster| self.shared.agent_sessions.expedite(cluster));
+            self.peer.clusters.iter().for_each(|cluster| self.ctx.agent_sessions.expedite(cluster));
         }
         let mut position = None;
         for response in responses {
@@ -455,7 +452,7 @@ impl Committer {
             "permit answered"
         );
         let answer = v1::GoAnswer {
-            authority: Some(self.shared.authority()),
+            authority: Some(self.ctx.authority()),
             cluster: ask.cluster.to_string(),
             token: ask.token.0,
             request: ask.request,
@@ -467,7 +464,7 @@ impl Committer {
 
     /// Waits until all facts needed for the decision are present.
     async fn wait_for_facts(&self, ask: &permit::Request) {
-        let CoordinatorContext { store, view, .. } = &*self.shared;
+        let CoordinatorContext { store, view, .. } = &*self.ctx;
         let mut seen = view.changes();
         while seen.changed().await.is_ok() {
             let state = store.state();
@@ -482,21 +479,21 @@ impl Committer {
         &self,
         ask: &permit::Request,
     ) -> Result<Option<(bool, Vec<Reason>)>, StoreRefusal> {
-        let store = &self.shared.store;
+        let store = &self.ctx.store;
         let waits_since = tokio::time::Instant::now();
         loop {
             if !mutant_active("lead-confirmed") {
                 store.ensure_linearizable().await?;
             }
             let state = store.state();
-            let answer = self.shared.view.read(|view| permit(&state, view, ask, monotonic_ms()));
+            let answer = self.ctx.view.read(|view| permit(&state, view, ask, monotonic_ms()));
             drop(state);
             if answer.wait {
                 if waits_since.elapsed() > PERMIT_WAITS_MAX {
                     tracing::info!(host = %ask.host, reasons = ?answer.reasons, "permit waits");
                     return Ok(None);
                 }
-                self.shared.agent_sessions.expedite(&ask.cluster);
+                self.ctx.agent_sessions.expedite(&ask.cluster);
                 tokio::time::timeout(PERMIT_AGAIN, self.wait_for_facts(ask)).await.ok();
                 continue;
             }
@@ -540,8 +537,8 @@ fn is_cluster_change(command: &Cmd) -> bool {
 
 /// A certificate that names no clusters is valid only for those that its host enrolled with. Any other cluster needs a
 /// new certificate from an operator.
-pub(super) fn reject_other_cluster(shared: &CoordinatorContext, peer: &Peer) -> Result<(), Status> {
-    let state = shared.store.state();
+pub(super) fn reject_other_cluster(ctx: &CoordinatorContext, peer: &Peer) -> Result<(), Status> {
+    let state = ctx.store.state();
     let known = state.hosts.get(&peer.host).filter(|it| it.generation == peer.generation);
     let another = known.and_then(|known| peer.clusters.difference(&known.clusters).next());
     let Some(another) = another else { return Ok(()) };
@@ -554,20 +551,17 @@ pub(super) fn reject_other_cluster(shared: &CoordinatorContext, peer: &Peer) -> 
 
 /// Refuses a second host agent, with a different ledger, under the name of a connected one. The connected one keeps its
 /// session; if it is the wrong one, an operator must intervene.
-pub(super) fn reject_duplicate_host(
-    shared: &CoordinatorContext,
-    hello: &Enrol,
-) -> Result<(), Status> {
-    let state = shared.store.state();
+pub(super) fn reject_duplicate_host(ctx: &CoordinatorContext, hello: &Enrol) -> Result<(), Status> {
+    let state = ctx.store.state();
     let Some(known) = state.hosts.get(&hello.host) else { return Ok(()) };
     let double = known.generation == hello.generation
         && known.ledger_id != hello.ledger_id
         && known.stale_ledger.is_none()
-        && shared.view.read(|view| view.is_connected(&hello.host));
+        && ctx.view.read(|view| view.is_connected(&hello.host));
     if !double {
         return Ok(());
     }
-    shared.refusals.record_duplicate(
+    ctx.refusals.record_duplicate(
         &hello.host,
         "a second host agent comes with its certificate and another ledger, and is refused: find the server that has a copy of `/etc/grayfin`, and type `sudo grayfin-agent leave --alone` there; then it may join under its own name",
     );
@@ -580,11 +574,8 @@ pub(super) fn reject_duplicate_host(
 
 /// Refuses an implausibly large fencing token, since other agents would be told to refuse all tokens up to it. No host
 /// agent can know one far beyond these coordinators' own: restoring their state leaps past all allotted tokens.
-pub(super) fn reject_forged_tokens(
-    shared: &CoordinatorContext,
-    hello: &Hello,
-) -> Result<(), Status> {
-    let last = shared.store.state().last_token;
+pub(super) fn reject_forged_tokens(ctx: &CoordinatorContext, hello: &Hello) -> Result<(), Status> {
+    let last = ctx.store.state().last_token;
     let fences = hello.fences.iter().flat_map(|fence| [fence.floor, fence.open_lock]);
     let promised = hello.promised_for.iter().map(|said| said.token);
     let largest = fences.chain(promised).fold(hello.own_token, u64::max);

@@ -48,13 +48,13 @@ const QUEUE: usize = 256;
 /// The `HostAgentLink` service of this coordinator.
 #[derive(Debug, Clone)]
 pub struct HostAgentLinkService {
-    shared: Arc<CoordinatorContext>,
+    ctx: Arc<CoordinatorContext>,
 }
 
 impl HostAgentLinkService {
     /// Serves host agents.
-    pub const fn new(shared: Arc<CoordinatorContext>) -> Self {
-        Self { shared }
+    pub const fn new(ctx: Arc<CoordinatorContext>) -> Self {
+        Self { ctx }
     }
 }
 
@@ -70,9 +70,9 @@ impl HostAgentLink for HostAgentLinkService {
         let holder =
             CertHolder { host, generation, clusters: certificates::peer_clusters(&request) };
         let (out, stream) = mpsc::channel(QUEUE);
-        let (shared, counted) = (Arc::clone(&self.shared), slot_of(&request));
+        let (ctx, counted) = (Arc::clone(&self.ctx), slot_of(&request));
         tokio::spawn(async move {
-            run_session(shared, holder, request.into_inner(), out).await;
+            run_session(ctx, holder, request.into_inner(), out).await;
             drop(counted);
         });
         Ok(Response::new(Box::pin(ReceiverStream::new(stream).map(|next| next.map(|it| *it)))))
@@ -84,9 +84,9 @@ impl HostAgentLink for HostAgentLinkService {
         &self,
         request: Request<FetchPackageRequest>,
     ) -> Result<Response<Self::FetchPackageStream>, Status> {
-        let (host, _) = auth::require_current_agent(&request, &self.shared.store.state())?;
+        let (host, _) = auth::require_current_agent(&request, &self.ctx.store.state())?;
         let counted = slot_of(&request);
-        packages::send_to_host(&host, &self.shared, request.get_ref(), counted)
+        packages::send_to_host(&host, &self.ctx, request.get_ref(), counted)
             .await
             .map(Response::new)
     }
@@ -95,11 +95,11 @@ impl HostAgentLink for HostAgentLinkService {
         &self,
         request: Request<Empty>,
     ) -> Result<Response<Certificate>, Status> {
-        let state = self.shared.store.state();
+        let state = self.ctx.store.state();
         let (host, generation) = auth::require_current_agent(&request, &state)?;
         let refused =
             |why: &str| Status::failed_precondition(format!("{}: {why}", Code::CertificateEnds));
-        let Some(ca) = self.shared.config.issuer_dir.clone() else {
+        let Some(ca) = self.ctx.config.issuer_dir.clone() else {
             return Err(refused(
                 "this coordinator renews no certificates (`issuer_dir`): issue a new one with `grayfin pki issue`",
             ));
@@ -125,8 +125,8 @@ impl HostAgentLink for HostAgentLinkService {
         &self,
         request: Request<Document>,
     ) -> Result<Response<CalendarsWanted>, Status> {
-        let (host, _) = auth::require_current_agent(&request, &self.shared.store.state())?;
-        windows::handle_calendars(&self.shared, &host, request.get_ref()).await.map(Response::new)
+        let (host, _) = auth::require_current_agent(&request, &self.ctx.store.state())?;
+        windows::handle_calendars(&self.ctx, &host, request.get_ref()).await.map(Response::new)
     }
 }
 
@@ -150,18 +150,18 @@ const FAREWELL_MAX: Duration = Duration::from_secs(1);
 
 /// Runs a session to its end.
 async fn run_session(
-    shared: Arc<CoordinatorContext>,
+    ctx: Arc<CoordinatorContext>,
     holder: CertHolder,
     mut incoming: Streaming<FromHost>,
     out: Outgoing,
 ) {
     let host = holder.host.clone();
     let who = Identity::HostAgent { host: host.clone(), generation: holder.generation };
-    let end = match Box::pin(accept_session(&shared, holder, &mut incoming, &out)).await {
+    let end = match Box::pin(accept_session(&ctx, holder, &mut incoming, &out)).await {
         Ok(Some(session)) => session.serve(&mut incoming).await,
         Ok(None) => return,
         Err(status) => {
-            shared.refusals.record_status(&host, &status);
+            ctx.refusals.record_status(&host, &status);
             status
         }
     };
@@ -178,7 +178,7 @@ async fn run_session(
 
 /// Performs the handshake: hello, enrolment, welcome. Returns `None` if the host agent was redirected to the leader.
 async fn accept_session(
-    shared: &Arc<CoordinatorContext>,
+    ctx: &Arc<CoordinatorContext>,
     holder: CertHolder,
     incoming: &mut Streaming<FromHost>,
     out: &Outgoing,
@@ -191,21 +191,21 @@ async fn accept_session(
     };
     let names_clusters = !holder.clusters.is_empty();
     let peer = Peer::handshake(holder, &hello).map_err(|e| e.to_status())?;
-    if !wait_until_driving(shared).await {
-        send(out, build_welcome(shared, None)).await?;
+    if !wait_until_driving(ctx).await {
+        send(out, build_welcome(ctx, None)).await?;
         return Ok(None);
     }
-    messages::reject_forged_tokens(shared, &hello)?;
-    messages::reject_forged_hosts(&shared.store.state(), &hello)?;
+    messages::reject_forged_tokens(ctx, &hello)?;
+    messages::reject_forged_hosts(&ctx.store.state(), &hello)?;
     if !names_clusters {
-        messages::reject_other_cluster(shared, &peer)?;
+        messages::reject_other_cluster(ctx, &peer)?;
     }
-    let seat = reserve_slot(shared, &peer.host)?;
-    let proof = request_ledger_proof(shared, &peer, &hello, incoming, out).await?;
+    let seat = reserve_slot(ctx, &peer.host)?;
+    let proof = request_ledger_proof(ctx, &peer, &hello, incoming, out).await?;
     let enrol = peer.build_enrolment(&hello, proof).map_err(|e| e.to_status())?;
-    messages::reject_duplicate_host(shared, &enrol)?;
+    messages::reject_duplicate_host(ctx, &enrol)?;
     let enrol = Cmd::Enrol(enrol);
-    match shared.store.propose(enrol).await {
+    match ctx.store.propose(enrol).await {
         Ok(grayfin_coordinator_core::Response::Enrolled {
             stale_ledger,
             committed_position,
@@ -215,7 +215,7 @@ async fn accept_session(
                 tracing::warn!(host = %peer.host, %why, "the host agent is read-only");
             }
             let enrolled = Enrolled { stale_ledger, committed_position, readmit };
-            open_session(shared, peer, &hello, &enrolled, out, seat).await.map(Some)
+            open_session(ctx, peer, &hello, &enrolled, out, seat).await.map(Some)
         }
         Ok(grayfin_coordinator_core::Response::Ignored { why }) => Err(Status::unavailable(why)),
         Ok(grayfin_coordinator_core::Response::Refused { code, why }) => {
@@ -229,19 +229,19 @@ async fn accept_session(
 /// Acquires a session slot. A reconnecting host agent needs none, nor does one whose host is part of a rollout in
 /// progress.
 fn reserve_slot(
-    shared: &CoordinatorContext,
+    ctx: &CoordinatorContext,
     host: &HostId,
 ) -> Result<Option<OwnedSemaphorePermit>, Status> {
-    let seat = shared.agent_sessions.acquire_slot();
+    let seat = ctx.agent_sessions.acquire_slot();
     if seat.is_some()
-        || shared.agent_sessions.is_connected(host)
-        || is_needed(&shared.store.state(), host)
+        || ctx.agent_sessions.is_connected(host)
+        || is_needed(&ctx.store.state(), host)
     {
         return Ok(seat);
     }
     let why = format!(
         "this coordinator serves {} host agents and has no capacity for `{host}`: raise `host_agents_max` in its configuration",
-        shared.config.host_agents_max
+        ctx.config.host_agents_max
     );
     Err(auth::status_with(Code::TooManyHosts, tonic::Code::ResourceExhausted, &why))
 }
@@ -261,13 +261,13 @@ struct Enrolled {
 /// Requests the running hash of the host agent's ledger at its last known position (S8). `None` if no position is
 /// known, or if the host agent predates the running hash.
 async fn request_ledger_proof(
-    shared: &CoordinatorContext,
+    ctx: &CoordinatorContext,
     peer: &Peer,
     hello: &Hello,
     incoming: &mut Streaming<FromHost>,
     out: &Outgoing,
 ) -> Result<Option<LedgerMark>, Status> {
-    let mark = shared.store.state().hosts.get(&peer.host).and_then(|e| e.mark.clone());
+    let mark = ctx.store.state().hosts.get(&peer.host).and_then(|e| e.mark.clone());
     let Some(mark) = mark.filter(|_| !hello.ledger_chain.is_empty()) else { return Ok(None) };
     let position = mark.position;
     send(out, to_host(to_host::Message::Prove(v1::ProveLedger { position }))).await?;
@@ -283,33 +283,33 @@ async fn request_ledger_proof(
 }
 
 /// Waits until this coordinator drives, or is not the leader. Returns whether it drives.
-async fn wait_until_driving(shared: &CoordinatorContext) -> bool {
-    let mut driving = shared.driving.subscribe();
+async fn wait_until_driving(ctx: &CoordinatorContext) -> bool {
+    let mut driving = ctx.driving.subscribe();
     // `CoordinatorContext::is_driving` would take the same read lock again, which deadlocks if a writer comes in between.
     let settled = driving.wait_for(|term| {
-        let lead = shared.leadership();
+        let lead = ctx.leadership();
         !lead.leads || *term == Some(lead.term)
     });
     drop(tokio::time::timeout(DRIVING_MAX, settled).await);
-    shared.is_driving()
+    ctx.is_driving()
 }
 
 /// Builds the welcome; without an enrolment, it redirects to the leader.
-fn build_welcome(shared: &CoordinatorContext, enrolled: Option<&Enrolled>) -> Box<ToHost> {
+fn build_welcome(ctx: &CoordinatorContext, enrolled: Option<&Enrolled>) -> Box<ToHost> {
     let leads = enrolled.is_some();
-    let leader = shared.leadership().leader.map(|(_, address)| address);
-    let hosts = shared.store.state().hosts.len();
+    let leader = ctx.leadership().leader.map(|(_, address)| address);
+    let hosts = ctx.store.state().hosts.len();
     let ms = |time| u32::try_from(millis(time)).unwrap_or(u32::MAX);
     to_host(to_host::Message::Welcome(Welcome {
-        authority: Some(shared.authority()),
-        coordinator: shared.store.id(),
+        authority: Some(ctx.authority()),
+        coordinator: ctx.store.id(),
         leads,
         leader_address: leader.filter(|_| !leads).unwrap_or_default(),
-        coordinators: shared.store.members().into_iter().map(|m| m.address).collect(),
+        coordinators: ctx.store.members().into_iter().map(|m| m.address).collect(),
         committed_position: enrolled.map_or(0, |e| e.committed_position),
-        look_interval_ms: ms(shared.config.look_interval),
-        membership: shared.store.membership_index(),
-        recovery_act: shared
+        look_interval_ms: ms(ctx.config.look_interval),
+        membership: ctx.store.membership_index(),
+        recovery_act: ctx
             .store
             .state()
             .coordinators
@@ -318,7 +318,7 @@ fn build_welcome(shared: &CoordinatorContext, enrolled: Option<&Enrolled>) -> Bo
             .map(documents::to_document),
         stale_ledger: enrolled.and_then(|e| e.stale_ledger.clone()).unwrap_or_default(),
         readmit: enrolled.and_then(|e| e.readmit.as_ref()).map(documents::to_document),
-        revoked: shared.store.state().coordinators.revoked.iter().cloned().collect(),
+        revoked: ctx.store.state().coordinators.revoked.iter().cloned().collect(),
         come_back_within_ms: ms(reconnect_window(hosts)),
         takes_looked_again: true,
         ping_after_ms: ms(ping_after(hosts)),
@@ -326,7 +326,7 @@ fn build_welcome(shared: &CoordinatorContext, enrolled: Option<&Enrolled>) -> Bo
 }
 
 async fn open_session(
-    shared: &Arc<CoordinatorContext>,
+    ctx: &Arc<CoordinatorContext>,
     peer: Peer,
     hello: &Hello,
     enrolled: &Enrolled,
@@ -336,24 +336,20 @@ async fn open_session(
     let committed_position = enrolled.committed_position;
     let connection = peer.build_connection(hello, monotonic_ms()).map_err(|e| e.to_status())?;
     // Sent before the session is registered, so that no message can precede it.
-    send(out, build_welcome(shared, Some(enrolled))).await?;
-    let registered = shared.agent_sessions.register(
-        &peer.host,
-        out.clone(),
-        enrolled.stale_ledger.is_none(),
-        seat,
-    );
-    if !shared.is_driving() {
+    send(out, build_welcome(ctx, Some(enrolled))).await?;
+    let registered =
+        ctx.agent_sessions.register(&peer.host, out.clone(), enrolled.stale_ledger.is_none(), seat);
+    if !ctx.is_driving() {
         // All sessions were ended when leadership was lost. Nothing would end this one, and the next leader would wait
         // for the host.
-        shared.agent_sessions.remove(&peer.host, registered.serial);
-        return Err(shared.redirect_to_leader());
+        ctx.agent_sessions.remove(&peer.host, registered.serial);
+        return Err(ctx.redirect_to_leader());
     }
     let connection = AgentConnection { session: registered.serial, ..connection };
-    shared.view.update(|view| view.on_connected(&peer.host, connection));
+    ctx.view.update(|view| view.on_connected(&peer.host, connection));
     // This agent's promises may show that other ledgers are stale; and theirs may have just shown that its own is.
     let named = hello.promised_for.iter().filter_map(|said| HostId::new(said.host.clone()).ok());
-    shared.agent_sessions.disconnect_stale(&shared.store.state(), named.chain([peer.host.clone()]));
+    ctx.agent_sessions.disconnect_stale(&ctx.store.state(), named.chain([peer.host.clone()]));
     tracing::info!(
         host = %peer.host,
         version = hello.agent_version,
@@ -361,7 +357,7 @@ async fn open_session(
         "host agent connected"
     );
     Ok(AgentSession {
-        shared: Arc::clone(shared),
+        ctx: Arc::clone(ctx),
         peer,
         serial: registered.serial,
         ended: registered.ended,
@@ -376,7 +372,7 @@ async fn send(out: &Outgoing, message: Box<ToHost>) -> Result<(), Status> {
 
 /// The coordinator's end of one host agent's gRPC stream.
 struct AgentSession {
-    shared: Arc<CoordinatorContext>,
+    ctx: Arc<CoordinatorContext>,
     peer: Peer,
     serial: u64,
     ended: tokio::sync::oneshot::Receiver<Status>,
@@ -394,15 +390,10 @@ struct Committer {
 impl Committer {
     fn start(session: &AgentSession) -> Self {
         let (items, queue) = mpsc::channel(COMMIT_QUEUE);
-        let (shared, peer) = (Arc::clone(&session.shared), session.peer.clone());
+        let (ctx, peer) = (Arc::clone(&session.ctx), session.peer.clone());
         Self {
             items,
-            ended: tokio::spawn(messages::commit_in_order(
-                shared,
-                peer,
-                queue,
-                session.out.clone(),
-            )),
+            ended: tokio::spawn(messages::commit_in_order(ctx, peer, queue, session.out.clone())),
         }
     }
 
@@ -422,9 +413,8 @@ impl AgentSession {
     async fn serve(mut self, incoming: &mut Streaming<FromHost>) -> Status {
         let mut committer: Option<Committer> = None;
         // Created once: with thousands of sessions, re-registering these futures for each message is costly.
-        let shared = Arc::clone(&self.shared);
-        let (mut stopped, mut silent) =
-            (pin!(shared.stopped()), pin!(tokio::time::sleep(SILENT_MAX)));
+        let ctx = Arc::clone(&self.ctx);
+        let (mut stopped, mut silent) = (pin!(ctx.stopped()), pin!(tokio::time::sleep(SILENT_MAX)));
         let end = loop {
             let message = tokio::select! {
                 ended = &mut self.ended => {
@@ -448,9 +438,9 @@ impl AgentSession {
             }
             silent.as_mut().reset(tokio::time::Instant::now() + SILENT_MAX);
         };
-        self.shared.agent_sessions.remove(&self.peer.host, self.serial);
+        self.ctx.agent_sessions.remove(&self.peer.host, self.serial);
         let (host, session) = (&self.peer.host, self.serial);
-        self.shared.view.update(|view| view.on_disconnected(host, session, monotonic_ms()));
+        self.ctx.view.update(|view| view.on_disconnected(host, session, monotonic_ms()));
         end
     }
 
@@ -463,8 +453,8 @@ impl AgentSession {
             return self.echo_ping(&ping);
         }
         if let from_host::Message::Refusal(refusal) = message {
-            let (host, shared) = (&self.peer.host, &self.shared);
-            shared.refusals.record_agent_refusal(host, &refusal, &shared.config);
+            let (host, ctx) = (&self.peer.host, &self.ctx);
+            ctx.refusals.record_agent_refusal(host, &refusal, &ctx.config);
             return Err(Status::cancelled("the host agent does not follow this coordinator"));
         }
         let read = if let from_host::Message::ClusterFacts(facts) = message {
@@ -495,26 +485,24 @@ impl AgentSession {
                 tokio::task::spawn_blocking(move || peer.parse_cluster_facts(&document)).await;
             read.map_err(|e| Error::Malformed(format!("facts could not be read: {e}")))??
         };
-        let shared = &self.shared;
-        shared.agent_sessions.record_probe(&facts.seen_from, &facts.cluster, true);
-        let state = shared.store.state();
-        shared
-            .view
-            .update_if_changed(|view| view.ingest_cluster_facts(&state, facts, monotonic_ms()));
+        let ctx = &self.ctx;
+        ctx.agent_sessions.record_probe(&facts.seen_from, &facts.cluster, true);
+        let state = ctx.store.state();
+        ctx.view.update_if_changed(|view| view.ingest_cluster_facts(&state, facts, monotonic_ms()));
         Ok(())
     }
 
     /// Puts observations into the view and returns what has to be committed.
     fn dispatch(&self, message: from_host::Message) -> Result<Option<AgentUpdate>, Error> {
-        let shared = &self.shared;
+        let ctx = &self.ctx;
         Ok(match message {
             from_host::Message::HostFacts(facts) => {
                 let facts = self.peer.parse_host_facts(&facts)?;
                 // A coordinator may share the machine with these nodes.
                 dial::avoid_ports(facts.nodes.iter().map(|node| node.spec.port));
-                shared.agent_sessions.record_probe(&facts.host, &facts.cluster, false);
-                let state = shared.store.state();
-                shared.view.update_if_changed(|view| {
+                ctx.agent_sessions.record_probe(&facts.host, &facts.cluster, false);
+                let state = ctx.store.state();
+                ctx.view.update_if_changed(|view| {
                     view.ingest_host_facts(&state, facts, monotonic_ms())
                 });
                 None
@@ -526,10 +514,10 @@ impl AgentSession {
             from_host::Message::Report(report) => {
                 let report = self.peer.parse_report(&report)?;
                 if report.position == 0 && matches!(report.happened, ReportKind::Progress { .. }) {
-                    shared.view.update(|view| view.record_progress(report));
+                    ctx.view.update(|view| view.record_progress(report));
                     None
                 } else {
-                    shared.view.update_silently(|view| {
+                    ctx.view.update_silently(|view| {
                         view.record_last_report(&report);
                         view.record_problem(&report, monotonic_ms());
                     });
@@ -539,9 +527,9 @@ impl AgentSession {
             from_host::Message::Canary(report) => {
                 let report = self.peer.parse_canary_report(&report)?;
                 if report.order.0 == 0 {
-                    let (state, now) = (shared.store.state(), monotonic_ms());
+                    let (state, now) = (ctx.store.state(), monotonic_ms());
                     let CanaryReported { rollout, host, epoch, status, .. } = report;
-                    shared.view.update(|view| {
+                    ctx.view.update(|view| {
                         view.record_canary_report(&state, &rollout, &host, epoch, status, now);
                     });
                     None
@@ -569,11 +557,11 @@ impl AgentSession {
     }
 
     fn handle_reprobe(&self, again: &v1::LookedAgain) -> Result<(), Error> {
-        let (shared, host, cluster) =
-            (&self.shared, &self.peer.host, self.peer.resolve_cluster(&again.cluster)?);
-        shared.agent_sessions.record_probe(host, &cluster, false);
-        let (state, mut is_known) = (shared.store.state(), false);
-        shared.view.update_if_changed(|view| {
+        let (ctx, host, cluster) =
+            (&self.ctx, &self.peer.host, self.peer.resolve_cluster(&again.cluster)?);
+        ctx.agent_sessions.record_probe(host, &cluster, false);
+        let (state, mut is_known) = (ctx.store.state(), false);
+        ctx.view.update_if_changed(|view| {
             let Some(mut facts) = view.take_facts(host, &cluster, again.same_as) else {
                 return false;
             };

@@ -365,8 +365,8 @@ mod tests {
     use super::*;
 
     fn check(text: &str) -> Result<NotifyConfig, String> {
-        let fragment: RawNotifyConfig = toml::from_str(text).map_err(|e| e.message().to_owned())?;
-        let checked = fragment.validate(Path::new("/etc/grayfin"));
+        let raw: RawNotifyConfig = toml::from_str(text).map_err(|e| e.message().to_owned())?;
+        let checked = raw.validate(Path::new("/etc/grayfin"));
         checked.map_err(|(field, why)| format!("{field} {why}"))
     }
 

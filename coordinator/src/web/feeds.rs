@@ -58,10 +58,10 @@ impl Feeds {
     pub(super) fn subscribe(
         self: &Arc<Self>,
         pages: &WebService,
-        wish: PageWish,
+        request: PageWish,
         count: impl FnOnce() -> Option<CallSlot>,
     ) -> Option<Feed> {
-        let key = (wish.path.clone(), wish.for_operator, wish.language.clone());
+        let key = (request.path.clone(), request.for_operator, request.language.clone());
         let mut all = self.0.lock();
         if let Some(feed) = all.get(&key) {
             return Some(feed.subscribe());
@@ -72,13 +72,13 @@ impl Feeds {
         let (feeds, pages) = (Arc::clone(self), pages.clone());
         tokio::spawn(async move {
             let _place = place;
-            let mut changes = pages.0.shared.store.changes();
+            let mut changes = pages.0.ctx.store.changes();
             while feeds.retain_if_watched(&key, &out) {
                 let began = Instant::now();
                 changes.mark_unchanged();
-                let page = pages.fetch_page(&wish).await.unwrap_or_else(|status| {
+                let page = pages.fetch_page(&request).await.unwrap_or_else(|status| {
                     let last = out.borrow().as_ref().map(|last| last.page.clone());
-                    let language: Language = wish.language.parse().unwrap_or_default();
+                    let language: Language = request.language.parse().unwrap_or_default();
                     language
                         .with_language(|| page::error_page(last, &auth::describe_status(&status)))
                 });

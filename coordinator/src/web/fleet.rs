@@ -24,10 +24,11 @@ use crate::{
 const WEEK_MS: u64 = 7 * 24 * HOUR_MS;
 const HOUR_MS: u64 = 3_600_000;
 
-pub(super) fn fleet_page(scene: &PageContext<'_>, query: &Query) -> Page {
-    let shown = fleet::fleet_overview(scene.state, scene.view);
-    let newest = scene.state.fleet.newest();
-    let status = newest.map(|it| fleet::campaign_status(scene.state, scene.view, it, scene.now_ms));
+pub(super) fn fleet_page(page_ctx: &PageContext<'_>, query: &Query) -> Page {
+    let shown = fleet::fleet_overview(page_ctx.state, page_ctx.view);
+    let newest = page_ctx.state.fleet.newest();
+    let status =
+        newest.map(|it| fleet::campaign_status(page_ctx.state, page_ctx.view, it, page_ctx.now_ms));
     let waves = status.iter().flat_map(|it| &it.waves);
     let members: BTreeMap<_, _> = waves
         .flat_map(|wave| wave.clusters.iter().map(|it| (&it.cluster, (&*wave.name, it))))
@@ -35,7 +36,7 @@ pub(super) fn fleet_page(scene: &PageContext<'_>, query: &Query) -> Page {
     let freezes = html! {
         @if !shown.freezes.is_empty() { h2 { (translate("Freezes")) } }
         @for it in &shown.freezes {
-            (row(scene.format_date(it.from_ms), html! { (translate(&format!("until {}", scene.format_date(it.until_ms)))) ": " (it.reason) " " span.faint { (it.select) } }, &it.by))
+            (row(page_ctx.format_date(it.from_ms), html! { (translate(&format!("until {}", page_ctx.format_date(it.until_ms)))) ": " (it.reason) " " span.faint { (it.select) } }, &it.by))
         }
     };
     let mut lines: Vec<&ClusterLine> = shown.clusters.iter().collect();
@@ -48,11 +49,11 @@ pub(super) fn fleet_page(scene: &PageContext<'_>, query: &Query) -> Page {
     let list = html! {
         h2 { (translate("Clusters and their windows")) }
         p.faint { (translate("A bar is the next seven days. Hosts may be stopped where it is green.")) }
-        (query.render_list(&lines, "No host has joined yet.", |line| cluster_row(scene, line, members.get(&line.cluster))))
+        (query.render_list(&lines, "No host has joined yet.", |line| cluster_row(page_ctx, line, members.get(&line.cluster))))
     };
     let none = || html! { p.faint { (LocalizedText("There was no fleet rollout yet: `grayfin help fleets.md`")) } };
-    let campaign = status.as_ref().map_or_else(none, |it| campaign_section(scene, it));
-    let page = scene.build_page(
+    let campaign = status.as_ref().map_or_else(none, |it| campaign_section(page_ctx, it));
+    let page = page_ctx.build_page(
         &translate("Fleet"),
         [("campaign", campaign), ("freezes", freezes), ("list", list)],
     );
@@ -63,7 +64,7 @@ fn remedy_note(remedy: Option<Markup>) -> Markup {
     html! { @if let Some(remedy) = remedy { p.note.wait { (remedy) } } }
 }
 
-fn campaign_section(scene: &PageContext<'_>, status: &CampaignStatus) -> Markup {
+fn campaign_section(page_ctx: &PageContext<'_>, status: &CampaignStatus) -> Markup {
     let (tone, word) = match status.state {
         CampaignState::Halted => (Tone::Bad, "halted"),
         CampaignState::Paused => (Tone::Wait, "paused"),
@@ -79,14 +80,14 @@ fn campaign_section(scene: &PageContext<'_>, status: &CampaignStatus) -> Markup 
         CampaignState::Stopped => (Tone::Wait, "stopped"),
         CampaignState::Other => (Tone::Plain, "?"),
     };
-    let ended = status.ended_ms.map(|ms| format!(", ended on {}", scene.format_date(ms)));
-    let ends = status.ends_ms.map(|ms| format!(", done by about {}", scene.format_date(ms)));
+    let ended = status.ended_ms.map(|ms| format!(", ended on {}", page_ctx.format_date(ms)));
+    let ends = status.ends_ms.map(|ms| format!(", done by about {}", page_ctx.format_date(ms)));
     let end = ended.or(ends).unwrap_or_default();
     html! {
         h2 { (translate(&format!("Fleet rollout to {}", status.target))) }
         p.lead { (badge(tone, word)) " " (LocalizedText(&status.text)) }
         (remedy_note(render_remedy(status.who, &status.remedy)))
-        p.faint { (translate(&format!("Started by {} on {}{end}.", status.by, scene.format_date(status.started_ms)))) }
+        p.faint { (translate(&format!("Started by {} on {}{end}.", status.by, page_ctx.format_date(status.started_ms)))) }
         @for wave in &status.waves {
             @let is_done = |it: &&ClusterStatus| matches!(it.state, ClusterState::Succeeded | ClusterState::Soaking);
             @let done = wave.clusters.iter().filter(is_done).count();
@@ -106,11 +107,11 @@ fn campaign_section(scene: &PageContext<'_>, status: &CampaignStatus) -> Markup 
 }
 
 fn cluster_row(
-    scene: &PageContext<'_>,
+    page_ctx: &PageContext<'_>,
     line: &ClusterLine,
     member: Option<&(&str, &ClusterStatus)>,
 ) -> Markup {
-    let from_ms = scene.wall_ms - scene.wall_ms % HOUR_MS;
+    let from_ms = page_ctx.wall_ms - page_ctx.wall_ms % HOUR_MS;
     let mut open: Vec<(u64, u64)> =
         line.window.next.iter().map(|it| (it.from_ms, it.until_ms)).collect();
     if open.is_empty() && line.window.open {

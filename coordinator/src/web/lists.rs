@@ -26,14 +26,19 @@ type ClusterSummary = (RolloutStatus, StatusView);
 
 /// The rollouts that match `wanted`, newest first.
 fn rollout_summaries(
-    scene: &PageContext<'_>,
+    page_ctx: &PageContext<'_>,
     wanted: impl Fn(&RolloutStatus) -> bool,
 ) -> Vec<ClusterSummary> {
-    let all = lists::list(scene.state, scene.live_view()).into_iter().filter(wanted);
+    let all = lists::list(page_ctx.state, page_ctx.live_view()).into_iter().filter(wanted);
     let with_words = |status: RolloutStatus| {
-        let rollout = scene.state.rollouts.get(&status.id)?;
-        let now =
-            status_view::build(scene.state, rollout, &status, scene.live_view(), scene.wall_ms);
+        let rollout = page_ctx.state.rollouts.get(&status.id)?;
+        let now = status_view::build(
+            page_ctx.state,
+            rollout,
+            &status,
+            page_ctx.live_view(),
+            page_ctx.wall_ms,
+        );
         Some((status, now))
     };
     all.filter_map(with_words).collect()
@@ -51,12 +56,13 @@ struct NodeHealth {
 }
 
 impl NodeHealth {
-    fn for_cluster(scene: &PageContext<'_>, cluster: &ClusterId) -> Self {
+    fn for_cluster(page_ctx: &PageContext<'_>, cluster: &ClusterId) -> Self {
         let mut sum = Self::default();
-        let age_max_ms = scene.shared.config.policy(cluster).fact_age_max_ms;
-        for host in scene.state.hosts_of(cluster) {
-            let seen = scene.view.facts(&host.host, cluster);
-            let Some(seen) = seen.filter(|it| scene.now_ms.saturating_sub(it.at_ms) <= age_max_ms)
+        let age_max_ms = page_ctx.ctx.config.policy(cluster).fact_age_max_ms;
+        for host in page_ctx.state.hosts_of(cluster) {
+            let seen = page_ctx.view.facts(&host.host, cluster);
+            let Some(seen) =
+                seen.filter(|it| page_ctx.now_ms.saturating_sub(it.at_ms) <= age_max_ms)
             else {
                 sum.unknown += 1;
                 continue;
@@ -103,35 +109,38 @@ pub(super) fn cluster_link(cluster: &ClusterId) -> Markup {
 }
 
 /// All clusters; those that need attention come first.
-pub(super) fn overview_page(scene: &PageContext<'_>, query: &Query) -> Page {
-    let running = rollout_summaries(scene, |status| !status.state.is_final());
-    let lost = rollout_summaries(scene, |status| status.unacknowledged_loss().is_some());
+pub(super) fn overview_page(page_ctx: &PageContext<'_>, query: &Query) -> Page {
+    let running = rollout_summaries(page_ctx, |status| !status.state.is_final());
+    let lost = rollout_summaries(page_ctx, |status| status.unacknowledged_loss().is_some());
     // A rollout with lost rows represents its cluster, whatever else runs there.
     let shown: BTreeMap<&ClusterId, &ClusterSummary> =
         running.iter().chain(&lost).map(|it| (&it.0.cluster, it)).collect();
     let judge = |line: ClusterLine| {
         let (nodes, rollout) =
-            (NodeHealth::for_cluster(scene, &line.cluster), shown.get(&line.cluster).copied());
+            (NodeHealth::for_cluster(page_ctx, &line.cluster), shown.get(&line.cluster).copied());
         let (tone, word) = match rollout {
             Some((status, now)) => health_label(status, now),
             None => (nodes.tone_and_label().0, nodes.tone_and_label().1.to_owned()),
         };
         (tone, word, line, nodes, rollout)
     };
-    let mut all: Vec<_> =
-        fleet::fleet_overview(scene.state, scene.view).clusters.into_iter().map(judge).collect();
-    let hosts = &scene.state.hosts;
+    let mut all: Vec<_> = fleet::fleet_overview(page_ctx.state, page_ctx.view)
+        .clusters
+        .into_iter()
+        .map(judge)
+        .collect();
+    let hosts = &page_ctx.state.hosts;
     let sums = html! {
-        (loss_alerts(scene, &lost))
+        (loss_alerts(page_ctx, &lost))
         .tiles {
             (tile(Tone::Bad, all.iter().filter(|it| it.0 <= Tone::Wait).count(), "need attention"))
             (tile(Tone::Works, running.len(), "under way"))
             (tile(Tone::Plain, all.len(), "clusters"))
             (tile(Tone::Plain, hosts.len(), "hosts"))
-            (tile(Tone::Wait, hosts.keys().filter(|host| !scene.view.is_connected(host)).count(), "not connected"))
+            (tile(Tone::Wait, hosts.keys().filter(|host| !page_ctx.view.is_connected(host)).count(), "not connected"))
         }
-        @if let Some(campaign) = scene.state.fleet.active() {
-            @let status = fleet::campaign_status(scene.state, scene.view, campaign, scene.now_ms);
+        @if let Some(campaign) = page_ctx.state.fleet.active() {
+            @let status = fleet::campaign_status(page_ctx.state, page_ctx.view, campaign, page_ctx.now_ms);
             p { a href="/fleet" { (translate(&format!("Fleet rollout to {}", status.target))) } ": " (LocalizedText(&status.text)) }
         }
     };
@@ -152,12 +161,12 @@ pub(super) fn overview_page(scene: &PageContext<'_>, query: &Query) -> Page {
     });
     Page {
         find: Some(query.find.clone()),
-        ..scene.build_page(&translate("Clusters"), [("sums", sums), ("list", list)])
+        ..page_ctx.build_page(&translate("Clusters"), [("sums", sums), ("list", list)])
     }
 }
 
 /// Unacknowledged data losses, shown at the top of each list.
-fn loss_alerts(scene: &PageContext<'_>, rollouts: &[ClusterSummary]) -> Markup {
+fn loss_alerts(page_ctx: &PageContext<'_>, rollouts: &[ClusterSummary]) -> Markup {
     let lost =
         rollouts.iter().filter_map(|(status, _)| Some((status, status.unacknowledged_loss()?)));
     html! {
@@ -165,7 +174,7 @@ fn loss_alerts(scene: &PageContext<'_>, rollouts: &[ClusterSummary]) -> Markup {
             p.note.bad {
                 b { (LocalizedText(&data_loss::summary(loss))) } " "
                 a href={ "/rollout/" (status.id) } { (translate(&rollout_title(status))) } " "
-                span.faint { (scene.format_date(status.started_ms)) }
+                span.faint { (page_ctx.format_date(status.started_ms)) }
             }
         }
     }
@@ -177,35 +186,35 @@ pub(super) fn host_progress_bar(now: &StatusView) -> Markup {
     html! { progress value=(over) max=(now.hosts.len()) aria-label=(translate("hosts that are done")) {} }
 }
 
-pub(super) fn cluster_page(scene: &PageContext<'_>, name: &str, query: &Query) -> Option<Page> {
+pub(super) fn cluster_page(page_ctx: &PageContext<'_>, name: &str, query: &Query) -> Option<Page> {
     let cluster: ClusterId = name.parse().ok()?;
-    let line = fleet::fleet_overview(scene.state, scene.view)
+    let line = fleet::fleet_overview(page_ctx.state, page_ctx.view)
         .clusters
         .into_iter()
         .find(|it| it.cluster == cluster);
-    let rollouts = rollout_summaries(scene, |status| status.cluster == cluster);
+    let rollouts = rollout_summaries(page_ctx, |status| status.cluster == cluster);
     if line.is_none() && rollouts.is_empty() {
         return None;
     }
-    let nodes = NodeHealth::for_cluster(scene, &cluster);
+    let nodes = NodeHealth::for_cluster(page_ctx, &cluster);
     let (tone, word) = nodes.tone_and_label();
     let sums = html! {
-        (loss_alerts(scene, &rollouts))
+        (loss_alerts(page_ctx, &rollouts))
         p.lead { (badge(tone, word)) " " (nodes.describe()) }
         @if let Some(line) = &line { p.faint { (LocalizedText(&format!("Maintenance window: {}. ", line.window.text))) (format_labels(line)) } }
     };
-    let mut hosts = lists::enrolled_hosts(scene.state, scene.view, scene.now_ms);
-    scene.shared.refusals.annotate_hosts(&mut hosts, scene.state, &scene.shared.config);
+    let mut hosts = lists::enrolled_hosts(page_ctx.state, page_ctx.view, page_ctx.now_ms);
+    page_ctx.ctx.refusals.annotate_hosts(&mut hosts, page_ctx.state, &page_ctx.ctx.config);
     hosts.retain(|line| line.clusters.contains(&cluster));
-    let hosts = html! { h2 { (translate("Hosts")) } (query.render_list(&hosts, "None has joined.", |line| host_row(scene, &cluster, line))) };
+    let hosts = html! { h2 { (translate("Hosts")) } (query.render_list(&hosts, "None has joined.", |line| host_row(page_ctx, &cluster, line))) };
     let rollouts = html! {
-        @if !rollouts.is_empty() { h2 { (translate("Rollouts")) } @for told in &rollouts { (rollout_row(scene, told)) } }
+        @if !rollouts.is_empty() { h2 { (translate("Rollouts")) } @for told in &rollouts { (rollout_row(page_ctx, told)) } }
     };
-    Some(scene.build_page(name, [("sums", sums), ("hosts", hosts), ("rollouts", rollouts)]))
+    Some(page_ctx.build_page(name, [("sums", sums), ("hosts", hosts), ("rollouts", rollouts)]))
 }
 
-fn host_row(scene: &PageContext<'_>, cluster: &ClusterId, line: &HostLine) -> Markup {
-    let seen = scene.view.facts(&line.host, cluster);
+fn host_row(page_ctx: &PageContext<'_>, cluster: &ClusterId, line: &HostLine) -> Markup {
+    let seen = page_ctx.view.facts(&line.host, cluster);
     let middle = html! {
         @for node in seen.iter().flat_map(|seen| &seen.value.nodes) {
             @let (tone, word) = match lists::is_running(node) {
@@ -220,7 +229,7 @@ fn host_row(scene: &PageContext<'_>, cluster: &ClusterId, line: &HostLine) -> Ma
         }
         @for problem in &line.problems { p.note.wait { (problem.subject) ": " (LocalizedText(&problem.detail)) " (" (problem.code) ")" } }
     };
-    let age_max_ms = scene.shared.config.policy(cluster).fact_age_max_ms;
+    let age_max_ms = page_ctx.ctx.config.policy(cluster).fact_age_max_ms;
     let end = match line {
         HostLine { connected: false, .. } => badge(Tone::Wait, "not connected"),
         _ if line.facts_age_ms.is_none_or(|age_ms| age_ms > age_max_ms) => {
@@ -232,20 +241,20 @@ fn host_row(scene: &PageContext<'_>, cluster: &ClusterId, line: &HostLine) -> Ma
     row(html! { b { (line.host) } }, middle, end)
 }
 
-pub(super) fn rollouts_page(scene: &PageContext<'_>, query: &Query) -> Page {
-    let all = rollout_summaries(scene, |status| {
+pub(super) fn rollouts_page(page_ctx: &PageContext<'_>, query: &Query) -> Page {
+    let all = rollout_summaries(page_ctx, |status| {
         query.matches_search(&rollout_title(status)) || query.matches_search(status.id.as_str())
     });
     let list =
-        query.render_list(&all, "There was no rollout yet.", |told| rollout_row(scene, told));
-    let list = html! { (loss_alerts(scene, &all)) (list) };
+        query.render_list(&all, "There was no rollout yet.", |told| rollout_row(page_ctx, told));
+    let list = html! { (loss_alerts(page_ctx, &all)) (list) };
     Page {
         find: Some(query.find.clone()),
-        ..scene.build_page(&translate("Rollouts"), [("list", list)])
+        ..page_ctx.build_page(&translate("Rollouts"), [("list", list)])
     }
 }
 
-fn rollout_row(scene: &PageContext<'_>, (status, now): &ClusterSummary) -> Markup {
+fn rollout_row(page_ctx: &PageContext<'_>, (status, now): &ClusterSummary) -> Markup {
     let middle = html! {
         a href={ "/rollout/" (status.id) } { (translate(&rollout_title(status))) } ": " (LocalizedText(&now.now))
         .faint {
@@ -254,5 +263,5 @@ fn rollout_row(scene: &PageContext<'_>, (status, now): &ClusterSummary) -> Marku
         }
     };
     let (tone, word) = health_label(status, now);
-    row(scene.format_date(status.started_ms), middle, badge(tone, &word))
+    row(page_ctx.format_date(status.started_ms), middle, badge(tone, &word))
 }

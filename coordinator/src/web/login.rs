@@ -66,31 +66,31 @@ impl Logins {
     }
 
     /// Returns the secret of a new login link.
-    pub(super) fn issue_link(&self, person: Principal, now_ms: u64) -> String {
+    pub(super) fn issue_link(&self, principal: Principal, now_ms: u64) -> String {
         let secret = uuid::Uuid::new_v4().simple().to_string();
         let mut links = self.links.lock();
         links.retain(|_, (_, made_ms)| now_ms.abs_diff(*made_ms) < LINK_MS);
-        let own = links.iter().filter(|(_, (other, _))| other.name == person.name);
+        let own = links.iter().filter(|(_, (other, _))| other.name == principal.name);
         if own.clone().count() >= LINKS_MAX
             && let Some(oldest) =
                 own.min_by_key(|(_, (_, made_ms))| *made_ms).map(|it| it.0.clone())
         {
             links.remove(&oldest);
         }
-        links.insert(self.sign(&secret), (person, now_ms));
+        links.insert(self.sign(&secret), (principal, now_ms));
         secret
     }
 
     /// Consumes a login link.
     pub(super) fn redeem(&self, secret: &str, now_ms: u64) -> Option<Principal> {
         let mut links = self.links.lock();
-        let (person, made_ms) = links.remove(&self.sign(secret))?;
-        let until_ms = person.until_ms.min(now_ms.saturating_add(COOKIE_MS));
-        (now_ms.abs_diff(made_ms) < LINK_MS).then_some(Principal { until_ms, ..person })
+        let (principal, made_ms) = links.remove(&self.sign(secret))?;
+        let until_ms = principal.until_ms.min(now_ms.saturating_add(COOKIE_MS));
+        (now_ms.abs_diff(made_ms) < LINK_MS).then_some(Principal { until_ms, ..principal })
     }
 
-    pub(super) fn issue_cookie(&self, person: &Principal) -> String {
-        let text = serde_json::to_vec(person).expect("plain data types always serialise");
+    pub(super) fn issue_cookie(&self, principal: &Principal) -> String {
+        let text = serde_json::to_vec(principal).expect("plain data types always serialise");
         let text = BASE64URL_NOPAD.encode(&text);
         format!("{text}.{}", self.sign(&text))
     }

@@ -80,11 +80,11 @@ impl WebListener {
 
     /// Serves until the coordinator stops.
     pub(crate) async fn serve(self, pages: WebService, listener: TcpListener) {
-        let shared = Arc::clone(&pages.0.shared);
+        let ctx = Arc::clone(&pages.0.ctx);
         let routes = routes::build_router(pages, self.logins);
         let serving = async {
             let Some((files, server)) = self.tls else {
-                return serve_plain(&shared, listener, self.connections_max, &routes).await;
+                return serve_plain(&ctx, listener, self.connections_max, &routes).await;
             };
             let mut connections = server.incoming(listener);
             let mut reload = tokio::time::interval(RELOAD_EVERY);
@@ -92,8 +92,8 @@ impl WebListener {
                 tokio::select! {
                     Some(Ok(mut connection)) = connections.next() => {
                         let visit = ConnectInfo::anonymous(connection.take_anonymous_slots());
-                        let shared = Arc::clone(&shared);
-                        tokio::spawn(http::serve(shared, connection, visit, routes.clone()));
+                        let ctx = Arc::clone(&ctx);
+                        tokio::spawn(http::serve(ctx, connection, visit, routes.clone()));
                     }
                     _ = reload.tick() => {
                         let (files, server) = (files.clone(), server.clone());
@@ -104,7 +104,7 @@ impl WebListener {
         };
         tokio::select! {
             () = serving => {}
-            () = shared.stopped() => {}
+            () = ctx.stopped() => {}
         }
     }
 }
@@ -116,7 +116,7 @@ fn reload_certificate(files: &TlsFiles, server: &server::TlsServer) {
 }
 
 async fn serve_plain(
-    shared: &Arc<CoordinatorContext>,
+    ctx: &Arc<CoordinatorContext>,
     listener: TcpListener,
     max: usize,
     routes: &axum::Router,
@@ -130,7 +130,7 @@ async fn serve_plain(
         };
         // All connections come from the local proxy: only it knows the clients' addresses.
         let serving =
-            http::serve(Arc::clone(shared), connection, ConnectInfo::default(), routes.clone());
+            http::serve(Arc::clone(ctx), connection, ConnectInfo::default(), routes.clone());
         tokio::spawn(async move {
             serving.await;
             drop(place);
@@ -145,7 +145,7 @@ pub struct WebService(Arc<WebContext>);
 /// The state that all handlers of the web page share.
 #[derive(Debug)]
 struct WebContext {
-    shared: Arc<CoordinatorContext>,
+    ctx: Arc<CoordinatorContext>,
     logins: Option<Arc<Logins>>,
     /// The channel to the last known leader.
     leader: Mutex<Option<(String, Channel)>>,
@@ -153,65 +153,67 @@ struct WebContext {
 
 impl WebService {
     /// Serves users and follower coordinators.
-    pub fn new(shared: &Arc<CoordinatorContext>, entrance: Option<&WebListener>) -> Self {
+    pub fn new(ctx: &Arc<CoordinatorContext>, entrance: Option<&WebListener>) -> Self {
         let logins = entrance.map(|it| Arc::clone(&it.logins));
-        Self(Arc::new(WebContext { shared: Arc::clone(shared), logins, leader: Mutex::default() }))
+        Self(Arc::new(WebContext { ctx: Arc::clone(ctx), logins, leader: Mutex::default() }))
     }
 
     /// Has the leader render a page.
-    async fn fetch_page(&self, wish: &PageWish) -> Result<Page, Status> {
-        let shared = &self.0.shared;
-        let other = shared.leadership().leader.filter(|(id, _)| *id != shared.store.id());
+    async fn fetch_page(&self, request: &PageWish) -> Result<Page, Status> {
+        let ctx = &self.0.ctx;
+        let other = ctx.leadership().leader.filter(|(id, _)| *id != ctx.store.id());
         let page = async {
-            let Some((_, address)) = other else { return self.render_locally(wish.clone()).await };
+            let Some((_, address)) = other else {
+                return self.render_locally(request.clone()).await;
+            };
             let mut leader = WebClient::new(self.leader_channel(address)?)
                 .max_decoding_message_size(MESSAGE_MAX);
             // This coordinator's certificate may have been renewed: the next call reloads it.
             let forget = |_: &Status| *self.0.leader.lock() = None;
             auth::parse_document(
                 "Page",
-                Some(leader.draw(wish.clone()).await.inspect_err(forget)?.get_ref()),
+                Some(leader.draw(request.clone()).await.inspect_err(forget)?.get_ref()),
             )
         };
         auth::with_deadline(DRAW_MAX, page).await.map(Response::into_inner)
     }
 
     fn leader_channel(&self, address: String) -> Result<Channel, Status> {
-        let shared = &self.0.shared;
+        let ctx = &self.0.ctx;
         let mut known = self.0.leader.lock();
         if let Some((_, channel)) = known.as_ref().filter(|(last, _)| *last == address) {
             return Ok(channel.clone());
         }
-        let channel = shared.config.tls.channel_with_revoked(
-            &address,
-            coordinators::revoked_certificates(shared.store.as_ref()),
-        );
+        let channel = ctx
+            .config
+            .tls
+            .channel_with_revoked(&address, coordinators::revoked_certificates(ctx.store.as_ref()));
         let channel = channel.map_err(|e| Status::unavailable(error_chain(&e)))?;
         *known = Some((address, channel.clone()));
         Ok(channel)
     }
 
-    async fn render_locally(&self, wish: PageWish) -> Result<Page, Status> {
-        let shared = &self.0.shared;
-        require_leader(shared).await?;
-        let _turn = shared.drawing.lock().await;
-        let shared = Arc::clone(shared);
+    async fn render_locally(&self, request: PageWish) -> Result<Page, Status> {
+        let ctx = &self.0.ctx;
+        require_leader(ctx).await?;
+        let _turn = ctx.drawing.lock().await;
+        let ctx = Arc::clone(ctx);
         let draw = move || {
             // A copy, so that rendering never blocks a decision.
-            let (state, view) = (shared.store.state(), shared.view.read(View::clone));
-            let scene = PageContext {
-                shared: &shared,
+            let (state, view) = (ctx.store.state(), ctx.view.read(View::clone));
+            let page_ctx = PageContext {
+                ctx: &ctx,
                 state: &state,
                 view: &view,
                 now_ms: monotonic_ms(),
                 wall_ms: wall_ms(),
                 zone: TimeZone::system(),
-                for_operator: wish.for_operator,
+                for_operator: request.for_operator,
             };
-            let language = wish.language.parse().unwrap_or(shared.config.language);
+            let language = request.language.parse().unwrap_or(ctx.config.language);
             language.with_language(|| {
                 grayfin_language::keep_names(state.names());
-                render_route(&scene, &wish.path)
+                render_route(&page_ctx, &request.path)
             })
         };
         let drawn = tokio::task::spawn_blocking(draw).await;
@@ -220,46 +222,45 @@ impl WebService {
     }
 }
 
-fn render_route(scene: &PageContext<'_>, address: &str) -> Page {
+fn render_route(page_ctx: &PageContext<'_>, address: &str) -> Page {
     let (path, query) = address.split_once('?').unwrap_or((address, ""));
     let query: page::Query = serde_urlencoded::from_str(query).unwrap_or_default();
     let drawn = match path.split('/').collect::<Vec<_>>()[..] {
-        ["", ""] => Some(lists::overview_page(scene, &query)),
-        ["", "rollouts"] => Some(lists::rollouts_page(scene, &query)),
-        ["", "fleet"] => Some(fleet::fleet_page(scene, &query)),
-        ["", "cluster", name] => lists::cluster_page(scene, name, &query),
-        ["", "rollout", id] => rollout::live_page(scene, id),
-        ["", "report", id] => rollout::report_page(scene, id),
+        ["", ""] => Some(lists::overview_page(page_ctx, &query)),
+        ["", "rollouts"] => Some(lists::rollouts_page(page_ctx, &query)),
+        ["", "fleet"] => Some(fleet::fleet_page(page_ctx, &query)),
+        ["", "cluster", name] => lists::cluster_page(page_ctx, name, &query),
+        ["", "rollout", id] => rollout::live_page(page_ctx, id),
+        ["", "report", id] => rollout::report_page(page_ctx, id),
         _ => None,
     };
-    drawn.unwrap_or_else(|| page::not_found_page(scene))
+    drawn.unwrap_or_else(|| page::not_found_page(page_ctx))
 }
 
 #[tonic::async_trait]
 impl Web for WebService {
     async fn login(&self, request: Request<Empty>) -> Result<Response<WebLink>, Status> {
         let name = auth::require_viewer(&request)?;
-        let Some((logins, web)) = self.0.logins.as_ref().zip(self.0.shared.config.web.as_ref())
-        else {
+        let Some((logins, web)) = self.0.logins.as_ref().zip(self.0.ctx.config.web.as_ref()) else {
             let why = format!(
                 "coordinator {} has no page: its coordinator.toml has no `[web]`. `grayfin help web.md` says what to write",
-                self.0.shared.store.id()
+                self.0.ctx.store.id()
             );
             return Err(auth::status_with(Code::NoSuchObject, tonic::Code::NotFound, &why));
         };
-        let life = request.peer_certs().and_then(|chain| Validity::from_der(chain.first()?));
-        let person = Principal {
+        let validity = request.peer_certs().and_then(|chain| Validity::from_der(chain.first()?));
+        let principal = Principal {
             name,
             is_operator: auth::is_operator(&request),
             serial: certificates::peer_serial(&request),
-            until_ms: life.map_or(0, |life| life.until_ms),
+            until_ms: validity.map_or(0, |validity| validity.until_ms),
         };
         tracing::info!(
-            by = person.name,
-            certificate = person.serial,
+            by = principal.name,
+            certificate = principal.serial,
             "a link to the page was made"
         );
-        let url = format!("{}/login/{}", web.url, logins.issue_link(person, system_ms()));
+        let url = format!("{}/login/{}", web.url, logins.issue_link(principal, system_ms()));
         Ok(Response::new(WebLink { url, valid_ms: LINK_MS }))
     }
 

@@ -29,7 +29,7 @@ const LINES_MAX: usize = 50;
 
 /// The snapshot that a page is rendered from.
 pub(super) struct PageContext<'a> {
-    pub(super) shared: &'a CoordinatorContext,
+    pub(super) ctx: &'a CoordinatorContext,
     pub(super) state: &'a State,
     pub(super) view: &'a View,
     /// By the view's clock.
@@ -100,7 +100,7 @@ impl Page {
         }
     }
 
-    pub(super) fn to_live_html(&self, person: &str) -> String {
+    pub(super) fn to_live_html(&self, principal: &str) -> String {
         let head =
             html! { link rel="stylesheet" href="/style.css"; script defer src="/live.js" {} };
         let (other, name) = match self.language {
@@ -112,7 +112,7 @@ impl Page {
                 nav {
                     b { "Grayfin" } a href="/" { (translate("Clusters")) } a href="/rollouts" { (translate("Rollouts")) } a href="/fleet" { (translate("Fleet")) }
                     a #language href={ "?lang=" (other.code()) } { (name) }
-                    form method="post" action="/logout" { button { (translate("Log out")) span.name { " " (person) } } }
+                    form method="post" action="/logout" { button { (translate("Log out")) span.name { " " (principal) } } }
                 }
                 p #old role="alert" { (translate("No news from the coordinator: this page is old. If that lasts, load it again.")) }
                 (self.body())
@@ -155,9 +155,9 @@ pub(super) fn anonymous_page(title: &str, text: &Markup) -> String {
     html_document(title, &html! { link rel="stylesheet" href="/style.css"; }, &body)
 }
 
-pub(super) fn not_found_page(scene: &PageContext<'_>) -> Page {
+pub(super) fn not_found_page(page_ctx: &PageContext<'_>) -> Page {
     let text = html! { p { (translate("There is no such cluster, rollout or page. ")) a href="/" { (translate("These are the clusters.")) } } };
-    Page { is_missing: true, ..scene.build_page(&translate("Not found"), [("missing", text)]) }
+    Page { is_missing: true, ..page_ctx.build_page(&translate("Not found"), [("missing", text)]) }
 }
 
 /// The last rendering, if any, with the reason why there is no newer one.

@@ -33,44 +33,45 @@ const EVENTS_SHOWN: usize = 20;
 /// Events that the live page reads: gaps and checks are derived from them.
 const EVENTS_READ: u64 = 1_000;
 
-pub(super) fn live_page(scene: &PageContext<'_>, id: &str) -> Option<Page> {
-    render_rollout(scene, id, false)
+pub(super) fn live_page(page_ctx: &PageContext<'_>, id: &str) -> Option<Page> {
+    render_rollout(page_ctx, id, false)
 }
 
 /// With every event, and without links.
-pub(super) fn report_page(scene: &PageContext<'_>, id: &str) -> Option<Page> {
-    render_rollout(scene, id, true)
+pub(super) fn report_page(page_ctx: &PageContext<'_>, id: &str) -> Option<Page> {
+    render_rollout(page_ctx, id, true)
 }
 
-fn render_rollout(scene: &PageContext<'_>, id: &str, is_report: bool) -> Option<Page> {
-    let rollout = scene.state.rollouts.get(&id.parse::<RolloutId>().ok()?)?;
-    let mut status = lists::describe(scene.state, rollout, scene.live_view(), scene.wall_ms);
+fn render_rollout(page_ctx: &PageContext<'_>, id: &str, is_report: bool) -> Option<Page> {
+    let rollout = page_ctx.state.rollouts.get(&id.parse::<RolloutId>().ok()?)?;
+    let mut status =
+        lists::describe(page_ctx.state, rollout, page_ctx.live_view(), page_ctx.wall_ms);
     let now = status.situation.take()?;
     let from = if is_report { 1 } else { rollout.last_seq.0.saturating_sub(EVENTS_READ).max(1) };
-    let read = scene.shared.store.events_from(&rollout.id, Seq(from), usize::MAX);
+    let read = page_ctx.ctx.store.events_from(&rollout.id, Seq(from), usize::MAX);
     let events = read.as_deref().unwrap_or_default();
     let log = html! {
         h2 { @if is_report { (translate("Events")) } @else { (translate("Last events")) } }
         @if let Err(error) = &read { p.note.bad { (LocalizedText(&format!("They cannot be read: {error}"))) } }
-        @if is_report { @for it in events { (event_row(scene, it)) } }
-        @else { @for it in events.iter().rev().take(EVENTS_SHOWN) { (event_row(scene, it)) } }
+        @if is_report { @for it in events { (event_row(page_ctx, it)) } }
+        @else { @for it in events.iter().rev().take(EVENTS_SHOWN) { (event_row(page_ctx, it)) } }
     };
     let parts = [
-        ("now", headline(scene, rollout, &status, &now)),
-        ("waits", waits_section(scene, &status, &now)),
+        ("now", headline(page_ctx, rollout, &status, &now)),
+        ("waits", waits_section(page_ctx, &status, &now)),
         ("actions", actions_section(&now)),
-        ("hosts", hosts_section(scene, &status, &now)),
+        ("hosts", hosts_section(page_ctx, &status, &now)),
         ("comparison", comparison_section(&now)),
-        ("writes", canary_section(scene, &status, &now, events)),
-        ("checks", checks_section(scene, rollout, events, is_report)),
-        ("plan", plan_section(scene, rollout, is_report)),
+        ("writes", canary_section(page_ctx, &status, &now, events)),
+        ("checks", checks_section(page_ctx, rollout, events, is_report)),
+        ("plan", plan_section(page_ctx, rollout, is_report)),
         ("events", log),
     ];
-    Some(scene.build_page(&translate(&rollout_title(&status)), parts))
+    Some(page_ctx.build_page(&translate(&rollout_title(&status)), parts))
 }
 
 fn headline(
-    scene: &PageContext<'_>,
+    page_ctx: &PageContext<'_>,
     rollout: &Rollout,
     status: &RolloutStatus,
     now: &StatusView,
@@ -79,8 +80,8 @@ fn headline(
     // While a rollout is working, nodes are down and leaders change on purpose.
     let stands = matches!(now.standing, RolloutHealth::Halted | RolloutHealth::NeedsPerson)
         || status.unacknowledged_loss().is_some();
-    let outlook =
-        stands.then(|| impact::for_rollout(scene.state, scene.view, rollout, scene.now_ms));
+    let outlook = stands
+        .then(|| impact::for_rollout(page_ctx.state, page_ctx.view, rollout, page_ctx.now_ms));
     html! {
         p.lead { (badge(tone, &word)) " " (LocalizedText(&now.now)) }
         @if let Some(outlook) = outlook {
@@ -127,8 +128,8 @@ fn progress_bar(of: Option<&Progress>) -> Markup {
     html! { @if let Some(of) = of.filter(|it| it.total > 0) { progress value=(of.done) max=(of.total) {} } }
 }
 
-fn waits_section(scene: &PageContext<'_>, status: &RolloutStatus, now: &StatusView) -> Markup {
-    let unsent = scene.shared.unsent.describe(&status.id, scene.for_operator);
+fn waits_section(page_ctx: &PageContext<'_>, status: &RolloutStatus, now: &StatusView) -> Markup {
+    let unsent = page_ctx.ctx.unsent.describe(&status.id, page_ctx.for_operator);
     let is_wrong =
         now.waits.iter().any(|wait| wait.who != Responsible::Itself) || !unsent.is_empty();
     html! {
@@ -158,8 +159,8 @@ fn actions_section(now: &StatusView) -> Markup {
 }
 
 /// Each host with its span on the rollout's timeline.
-fn hosts_section(scene: &PageContext<'_>, status: &RolloutStatus, now: &StatusView) -> Markup {
-    let end_ms = status.ended_ms.unwrap_or(scene.wall_ms);
+fn hosts_section(page_ctx: &PageContext<'_>, status: &RolloutStatus, now: &StatusView) -> Markup {
+    let end_ms = status.ended_ms.unwrap_or(page_ctx.wall_ms);
     html! {
         h2 { (translate("Hosts")) }
         @for host in &now.hosts {
@@ -210,7 +211,7 @@ fn comparison_section(now: &StatusView) -> Markup {
 
 /// The longest gap of each engine, and how the longest of all has grown from one check to the next.
 fn canary_section(
-    scene: &PageContext<'_>,
+    page_ctx: &PageContext<'_>,
     status: &RolloutStatus,
     now: &StatusView,
     events: &[Event],
@@ -237,7 +238,7 @@ fn canary_section(
                     (row(&it.engine, gap(if it.lost > 0 { Tone::Bad } else { Tone::Works }, it.longest_gap_ms), localized_duration(it.longest_gap_ms)))
                 }
                 @for (at_ms, ms) in &grown {
-                    (row(LocalizedText(&format!("until {}", scene.format_time(*at_ms, "%H:%M:%S"))), gap(Tone::Plain, *ms), localized_duration(*ms)))
+                    (row(LocalizedText(&format!("until {}", page_ctx.format_time(*at_ms, "%H:%M:%S"))), gap(Tone::Plain, *ms), localized_duration(*ms)))
                 }
             }
         }
@@ -246,7 +247,7 @@ fn canary_section(
 
 /// The current checks; once the rollout has ended, those before the last host.
 fn checks_section(
-    scene: &PageContext<'_>,
+    page_ctx: &PageContext<'_>,
     rollout: &Rollout,
     events: &[Event],
     is_report: bool,
@@ -255,13 +256,14 @@ fn checks_section(
         let mut all = events.iter().rev().filter_map(|event| {
             let EventBody::Gates { findings, .. } = &event.body else { return None };
             Some((
-                format!("Checks at {}", scene.format_time(event.at_ms, "%H:%M:%S")),
+                format!("Checks at {}", page_ctx.format_time(event.at_ms, "%H:%M:%S")),
                 findings.clone(),
             ))
         });
         all.next()
     };
-    let now = explain(scene.state, scene.view, &rollout.id, scene.now_ms).map(|it| it.gates);
+    let now =
+        explain(page_ctx.state, page_ctx.view, &rollout.id, page_ctx.now_ms).map(|it| it.gates);
     let now = now.filter(|all: &Vec<Finding>| !all.is_empty() && !rollout.state.is_final());
     let Some((title, findings)) = now.map(|all| ("Checks".to_owned(), all)).or_else(recorded)
     else {
@@ -296,13 +298,13 @@ fn check_row(check: &Check) -> Markup {
     row(&check.name, seen, badge(tone, word))
 }
 
-fn plan_section(scene: &PageContext<'_>, rollout: &Rollout, is_report: bool) -> Markup {
+fn plan_section(page_ctx: &PageContext<'_>, rollout: &Rollout, is_report: bool) -> Markup {
     let plan = &rollout.plan;
     html! {
         h2 { (translate("For the record")) }
         (row(LocalizedText("Cluster"), html! { @if is_report { (plan.cluster) } @else { (cluster_link(&plan.cluster)) } }, ""))
-        (row(LocalizedText("Rollout"), translate(&format!("{}, started by {} on {}", rollout.id, rollout.by, scene.format_date(rollout.started_ms))), ""))
-        @if let Some(ended_ms) = rollout.ended_ms { (row(LocalizedText("End"), scene.format_date(ended_ms), "")) }
+        (row(LocalizedText("Rollout"), translate(&format!("{}, started by {} on {}", rollout.id, rollout.by, page_ctx.format_date(rollout.started_ms))), ""))
+        @if let Some(ended_ms) = rollout.ended_ms { (row(LocalizedText("End"), page_ctx.format_date(ended_ms), "")) }
         @if !plan.package.file.is_empty() {
             (row(LocalizedText("Package"), html! { (plan.package.file) .faint { "SHA-256 " (plan.package.sha256) } }, ""))
         }
@@ -311,7 +313,7 @@ fn plan_section(scene: &PageContext<'_>, rollout: &Rollout, is_report: bool) -> 
             (row(LocalizedText("Vouched for"), html! { (run.host) ", " (it.fact.name()) " (" (it.by) "): " (it.reason) .faint { (it.answer) } }, ""))
         } }
         @if let Some(it) = rollout.loss.as_ref().and_then(|loss| loss.acknowledged.as_ref()) {
-            (row(LocalizedText("Lost rows acknowledged"), html! { (scene.format_date(it.at_ms)) " (" (it.by) "): " (it.reason) }, ""))
+            (row(LocalizedText("Lost rows acknowledged"), html! { (page_ctx.format_date(it.at_ms)) " (" (it.by) "): " (it.reason) }, ""))
         }
         @for name in &plan.accepted_losses { (row(LocalizedText("Accepted loss"), name, "")) }
         (row(LocalizedText("Hash of the plan"), html! { .faint { (plan.hash) } }, ""))
@@ -324,7 +326,7 @@ fn plan_section(scene: &PageContext<'_>, rollout: &Rollout, is_report: bool) -> 
     }
 }
 
-fn event_row(scene: &PageContext<'_>, event: &Event) -> Markup {
-    let name = html! { (scene.format_time(event.at_ms, "%m-%d %H:%M:%S")) };
+fn event_row(page_ctx: &PageContext<'_>, event: &Event) -> Markup {
+    let name = html! { (page_ctx.format_time(event.at_ms, "%m-%d %H:%M:%S")) };
     row(name, LocalizedText(&describe_event(event)), &event.by)
 }

@@ -95,12 +95,12 @@ pub(super) fn build_router(pages: WebService, logins: Arc<Logins>) -> Router {
 impl RouterState {
     /// Browsers scope cookies by host name and ignore the port.
     fn cookie_name(&self) -> String {
-        format!("grayfin{}", self.pages.0.shared.store.id())
+        format!("grayfin{}", self.pages.0.ctx.store.id())
     }
 
     /// Not `Strict`: the link in a notification is opened from another site.
     fn set_cookie(&self, name: &str, value: &str, for_ms: u64) -> [(HeaderName, String); 1] {
-        let web = self.pages.0.shared.config.web.as_ref();
+        let web = self.pages.0.ctx.config.web.as_ref();
         let secure =
             if web.is_some_and(|web| web.url.starts_with("https:")) { "; Secure" } else { "" };
         let age = for_ms / 1_000;
@@ -110,10 +110,10 @@ impl RouterState {
         )]
     }
 
-    fn is_authorized(&self, person: &Principal) -> bool {
-        let store = &self.pages.0.shared.store;
+    fn is_authorized(&self, principal: &Principal) -> bool {
+        let store = &self.pages.0.ctx.store;
         // A diverged coordinator does not know all certificates that were revoked.
-        !store.is_diverged() && person.can_view(&store.state().coordinators.revoked, system_ms())
+        !store.is_diverged() && principal.can_view(&store.state().coordinators.revoked, system_ms())
     }
 
     /// Returns the user of the request's cookie, if that is currently valid.
@@ -127,7 +127,7 @@ impl RouterState {
     /// The language in the URL, or else the reader's earlier choice, or else the site's default.
     fn language(&self, headers: &HeaderMap, uri: &Uri) -> Language {
         let chosen = || cookie_values(headers, LANGUAGE).find_map(|it| it.parse().ok());
-        requested_language(uri).or_else(chosen).unwrap_or(self.pages.0.shared.config.language)
+        requested_language(uri).or_else(chosen).unwrap_or(self.pages.0.ctx.config.language)
     }
 
     /// Authenticates the request and subscribes its user to the page.
@@ -138,19 +138,19 @@ impl RouterState {
         address: &str,
         language: Language,
     ) -> Result<(Principal, Feed), StatusCode> {
-        let person = self.authenticate(headers).ok_or(StatusCode::FORBIDDEN)?;
-        if !visit
-            .try_mark_authenticated(|| self.connections.try_acquire(&person.name, CONNECTIONS_MAX))
-        {
+        let principal = self.authenticate(headers).ok_or(StatusCode::FORBIDDEN)?;
+        if !visit.try_mark_authenticated(|| {
+            self.connections.try_acquire(&principal.name, CONNECTIONS_MAX)
+        }) {
             return Err(StatusCode::TOO_MANY_REQUESTS);
         }
         let path = if address.len() > ADDRESS_MAX { "/none" } else { address };
         let (path, language) = (path.to_owned(), language.code().to_owned());
-        let wish = PageWish { path, for_operator: person.is_operator, language };
+        let request = PageWish { path, for_operator: principal.is_operator, language };
         let feed = self
             .feeds
-            .subscribe(&self.pages, wish, || self.drawn.try_acquire(&person.name, PAGES_MAX));
-        Ok((person, feed.ok_or(StatusCode::TOO_MANY_REQUESTS)?))
+            .subscribe(&self.pages, request, || self.drawn.try_acquire(&principal.name, PAGES_MAX));
+        Ok((principal, feed.ok_or(StatusCode::TOO_MANY_REQUESTS)?))
     }
 }
 
@@ -200,14 +200,15 @@ async fn log_in(
     uri: Uri,
     headers: HeaderMap,
 ) -> Response {
-    let Some(person) = site.logins.redeem(&secret, system_ms()).filter(|it| site.is_authorized(it))
+    let Some(principal) =
+        site.logins.redeem(&secret, system_ms()).filter(|it| site.is_authorized(it))
     else {
         let language = site.language(&headers, &uri);
         return language.with_language(|| login_required("This link was used, or is too old"));
     };
-    tracing::info!(by = person.name, certificate = person.serial, "a browser has logged in");
+    tracing::info!(by = principal.name, certificate = principal.serial, "a browser has logged in");
     let cookie =
-        site.set_cookie(&site.cookie_name(), &site.logins.issue_cookie(&person), COOKIE_MS);
+        site.set_cookie(&site.cookie_name(), &site.logins.issue_cookie(&principal), COOKIE_MS);
     (cookie, Redirect::to("/")).into_response()
 }
 
@@ -226,7 +227,7 @@ async fn show_page(
     headers: HeaderMap,
 ) -> Response {
     let language = site.language(&headers, &uri);
-    let (person, mut feed) = match site.subscribe(&headers, &visit, page_path(&uri), language) {
+    let (principal, mut feed) = match site.subscribe(&headers, &visit, page_path(&uri), language) {
         Ok(followed) => followed,
         Err(StatusCode::TOO_MANY_REQUESTS) => return language.with_language(too_many_pages),
         Err(_) => return language.with_language(|| login_required("You are not logged in")),
@@ -237,7 +238,7 @@ async fn show_page(
     let status = if picture.page.is_missing { StatusCode::NOT_FOUND } else { StatusCode::OK };
     let chosen =
         requested_language(&uri).map(|it| site.set_cookie(LANGUAGE, it.code(), LANGUAGE_MS));
-    (status, chosen, Html(picture.page.to_live_html(&person.name))).into_response()
+    (status, chosen, Html(picture.page.to_live_html(&principal.name))).into_response()
 }
 
 async fn stream_events(

@@ -36,9 +36,9 @@ fn a_host_agents_certificate_is_renewed_for_the_same_key_where_a_ca_is_at_hand()
         let _running = start_with(config).await;
         let identity = Identity::HostAgent { host: host("db1"), generation: Generation(1) };
         let clusters = [common::CLUSTER.to_owned()];
-        let terms =
+        let params =
             certificates::CertParams { identity: &identity, clusters: &clusters, life: SHORT };
-        let files = pki.issue(&terms, "short");
+        let files = pki.issue(&params, "short");
         let (key, before) = (std::fs::read(&files.key).unwrap(), files.validity().unwrap());
         let address = format!("127.0.0.1:{port}");
         let mut link = HostAgentLinkClient::new(files.channel(&address).unwrap());
@@ -172,8 +172,8 @@ fn with_a_host_agents_certificate_all_of_its_generation_are_revoked() {
             let channel = files.channel(&format!("127.0.0.1:{port}")).unwrap();
             OperatorClient::new(channel).hosts(Empty {}).await.unwrap_err().code()
         };
-        let terms = certificates::CertParams { identity: &agent, clusters: &[], life: SHORT };
-        let other = pki.issue(&terms, "other");
+        let params = certificates::CertParams { identity: &agent, clusters: &[], life: SHORT };
+        let other = pki.issue(&params, "other");
         assert_ne!(other.serial().unwrap(), stolen);
         until_told("its other certificate to be shut out", async || {
             (told(&other).await != Code::PermissionDenied).then_some(())

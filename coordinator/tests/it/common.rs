@@ -84,11 +84,11 @@ impl Pki {
     /// Issues a certificate on terms of its own.
     pub fn issue(
         &self,
-        terms: &certificates::CertParams<'_>,
+        params: &certificates::CertParams<'_>,
         name: &str,
     ) -> certificate_files::TlsFiles {
         let out = self.dir.path().join(name);
-        certificates::issue_with_params(self.dir.path(), terms, &out).unwrap();
+        certificates::issue_with_params(self.dir.path(), params, &out).unwrap();
         let file = |suffix: &str| self.dir.path().join(format!("{name}{suffix}"));
         certificate_files::TlsFiles {
             ca: self.dir.path().join("ca.pem"),

@@ -97,10 +97,10 @@ fn without_a_confirmed_lead_no_go_is_given() {
         let listener = tokio::net::TcpListener::bind(config.listen).await.unwrap();
         let (alone, asked) = (AtomicBool::new(false), AtomicUsize::new(0));
         let store = Arc::new(Doubtful { inner, alone, asked });
-        let shared = CoordinatorContext::new(config, Arc::clone(&store) as Arc<dyn Store>);
-        tokio::spawn(driver::run(Arc::clone(&shared)));
-        let pages = grayfin_coordinator::web::WebService::new(&shared, None);
-        tokio::spawn(serve::serve_grpc(shared, group, pages, tls, listener));
+        let ctx = CoordinatorContext::new(config, Arc::clone(&store) as Arc<dyn Store>);
+        tokio::spawn(driver::run(Arc::clone(&ctx)));
+        let pages = grayfin_coordinator::web::WebService::new(&ctx, None);
+        tokio::spawn(serve::serve_grpc(ctx, group, pages, tls, listener));
 
         let world = Arc::new(World::new(&["db1", "db2", "db3"]));
         let fakes = fakes(&world, &pki, port);

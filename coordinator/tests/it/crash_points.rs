@@ -79,31 +79,31 @@ impl Operator {
     }
 
     /// Starts a rollout; the same wish again is the same rollout.
-    pub async fn start(&self, wish: &str, request: &PlanRequest) -> String {
+    pub async fn start(&self, message: &str, request: &PlanRequest) -> String {
         let request = StartRequest {
-            request_id: wish.to_owned(),
+            request_id: message.to_owned(),
             request: Some(documents::to_document(request)),
             plan_hash: String::new(),
         };
-        self.ask(wish, async |mut client| {
+        self.ask(message, async |mut client| {
             let answer = client.start(request.clone()).await?.into_inner();
             Ok(Some(answer.rollout).filter(|id| !id.is_empty()))
         })
         .await
     }
 
-    async fn control(&self, wish: &str, rollout: &str, action: ControlAction, token: u64) {
+    async fn control(&self, message: &str, rollout: &str, action: ControlAction, token: u64) {
         let request = ControlRequest {
-            request_id: wish.to_owned(),
+            request_id: message.to_owned(),
             rollout: rollout.to_owned(),
             action: action.into(),
             reason: "because".to_owned(),
             token,
             ..ControlRequest::default()
         };
-        self.ask(wish, async |mut client| {
+        self.ask(message, async |mut client| {
             let answer = client.control(request.clone()).await?.into_inner();
-            assert!(answer.accepted, "{wish}: {answer:?}");
+            assert!(answer.accepted, "{message}: {answer:?}");
             Ok(Some(()))
         })
         .await;

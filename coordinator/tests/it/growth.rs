@@ -94,8 +94,9 @@ impl Site {
     }
 
     async fn add(&self, at: u16, one: &One) {
-        let wish = format!("add-{}", one.id);
-        let done = self.change(at, CoordinatorsAction::Add, one.id, one.port, &wish).await.unwrap();
+        let request = format!("add-{}", one.id);
+        let done =
+            self.change(at, CoordinatorsAction::Add, one.id, one.port, &request).await.unwrap();
         assert!(done.accepted, "{}", done.why);
     }
 
@@ -140,9 +141,9 @@ fn a_group_grows_hands_the_lead_over_shrinks_and_never_takes_a_removed_one_back(
         assert_eq!(ids(&seen), [(1, true), (2, true), (3, true)]);
         assert!(seen.coordinators.iter().all(|c| c.reached), "{seen:?}");
         // The same wish, and the same again as another wish: nothing changes, nothing fails.
-        for wish in ["add-2", "again"] {
+        for request in ["add-2", "again"] {
             let add = CoordinatorsAction::Add;
-            let again = site.change(one.port, add, 2, two.port, wish).await.unwrap();
+            let again = site.change(one.port, add, 2, two.port, request).await.unwrap();
             assert!(again.accepted, "{}", again.why);
         }
         let by: Vec<String> = site.seen(one.port).await.acts.into_iter().map(|a| a.by).collect();

@@ -61,9 +61,9 @@ impl Site {
         AdmissionClient::new(files.channel(&self.address()).unwrap())
     }
 
-    async fn token(&self, wish: TokenRequest) -> JoinToken {
-        let wish = TokenRequest { valid_ms: 600_000, ..wish };
-        let made = self.admission().create_token(wish).await.unwrap().into_inner();
+    async fn token(&self, request: TokenRequest) -> JoinToken {
+        let request = TokenRequest { valid_ms: 600_000, ..request };
+        let made = self.admission().create_token(request).await.unwrap().into_inner();
         assert!(made.accepted, "{made:?}");
         made.token.parse().unwrap()
     }
@@ -342,8 +342,8 @@ fn where_no_certificates_are_issued_nobody_joins() {
     common::process(async {
         let config = Config { issuer_dir: None, ..site.config() };
         let _running = start_with(config).await;
-        let wish = TokenRequest { valid_ms: 1_000, ..TokenRequest::default() };
-        let none = site.admission().create_token(wish).await.unwrap().into_inner();
+        let request = TokenRequest { valid_ms: 1_000, ..TokenRequest::default() };
+        let none = site.admission().create_token(request).await.unwrap().into_inner();
         assert!(!none.accepted && none.why.contains("`issuer_dir`"), "{none:?}");
         let ca = site.pki.files(&Identity::Coordinator(1)).issuer().unwrap();
         let refused = joining::connect_pinned(&Fingerprint::from_certificate(&ca), &site.address())
@@ -378,12 +378,12 @@ fn both_sides_say_why_a_certificate_is_not_taken() {
         let (clusters, address) = ([], site.address());
 
         let identity = of("ended");
-        let terms = certificates::CertParams {
+        let params = certificates::CertParams {
             identity: &identity,
             clusters: &clusters,
             life: Duration::ZERO,
         };
-        let files = site.pki.issue(&terms, "ended");
+        let files = site.pki.issue(&params, "ended");
         assert!(refusal(&files, &address).await.contains("it expired on "));
         site.until_told_of("ended", "its certificate expired on ").await;
         site.until_told_of("ended", "grayfin-agent join --replace").await;

@@ -57,8 +57,8 @@ pub async fn listen(listener: TcpListener, posted: Posted, answers: [(&str, &str
 }
 
 pub fn with(lab: &Lab, notify: &str) -> Config {
-    let fragment: RawNotifyConfig = toml::from_str(notify).unwrap();
-    let notify = Some(fragment.validate(Path::new("/")).unwrap());
+    let raw: RawNotifyConfig = toml::from_str(notify).unwrap();
+    let notify = Some(raw.validate(Path::new("/")).unwrap());
     Config { notify, ..configuration(&lab.pki, lab.dir.path(), lab.port) }
 }
 
@@ -80,11 +80,9 @@ fn the_end_of_a_rollout_reaches_the_site_once() {
         assert_eq!(ended.event, NoticeKind::Ended);
         assert_eq!(ended.rollout.as_ref().map(ToString::to_string), Some(rollout));
         assert!(ended.text.contains("is done"), "{}", ended.text);
-        let shared = running.context();
-        until("that to be recorded", || {
-            shared.store.state().notices.pending.is_empty().then_some(())
-        })
-        .await;
+        let ctx = running.context();
+        until("that to be recorded", || ctx.store.state().notices.pending.is_empty().then_some(()))
+            .await;
         running.stop().await.unwrap();
     });
     common::process(async {
@@ -106,9 +104,9 @@ fn a_notice_that_did_not_go_out_is_seen_where_people_look() {
     common::process(async {
         let (running, _fakes) = lab.up_with(with(&lab, command)).await;
         let rollout = lab.begin("wish").await;
-        let shared = running.context();
+        let ctx = running.context();
         let id = rollout.parse().unwrap();
-        until("a notification to fail", || shared.has_delivery_failure(&id).then_some(())).await;
+        until("a notification to fail", || ctx.has_delivery_failure(&id).then_some(())).await;
         for command in [&["rollout", "status", &rollout][..], &["explain", &rollout]] {
             let said = grayfin(&lab, command).await.expect(0).out;
             let said = said.split_whitespace().collect::<Vec<_>>().join(" ");

@@ -151,7 +151,7 @@ fn an_upload_goes_on_after_a_restart_and_only_what_is_right_is_added() {
 
         let removed = ann.remove(wish("remove", &package)).await.unwrap().into_inner();
         assert!(removed.accepted, "{}", removed.why);
-        let folder = running.context().shelf.dir().to_owned();
+        let folder = running.context().package_store.dir().to_owned();
         until("the file to go", || {
             let left = std::fs::read_dir(&folder).unwrap().flatten();
             let left = left.filter(|one| one.file_name().to_string_lossy().starts_with(FILE));
@@ -253,15 +253,16 @@ fn coordinators_fetch_packages_from_each_other_and_for_host_agents() {
         let leader = [&one, &two, &three][site.leads(&[&one, &two, &three]).await];
         upload(&mut operator(&site.pki, leader.port), &package, &bytes).await;
         for coordinator in [&one, &two, &three] {
-            let shelf = &coordinator.running.context().shelf;
-            until("each coordinator to have it", || shelf.contains(&package).then_some(())).await;
+            let package_store = &coordinator.running.context().package_store;
+            until("each coordinator to have it", || package_store.contains(&package).then_some(()))
+                .await;
             let mut db1 = agent(&site.pki, coordinator.port);
             assert!(fetch(&mut db1, &package).await == bytes, "{}", coordinator.id);
         }
 
         let lose = |all: &[&One]| {
             for one in all {
-                drop(std::fs::remove_dir_all(one.running.context().shelf.dir()));
+                drop(std::fs::remove_dir_all(one.running.context().package_store.dir()));
             }
         };
         // One that has lost it gives a host agent what another one has.
@@ -350,7 +351,7 @@ fn a_zip_is_judged_before_it_is_sent_and_added_under_the_vendors_name() {
             let said = add(FILE, &bytes).await.expect(1).err;
             assert!(said.contains(code) && said.contains(cause), "{said}");
         }
-        assert!(!running.context().shelf.dir().exists(), "nothing was sent");
+        assert!(!running.context().package_store.dir().exists(), "nothing was sent");
 
         let repacked = zip_of(&[("download\\server\\dolphindb", b"program")]);
         let name = "DolphinDB_Linux64_V2.00.16.2 (1).ZIP";

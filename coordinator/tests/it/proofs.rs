@@ -126,11 +126,11 @@ fn a_proven_upgrade_is_asked_about_once_and_scripts_have_an_option() {
         let mut fleet = FleetClient::new(operator.channel(&address).unwrap());
         let terms = RolloutOptions { canary: CanarySpec::Off, ..RolloutOptions::default() };
         let request = FleetRequest { target: NEW.to_owned(), strategy: String::new(), terms };
-        let wish = CampaignStart {
+        let message = CampaignStart {
             request_id: "campaign".to_owned(),
             request: Some(documents::to_document(&request)),
         };
-        let answer = fleet.start(wish).await.unwrap().into_inner();
+        let answer = fleet.start(message).await.unwrap().into_inner();
         assert_eq!((answer.code.as_str(), answer.campaign.as_str()), ("GF0330", ""), "{answer:?}");
 
         // A person is asked.

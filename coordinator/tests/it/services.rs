@@ -135,9 +135,9 @@ fn a_host_agent_that_speaks_for_another_host_loses_its_session() {
         out.send(message).await.unwrap();
         let end = end_of(&mut stream).await;
         assert_eq!(end.code(), Code::PermissionDenied, "{end}");
-        let shared = running.context();
+        let ctx = running.context();
         common::until("the view forgets it", || {
-            (!shared.view.read(|view| view.is_connected(&host("db1")))).then_some(())
+            (!ctx.view.read(|view| view.is_connected(&host("db1")))).then_some(())
         })
         .await;
     });
@@ -265,10 +265,10 @@ fn a_coordinator_that_does_not_lead_says_nothing_of_a_host_that_is_to_be_removed
         let (group, tls) = (GroupService::new(&store, &config.tls), config.tls.server().unwrap());
         let listener = tokio::net::TcpListener::bind(config.listen).await.unwrap();
         // Nobody drives it.
-        let shared = CoordinatorContext::new(config, Arc::new(store));
-        shared.store.propose(common::enrol("db1")).await.unwrap();
-        let pages = grayfin_coordinator::web::WebService::new(&shared, None);
-        tokio::spawn(serve::serve_grpc(shared, group, pages, tls, listener));
+        let ctx = CoordinatorContext::new(config, Arc::new(store));
+        ctx.store.propose(common::enrol("db1")).await.unwrap();
+        let pages = grayfin_coordinator::web::WebService::new(&ctx, None);
+        tokio::spawn(serve::serve_grpc(ctx, group, pages, tls, listener));
         let files = setup.pki.files(&Identity::Operator("ann".to_owned()));
         let channel = files.channel(&format!("127.0.0.1:{}", setup.port)).unwrap();
         let name = HostName { name: "db1".to_owned(), ..HostName::default() };

@@ -266,8 +266,8 @@ async fn request(lab: &Lab, renews: bool) -> RolloutName {
     let request =
         documents::to_document(&PlanRequest { turn: Some(turn), ..PlanRequest::new(cluster, "") });
     let request_id = "turn".to_owned();
-    let wish = StartRequest { request_id, request: Some(request), ..StartRequest::default() };
-    let id = operator(&lab.pki, lab.port).start(wish).await.unwrap().into_inner().rollout;
+    let message = StartRequest { request_id, request: Some(request), ..StartRequest::default() };
+    let id = operator(&lab.pki, lab.port).start(message).await.unwrap().into_inner().rollout;
     let silent =
         |turn: &RolloutStatus| turn.waiting.iter().any(|why| why.code == Code::TurnNotRenewed);
     until_turn(lab, "the turn to wait for its client", silent).await;

@@ -103,8 +103,8 @@ fn the_page_is_for_whoever_had_a_link_until_his_certificate_is_revoked() {
 
         let agent = Identity::HostAgent { host: host("db1"), generation: Generation(1) };
         let mut calls = WebClient::new(channel(&lab, &agent, running.address()));
-        let wish = PageWish { path: "/".to_owned(), for_operator: true, ..PageWish::default() };
-        assert_eq!(calls.draw(wish).await.unwrap_err().code(), tonic::Code::PermissionDenied);
+        let request = PageWish { path: "/".to_owned(), for_operator: true, ..PageWish::default() };
+        assert_eq!(calls.draw(request).await.unwrap_err().code(), tonic::Code::PermissionDenied);
         assert_eq!(calls.login(Empty {}).await.unwrap_err().code(), tonic::Code::PermissionDenied);
 
         let events = send(&browser, "GET", "/events/", &cookie).await;
@@ -173,12 +173,12 @@ fn cookies_end_when_the_coordinator_gets_another_key() {
         assert!(events.status().is_success(), "the key is the same");
 
         let identity = Identity::Coordinator(1);
-        let terms = certificates::CertParams {
+        let params = certificates::CertParams {
             identity: &identity,
             clusters: &[],
             life: certificates::YEAR,
         };
-        let (new, own) = (lab.pki.issue(&terms, "new"), &running.context().config.tls);
+        let (new, own) = (lab.pki.issue(&params, "new"), &running.context().config.tls);
         fs::rename(new.key, &own.key).unwrap();
         fs::rename(new.cert, &own.cert).unwrap();
         running.reload_tls();

@@ -54,12 +54,12 @@ impl Language {
 
     /// Chooses the language for a command. Unless it is requested, only a terminal gets Chinese: scripts read English.
     /// `locale` is what [`locale`] returns. A GBK or GB18030 terminal would garble UTF-8, so it gets English.
-    pub fn choose(wish: Option<Self>, locale: &str, is_terminal: bool) -> Self {
+    pub fn choose(requested: Option<Self>, locale: &str, is_terminal: bool) -> Self {
         let locale = locale.to_ascii_lowercase().replace('-', "");
         let (is_chinese, is_utf8) = (locale.starts_with("zh"), locale.contains(".utf8"));
-        match wish {
+        match requested {
             _ if is_chinese && !is_utf8 && is_terminal => Self::English,
-            Some(wish) => wish,
+            Some(requested) => requested,
             None if is_chinese && is_terminal => Self::Chinese,
             None => Self::English,
         }
@@ -167,7 +167,7 @@ mod tests {
 
     #[test]
     fn only_a_terminal_that_can_show_it_gets_chinese_unasked() {
-        for (wish, locale, is_terminal, chosen) in [
+        for (requested, locale, is_terminal, chosen) in [
             (None, "zh_CN.UTF-8", true, Chinese),
             (None, "zh_CN.utf8", true, Chinese),
             (None, "zh_CN.UTF-8", false, English),
@@ -179,7 +179,11 @@ mod tests {
             (Some(Chinese), "C", true, Chinese),
             (Some(Chinese), "zh_CN.GBK", true, English),
         ] {
-            assert_eq!(Language::choose(wish, locale, is_terminal), chosen, "{wish:?} {locale}");
+            assert_eq!(
+                Language::choose(requested, locale, is_terminal),
+                chosen,
+                "{requested:?} {locale}"
+            );
         }
     }
 

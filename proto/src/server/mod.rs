@@ -647,7 +647,7 @@ fn is_rejected_by_peer(error: &io::Error) -> bool {
 /// Why a certificate was refused, if an operator can fix it.
 fn rejection_reason(certificate: &[u8], why: &CertificateError) -> Option<RejectionReason> {
     if is_outside_validity(why) {
-        let ends_ms = Validity::from_der(certificate).map_or(0, |life| life.until_ms);
+        let ends_ms = Validity::from_der(certificate).map_or(0, |validity| validity.until_ms);
         Some(RejectionReason::Ended(format_day(ends_ms)))
     } else if matches!(why, CertificateError::Revoked) {
         Some(RejectionReason::Revoked)

@@ -107,8 +107,11 @@ async fn certificates_of_the_first_builds_keep_working_beside_new_ones() {
     let (old, new) = (first_files(dir.path(), &ann, "old"), files(dir.path(), &ann, "new"));
     assert!(connect(&old, at).await.is_some());
     assert!(connect(&new, at).await.is_some(), "the old CA issues new ones");
-    let life = old.validity().unwrap();
-    assert!(!life.is_renewal_due(crate::clock::system_ms()), "nobody has to renew it: {life:?}");
+    let validity = old.validity().unwrap();
+    assert!(
+        !validity.is_renewal_due(crate::clock::system_ms()),
+        "nobody has to renew it: {validity:?}"
+    );
 }
 
 #[test]

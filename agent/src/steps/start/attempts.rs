@@ -88,23 +88,23 @@ impl RetrySchedule {
 pub(super) async fn start_with_retries(
     host: &HostSteps,
     ctx: &Context,
-    how: &LaunchSpec,
+    spec: &LaunchSpec,
     marks: &Value,
 ) -> Result<(), StepError> {
-    let alias = &how.spec.alias;
+    let alias = &spec.spec.alias;
     let limit = Duration::from_millis(ctx.plan().policy.start_timeout_ms);
     let (attempts, mut pace) = (ctx.plan().policy.start_attempts, RetrySchedule::new(ctx, limit));
     let mut command = last_command(ctx, alias);
     let mut attempt = 1_u32;
     loop {
         // Checked before the process: a command that has just exited has spawned it by then.
-        let goes_on = pending_start(ctx, how, command.as_ref()).await?;
+        let goes_on = pending_start(ctx, spec, command.as_ref()).await?;
         let mut refused = None;
-        if find_node_process(host, ctx, &how.spec).await?.is_none() && goes_on.is_none() {
+        if find_node_process(host, ctx, &spec.spec).await?.is_none() && goes_on.is_none() {
             if attempt == 1 {
                 ctx.report_node(alias, node_state::STARTING);
             }
-            match launch_node(host, ctx, how).await {
+            match launch_node(host, ctx, spec).await {
                 Ok(begun) => command = begun,
                 Err(error) => {
                     ctx.check_cancelled()?;
@@ -116,16 +116,17 @@ pub(super) async fn start_with_retries(
             Some(why) => why,
             None => {
                 let limit = limit.min(ctx.remaining());
-                match wait_until_responsive(host, ctx, how, command.as_ref(), marks, limit).await? {
+                match wait_until_responsive(host, ctx, spec, command.as_ref(), marks, limit).await?
+                {
                     WaitOutcome::Answers => {
                         ctx.report_node(alias, node_state::STARTED);
                         return Ok(());
                     }
                     WaitOutcome::Died(why) => {
-                        format!("{why}{}", log_excerpt(host, ctx, &how.spec).await)
+                        format!("{why}{}", log_excerpt(host, ctx, &spec.spec).await)
                     }
                     WaitOutcome::Silent(why) => {
-                        let said = log_excerpt(host, ctx, &how.spec).await;
+                        let said = log_excerpt(host, ctx, &spec.spec).await;
                         let text = format!(
                             "`{alias}` is not there after {}, the limit `start_timeout_ms`: {why}{said}",
                             format_duration(millis(limit))
@@ -135,7 +136,7 @@ pub(super) async fn start_with_retries(
                 }
             }
         };
-        let taken = find_port_owner(ctx, &how.spec).await?;
+        let taken = find_port_owner(ctx, &spec.spec).await?;
         let left = pace.remaining(ctx, taken.is_some());
         let why = taken.iter().fold(why, |why, whose| format!("{why}; {whose}"));
         if left.is_zero() && attempt >= attempts {
@@ -143,7 +144,7 @@ pub(super) async fn start_with_retries(
             return Err(StepError::new(Code::StartFailed, text));
         }
         ctx.report_start_failure(alias, &why, left);
-        wait_before_retry(ctx, how, pace.next_delay(), taken.is_some()).await?;
+        wait_before_retry(ctx, spec, pace.next_delay(), taken.is_some()).await?;
         attempt = attempt.saturating_add(1);
     }
 }
@@ -151,7 +152,7 @@ pub(super) async fn start_with_retries(
 /// Waits before the next attempt. Returns early if the port becomes free.
 async fn wait_before_retry(
     ctx: &Context,
-    how: &LaunchSpec,
+    spec: &LaunchSpec,
     pause: Duration,
     taken: bool,
 ) -> Result<(), StepError> {
@@ -159,7 +160,7 @@ async fn wait_before_retry(
     while ctx.now() < until {
         let left = until.duration_since(ctx.now());
         ctx.with_deadline(tokio::time::sleep(left.min(PORT_PAUSE))).await?;
-        if taken && find_port_owner(ctx, &how.spec).await?.is_none() {
+        if taken && find_port_owner(ctx, &spec.spec).await?.is_none() {
             break;
         }
     }
@@ -169,7 +170,7 @@ async fn wait_before_retry(
 async fn wait_until_responsive(
     host: &HostSteps,
     ctx: &Context,
-    how: &LaunchSpec,
+    spec: &LaunchSpec,
     command: Option<&ProcessSession>,
     marks: &Value,
     limit: Duration,
@@ -183,15 +184,15 @@ async fn wait_until_responsive(
     loop {
         let goes_on = match seen {
             Some(_) => None,
-            None => pending_start(ctx, how, command).await?,
+            None => pending_start(ctx, spec, command).await?,
         };
-        let node = local_node(host, ctx, &how.spec).await?;
+        let node = local_node(host, ctx, &spec.spec).await?;
         match (&node.process, &seen) {
             (Some(now), _) => {
                 seen = Some(now.clone());
                 let look = ctx.with_deadline(host.nodes(ctx).probe_node(ctx, &node, marks)).await?;
                 // Step `join` evaluates the responses, and waits for data nodes.
-                let is_up = how.spec.role != NodeRole::Controller || has_started(&look);
+                let is_up = spec.spec.role != NodeRole::Controller || has_started(&look);
                 match &look.version {
                     _ if look.answered && is_up => return Ok(WaitOutcome::Answers),
                     Observed::Unknown(text) if !look.answered => why.clone_from(text),
@@ -209,7 +210,7 @@ async fn wait_until_responsive(
                     (went_on, told) = (ctx.now(), false);
                     why = format!("it has no process yet: {what}");
                 }
-                None if has_start_failed(ctx, how).await? => {
+                None if has_start_failed(ctx, spec).await? => {
                     return Ok(WaitOutcome::Died(
                         "its start command ended with an error".to_owned(),
                     ));
@@ -219,10 +220,10 @@ async fn wait_until_responsive(
                 }
                 None if !std::mem::replace(&mut told, true) => {
                     // Something else may still start the node. But its log may already show why that will fail.
-                    let said = log_excerpt(host, ctx, &how.spec).await;
+                    let said = log_excerpt(host, ctx, &spec.spec).await;
                     why = format!("it has no process, and its start command has ended{said}");
                     if !said.is_empty() {
-                        ctx.report_node(&how.spec.alias, &format!("is not there yet{said}"));
+                        ctx.report_node(&spec.spec.alias, &format!("is not there yet{said}"));
                     }
                 }
                 None => {}

@@ -246,30 +246,30 @@ async fn reapply_settings(ctx: &Context, alias: &NodeAlias) -> Result<(), StepEr
 async fn launch_node(
     host: &HostSteps,
     ctx: &Context,
-    how: &LaunchSpec,
+    spec: &LaunchSpec,
 ) -> Result<Option<ProcessSession>, StepError> {
-    let alias = &how.spec.alias;
+    let alias = &spec.spec.alias;
     installation_interlock(ctx).ensure_no_partial_restore()?;
     let failed = |e: crate::process::Error| process_error(&e, &format!("start `{alias}`"));
-    if !how.unit.is_empty() {
+    if !spec.unit.is_empty() {
         record_start(ctx, alias, None);
-        let started = ctx.with_deadline(installation_systemctl(ctx).start(&how.unit)).await?;
+        let started = ctx.with_deadline(installation_systemctl(ctx).start(&spec.unit)).await?;
         let Err(error) = started else { return Ok(None) };
         if matches!(error, crate::process::Error::Timeout { .. }) {
             // Systemd continues the start: some start commands only return when the node is ready, minutes later.
             return Ok(None);
         }
-        let (unit, why) = (&how.unit, grayfin_proto::client::error_chain(&error));
-        let said = log_excerpt(host, ctx, &how.spec).await;
+        let (unit, why) = (&spec.unit, grayfin_proto::client::error_chain(&error));
+        let said = log_excerpt(host, ctx, &spec.spec).await;
         let text = format!(
             "`{unit}` of `{alias}` does not start: {why}{said}; see `journalctl -u {unit}`"
         );
         return Err(StepError::new(Code::StartFailed, text));
     }
     let installation = ctx.installation();
-    let command = start_command(installation, how.spec.role);
-    let environment = load_environment(ctx, how);
-    let program = how.program(command, &installation.work_dir, environment, &installation.path);
+    let command = start_command(installation, spec.spec.role);
+    let environment = load_environment(ctx, spec);
+    let program = spec.program(command, &installation.work_dir, environment, &installation.path);
     let _changing = ctx.begin_change(&installation.work_dir)?;
     let started = ctx.with_deadline(run_command(host, ctx, alias, &program)).await?;
     started.map(Some).map_err(failed)
@@ -581,11 +581,11 @@ fn recorded_start_failure(ctx: &Context) -> Option<StepError> {
 
 /// Loads the environment variables that a node ran with; empty if it did not run. The node starts even if they cannot
 /// be read.
-fn load_environment(ctx: &Context, how: &LaunchSpec) -> Vec<(String, String)> {
-    if how.identity.is_none() {
+fn load_environment(ctx: &Context, spec: &LaunchSpec) -> Vec<(String, String)> {
+    if spec.identity.is_none() {
         return Vec::new();
     }
-    let alias = &how.spec.alias;
+    let alias = &spec.spec.alias;
     let kept = std::fs::read(environment_file(ctx, alias));
     kept.and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)).unwrap_or_else(|error| {
         ctx.report_node(alias, &format!("starts without the variables that it had: {error}"));
@@ -635,14 +635,14 @@ async fn run_command(
 /// Describes what is still running of a node's start; `None` if it can no longer produce a process.
 async fn pending_start(
     ctx: &Context,
-    how: &LaunchSpec,
+    spec: &LaunchSpec,
     command: Option<&ProcessSession>,
 ) -> Result<Option<String>, StepError> {
-    if !how.unit.is_empty() {
+    if !spec.unit.is_empty() {
         // Starting a unit is idempotent, so an unknown state is harmless here.
-        let state = ctx.with_deadline(installation_systemctl(ctx).show(&how.unit)).await?;
+        let state = ctx.with_deadline(installation_systemctl(ctx).show(&spec.unit)).await?;
         let goes_on = state.is_ok_and(|state| state.active == "activating");
-        return Ok(goes_on.then(|| format!("`{}` is activating", how.unit)));
+        return Ok(goes_on.then(|| format!("`{}` is activating", spec.unit)));
     }
     let Some(command) = command else { return Ok(None) };
     let nodes: Vec<u32> = installation_processes(ctx)?.iter().map(|it| it.identity.pid).collect();
@@ -652,11 +652,11 @@ async fn pending_start(
 }
 
 /// Whether a start that is no longer pending ended with an error.
-async fn has_start_failed(ctx: &Context, how: &LaunchSpec) -> Result<bool, StepError> {
-    if how.unit.is_empty() {
-        return Ok(exited_with_error(&output_file(ctx, &how.spec.alias)));
+async fn has_start_failed(ctx: &Context, spec: &LaunchSpec) -> Result<bool, StepError> {
+    if spec.unit.is_empty() {
+        return Ok(exited_with_error(&output_file(ctx, &spec.spec.alias)));
     }
-    let state = ctx.with_deadline(installation_systemctl(ctx).show(&how.unit)).await?;
+    let state = ctx.with_deadline(installation_systemctl(ctx).show(&spec.unit)).await?;
     Ok(state.is_ok_and(|state| state.active == "failed"))
 }
 

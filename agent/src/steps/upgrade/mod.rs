@@ -411,14 +411,14 @@ fn is_native_done(
     staged: &StagedPackage,
 ) -> Result<bool, StepError> {
     let Some(list) = load_operations(host, ctx)? else { return Ok(false) };
-    let ground = upgrade_paths(ctx);
-    if !is_fully_applied(&ground, &list.operations)
+    let paths = upgrade_paths(ctx);
+    if !is_fully_applied(&paths, &list.operations)
         .map_err(|e| operation_error(ctx, &e, Code::UpgradeFailed))?
     {
         return Ok(false);
     }
     // Only the fsyncs are left to do.
-    apply(&*host.disk, &ground, &list.operations, &mut |_| true)
+    apply(&*host.disk, &paths, &list.operations, &mut |_| true)
         .map_err(|e| operation_error(ctx, &e, Code::UpgradeFailed))?;
     let installed = check_installed(host, ctx, staged, &list.notes.kept)?;
     Ok(matches!(installed, InstallCheck::Whole(_)))
@@ -435,9 +435,9 @@ fn run_native(
         None => record_operations(host, ctx, staged)?,
     };
     fail_point("step.upgrade.listed");
-    let ground = upgrade_paths(ctx);
+    let paths = upgrade_paths(ctx);
     let total = list.operations.len() as u64;
-    apply(disk, &ground, &list.operations, &mut |number| {
+    apply(disk, &paths, &list.operations, &mut |number| {
         fail_point("step.upgrade.operation");
         ctx.report_progress(number as u64, total, "files");
         ctx.check_cancelled().is_ok()
@@ -464,8 +464,8 @@ fn installed_files(host: &HostSteps, ctx: &Context) -> Result<BTreeSet<String>, 
 
 fn undo_native(host: &HostSteps, ctx: &Context) -> Result<usize, StepError> {
     let Some(list) = load_operations(host, ctx)? else { return Ok(0) };
-    let ground = upgrade_paths(ctx);
-    roll_back(&*host.disk, &ground, &list.operations)
+    let paths = upgrade_paths(ctx);
+    roll_back(&*host.disk, &paths, &list.operations)
         .map_err(|e| operation_error(ctx, &e, Code::UndoFailed))?;
     fail_point("step.upgrade.taken_back");
     Ok(list.operations.len())
@@ -576,7 +576,7 @@ fn plan_operations(
     staged: &StagedPackage,
 ) -> Result<plan::UpgradeDiff, StepError> {
     let installation = ctx.installation();
-    let ground = upgrade_paths(ctx);
+    let paths = upgrade_paths(ctx);
     let lock = installation_interlock(ctx);
     let executable = if lock.state() == InterlockState::On { &lock.held } else { &lock.open };
     let old_names = old_package_names(host, ctx)?;
@@ -584,7 +584,7 @@ fn plan_operations(
         disk: &*host.disk,
         control: &cancellable_control(ctx),
         hashed: &host.hashed,
-        ground: &ground,
+        paths: &paths,
         executable,
         entries: &staged.entries,
         quick: &staged.quick,

@@ -121,7 +121,7 @@ impl UpgradePaths {
 /// whether to continue. Everything is durable after `Ok`.
 pub(super) fn apply(
     disk: &dyn Disk,
-    ground: &UpgradePaths,
+    paths: &UpgradePaths,
     operations: &[Operation],
     each: &mut dyn FnMut(usize) -> bool,
 ) -> Result<(), OperationError> {
@@ -135,7 +135,7 @@ pub(super) fn apply(
                 return Err(OperationError::Stopped);
             }
             number += 1;
-            apply_one(disk, ground, operation, &mut touched)?;
+            apply_one(disk, paths, operation, &mut touched)?;
         }
         sync_dirs(disk, &touched)?;
     }
@@ -144,13 +144,13 @@ pub(super) fn apply(
 
 fn apply_one(
     disk: &dyn Disk,
-    ground: &UpgradePaths,
+    paths: &UpgradePaths,
     operation: &Operation,
     touched: &mut DirtyDirs,
 ) -> Result<(), OperationError> {
     match operation {
         Operation::MakeFolder { path, attributes } => {
-            let path = ground.server.join(UpgradePaths::parse_relative(path)?);
+            let path = paths.server.join(UpgradePaths::parse_relative(path)?);
             if !path.is_directory() {
                 // Created together with its attributes: a rerun after a crash only checks that it exists.
                 disk.create_with_attributes(
@@ -166,23 +166,23 @@ fn apply_one(
         }
         Operation::Retire { path } => {
             let path = UpgradePaths::parse_relative(path)?;
-            let (here, there) = (ground.current_path(&path), ground.old.join(&path));
+            let (here, there) = (paths.current_path(&path), paths.old.join(&path));
             match (exists(&here)?, exists(&there)?) {
                 (_, true) => {
-                    create_parent_dirs(disk, &ground.old, &there, touched)?;
+                    create_parent_dirs(disk, &paths.old, &there, touched)?;
                     touched.record_move(&here, &there);
                     Ok(())
                 }
                 (true, false) => {
-                    create_parent_dirs(disk, &ground.old, &there, touched)?;
+                    create_parent_dirs(disk, &paths.old, &there, touched)?;
                     move_file(disk, &here, &there, touched)
                 }
                 (false, false) => Err(missing_file_error(&here)),
             }
         }
         Operation::Place { path, from, attributes } => {
-            let here = ground.stage.join(UpgradePaths::parse_relative(from)?);
-            let there = ground.current_path(&UpgradePaths::parse_relative(path)?);
+            let here = paths.stage.join(UpgradePaths::parse_relative(from)?);
+            let there = paths.current_path(&UpgradePaths::parse_relative(path)?);
             match (exists(&here)?, exists(&there)?) {
                 (false, true) => {
                     touched.record_move(&here, &there);
@@ -203,10 +203,10 @@ fn apply_one(
 /// Undoes the operations in reverse order, skipping those that never happened. Everything is durable after `Ok`.
 pub(super) fn roll_back(
     disk: &dyn Disk,
-    ground: &UpgradePaths,
+    paths: &UpgradePaths,
     operations: &[Operation],
 ) -> Result<(), OperationError> {
-    let never_placed = unretired_paths(ground, operations)?;
+    let never_placed = unretired_paths(paths, operations)?;
     for placing in [true, false] {
         let mut touched = DirtyDirs::default();
         for operation in operations.iter().rev() {
@@ -215,7 +215,7 @@ pub(super) fn roll_back(
                 Operation::MakeFolder { .. } | Operation::Retire { .. } => !placing,
             };
             if is_wanted {
-                undo_one(disk, ground, operation, &mut touched)?;
+                undo_one(disk, paths, operation, &mut touched)?;
             }
         }
         sync_dirs(disk, &touched)?;
@@ -226,13 +226,13 @@ pub(super) fn roll_back(
 /// The paths at which the old file still is, or is again. Without the staged package, which somebody may have removed,
 /// nothing else distinguishes it from the new one.
 fn unretired_paths<'a>(
-    ground: &UpgradePaths,
+    paths: &UpgradePaths,
     operations: &'a [Operation],
 ) -> Result<BTreeSet<&'a str>, OperationError> {
     let mut found = BTreeSet::new();
     for operation in operations {
         if let Operation::Retire { path } = operation
-            && !exists(&ground.old.join(UpgradePaths::parse_relative(path)?))?
+            && !exists(&paths.old.join(UpgradePaths::parse_relative(path)?))?
         {
             found.insert(path.as_str());
         }
@@ -242,14 +242,14 @@ fn unretired_paths<'a>(
 
 fn undo_one(
     disk: &dyn Disk,
-    ground: &UpgradePaths,
+    paths: &UpgradePaths,
     operation: &Operation,
     touched: &mut DirtyDirs,
 ) -> Result<(), OperationError> {
     match operation {
         Operation::Place { path, from, .. } => {
-            let there = ground.stage.join(UpgradePaths::parse_relative(from)?);
-            let here = ground.current_path(&UpgradePaths::parse_relative(path)?);
+            let there = paths.stage.join(UpgradePaths::parse_relative(from)?);
+            let here = paths.current_path(&UpgradePaths::parse_relative(path)?);
             match (exists(&here)?, exists(&there)?) {
                 (_, true) | (false, false) => {
                     touched.record_move(&here, &there);
@@ -257,11 +257,11 @@ fn undo_one(
                 }
                 (true, false) => {
                     if !there.parent().is_some_and(Path::is_dir) {
-                        if !ground.stage.is_directory() {
-                            let root = &ground.stage;
+                        if !paths.stage.is_directory() {
+                            let root = &paths.stage;
                             disk.create_dir(root, 0o755).map_err(io_context("create", root))?;
                         }
-                        create_parent_dirs(disk, &ground.stage, &there, touched)?;
+                        create_parent_dirs(disk, &paths.stage, &there, touched)?;
                     }
                     move_file(disk, &here, &there, touched)
                 }
@@ -269,7 +269,7 @@ fn undo_one(
         }
         Operation::Retire { path } => {
             let path = UpgradePaths::parse_relative(path)?;
-            let (there, here) = (ground.current_path(&path), ground.old.join(&path));
+            let (there, here) = (paths.current_path(&path), paths.old.join(&path));
             match (exists(&here)?, exists(&there)?) {
                 (false, true) => {
                     touched.record_move(&here, &there);
@@ -281,7 +281,7 @@ fn undo_one(
             }
         }
         Operation::MakeFolder { path, .. } => {
-            let path = ground.server.join(UpgradePaths::parse_relative(path)?);
+            let path = paths.server.join(UpgradePaths::parse_relative(path)?);
             touched.into.extend(path.parent().map(Path::to_path_buf));
             match disk.remove_dir(&path) {
                 Ok(()) => Ok(()),
@@ -295,14 +295,14 @@ fn undo_one(
 
 /// The files of the staged package that are in place, by their names in the package.
 pub(super) fn placed_files(
-    ground: &UpgradePaths,
+    paths: &UpgradePaths,
     operations: &[Operation],
 ) -> Result<BTreeSet<String>, OperationError> {
-    let (mut placed, never_placed) = (BTreeSet::new(), unretired_paths(ground, operations)?);
+    let (mut placed, never_placed) = (BTreeSet::new(), unretired_paths(paths, operations)?);
     for operation in operations {
         if let Operation::Place { path, from, .. } = operation
             && !never_placed.contains(path.as_str())
-            && is_placed(ground, path, from)?
+            && is_placed(paths, path, from)?
         {
             placed.insert(from.clone());
         }
@@ -310,24 +310,24 @@ pub(super) fn placed_files(
     Ok(placed)
 }
 
-fn is_placed(ground: &UpgradePaths, path: &str, from: &str) -> Result<bool, OperationError> {
-    Ok(!exists(&ground.stage.join(UpgradePaths::parse_relative(from)?))?
-        && exists(&ground.current_path(&UpgradePaths::parse_relative(path)?))?)
+fn is_placed(paths: &UpgradePaths, path: &str, from: &str) -> Result<bool, OperationError> {
+    Ok(!exists(&paths.stage.join(UpgradePaths::parse_relative(from)?))?
+        && exists(&paths.current_path(&UpgradePaths::parse_relative(path)?))?)
 }
 
 pub(super) fn is_fully_applied(
-    ground: &UpgradePaths,
+    paths: &UpgradePaths,
     operations: &[Operation],
 ) -> Result<bool, OperationError> {
     for operation in operations {
         let done = match operation {
             Operation::MakeFolder { path, .. } => {
-                ground.server.join(UpgradePaths::parse_relative(path)?).is_directory()
+                paths.server.join(UpgradePaths::parse_relative(path)?).is_directory()
             }
             Operation::Retire { path } => {
-                exists(&ground.old.join(UpgradePaths::parse_relative(path)?))?
+                exists(&paths.old.join(UpgradePaths::parse_relative(path)?))?
             }
-            Operation::Place { path, from, .. } => is_placed(ground, path, from)?,
+            Operation::Place { path, from, .. } => is_placed(paths, path, from)?,
         };
         if !done {
             return Ok(false);

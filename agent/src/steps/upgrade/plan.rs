@@ -114,7 +114,7 @@ pub(super) struct DiffInput<'a> {
     pub(super) disk: &'a dyn Disk,
     pub(super) control: &'a IoControl,
     pub(super) hashed: &'a DigestCache,
-    pub(super) ground: &'a UpgradePaths,
+    pub(super) paths: &'a UpgradePaths,
     /// Where the executable is now.
     pub(super) executable: &'a Path,
     /// The staged package's entries.
@@ -165,7 +165,7 @@ impl DiffInput<'_> {
             return None;
         }
         if path == Path::new(BINARY) {
-            return Some(PathBuf::from(&self.ground.executable));
+            return Some(PathBuf::from(&self.paths.executable));
         }
         Some(path.to_path_buf())
     }
@@ -191,7 +191,7 @@ impl DiffInput<'_> {
                 if let Some(metadata) = &there {
                     let same =
                         metadata.len() == *size && self.has_digest(&here, metadata, sha256)?;
-                    let runs = *path != *self.ground.executable || metadata.mode() & 0o111 != 0;
+                    let runs = *path != *self.paths.executable || metadata.mode() & 0o111 != 0;
                     if same && runs {
                         change.notes.unchanged += 1;
                         return Ok(());
@@ -201,7 +201,7 @@ impl DiffInput<'_> {
                     attributes = Attributes { mtime_ns: attributes.mtime_ns, ..old };
                     change.operations.push(retire_operation(path));
                 }
-                if *path == *self.ground.executable {
+                if *path == *self.paths.executable {
                     attributes.mode |= 0o111 & (attributes.mode >> 2 | 0o100);
                 }
                 change.operations.push(Operation::Place {
@@ -255,22 +255,22 @@ impl DiffInput<'_> {
         new: &BTreeSet<PathBuf>,
         change: &mut UpgradeDiff,
     ) -> Result<(), DiffError> {
-        let work = self.work_dir.strip_prefix(&self.ground.server).ok();
+        let work = self.work_dir.strip_prefix(&self.paths.server).ok();
         let names = new.iter().chain(self.old_names.into_iter().flatten());
         let known: BTreeSet<&Path> = names.flat_map(|name| name.ancestors()).collect();
         let skip = |path: &Path| {
             NEVER.iter().any(|never| path == Path::new(never))
                 || work == Some(path)
                 || path.as_os_str().as_encoded_bytes().starts_with(OWN_PREFIX.as_bytes())
-                || *path == *self.ground.executable
+                || *path == *self.paths.executable
                 || path.parent().is_some_and(|folder| !known.contains(folder))
         };
         // It may be a link to another disk.
         let server = self
-            .ground
+            .paths
             .server
             .realpath()
-            .map_err(FilesError::with_context("inspect", &self.ground.server))?;
+            .map_err(FilesError::with_context("inspect", &self.paths.server))?;
         for found in crate::files::walk(&server, &skip)? {
             let path = found.relative;
             let is_own_folder = found.metadata.is_dir() && !known.contains(&*path);
@@ -321,7 +321,7 @@ impl DiffInput<'_> {
     /// Finds a link, file or mount among the ancestors of `path`.
     fn ancestor_obstacle(&self, path: &Path) -> Result<Option<&'static str>, DiffError> {
         for above in path.ancestors().skip(1).filter(|p| !p.as_os_str().is_empty()) {
-            let Some(metadata) = metadata_if_exists(&self.ground.server.join(above))? else {
+            let Some(metadata) = metadata_if_exists(&self.paths.server.join(above))? else {
                 continue;
             };
             if metadata.file_type().is_symlink() {
@@ -342,19 +342,19 @@ impl DiffInput<'_> {
             return Ok(true);
         }
         let server = self
-            .ground
+            .paths
             .server
             .stat()
-            .map_err(FilesError::with_context("inspect", &self.ground.server))?;
+            .map_err(FilesError::with_context("inspect", &self.paths.server))?;
         Ok(metadata.dev() != server.dev())
     }
 
     /// The current location of a file of the installation.
     fn current_path(&self, path: &Path) -> PathBuf {
-        if *path == *self.ground.executable {
+        if *path == *self.paths.executable {
             self.executable.to_path_buf()
         } else {
-            self.ground.server.join(path)
+            self.paths.server.join(path)
         }
     }
 }

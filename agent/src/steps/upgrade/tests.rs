@@ -115,7 +115,7 @@ impl Scene {
         self.dir.path().join(name)
     }
 
-    fn ground(&self) -> UpgradePaths {
+    fn paths(&self) -> UpgradePaths {
         UpgradePaths {
             server: self.path("server"),
             stage: self.path("stage"),
@@ -134,14 +134,14 @@ impl Scene {
         mounts: &[PathBuf],
         old_names: Option<&BTreeSet<PathBuf>>,
     ) -> Result<UpgradeDiff, DiffError> {
-        let ground = self.ground();
+        let paths = self.paths();
         let control = IoControl::default();
         DiffInput {
             disk: &RealDisk,
             control: &control,
             hashed: &self.hashed,
-            ground: &ground,
-            executable: &ground.held,
+            paths: &paths,
+            executable: &paths.held,
             entries: &self.staged.entries,
             quick: &self.staged.quick,
             old_names,
@@ -177,7 +177,7 @@ impl Scene {
     }
 
     fn run(&self, disk: &FaultyDisk, operations: &[Operation]) -> Result<(), OperationError> {
-        apply(disk, &self.ground(), operations, &mut |_| true)
+        apply(disk, &self.paths(), operations, &mut |_| true)
     }
 
     fn assert_new(&self, what: &str) {
@@ -210,28 +210,28 @@ impl Scene {
 
 #[test]
 fn exactly_the_software_is_replaced() {
-    let scene = Scene::new();
-    let change = scene.change();
+    let fixture = Scene::new();
+    let change = fixture.change();
     assert_eq!(change.notes.unchanged, 1);
     assert_eq!(change.notes.retired, ["libOld.so"]);
     assert_eq!(change.notes.unknown, ["libSite.so", "plugins/own"]);
     assert!(change.notes.kept.is_empty());
     assert!(change.notes.summary().contains("libOld.so"), "{}", change.notes.summary());
-    let disk = scene.faulty(Fault::None);
-    assert!(!is_fully_applied(&scene.ground(), &change.operations).unwrap());
-    scene.run(&disk, &change.operations).unwrap();
-    scene.assert_new("after all operations");
-    assert!(is_fully_applied(&scene.ground(), &change.operations).unwrap());
-    let mode = |path: &str| fs::metadata(scene.path(path)).unwrap().mode() & 0o7777;
+    let disk = fixture.faulty(Fault::None);
+    assert!(!is_fully_applied(&fixture.paths(), &change.operations).unwrap());
+    fixture.run(&disk, &change.operations).unwrap();
+    fixture.assert_new("after all operations");
+    assert!(is_fully_applied(&fixture.paths(), &change.operations).unwrap());
+    let mode = |path: &str| fs::metadata(fixture.path(path)).unwrap().mode() & 0o7777;
     assert_eq!(mode("server/.grayfin-held/node"), 0o750, "as the one before");
     assert_eq!(mode("server/libDolphinDB.so"), 0o755, "as the one before");
     assert_eq!(mode("server/libNew.so"), 0o644, "as in the package");
     // Once more: nothing is left to do.
     let before = disk.change_count();
-    scene.run(&disk, &change.operations).unwrap();
+    fixture.run(&disk, &change.operations).unwrap();
     assert_eq!(disk.change_count(), before);
-    for (path, entry) in expected_entries(&scene.staged.entries, "node", &[]) {
-        let path = scene.ground().current_path(&path);
+    for (path, entry) in expected_entries(&fixture.staged.entries, "node", &[]) {
+        let path = fixture.paths().current_path(&path);
         assert!(path.is_file(), "{} of {}", path.display(), entry.path);
     }
 }
@@ -239,225 +239,225 @@ fn exactly_the_software_is_replaced() {
 /// Packages differ in the plugins that they bring. A node whose jobs use one that is gone does not start.
 #[test]
 fn a_plugin_that_the_new_package_does_not_bring_any_more_stays() {
-    let scene = Scene::new();
+    let fixture = Scene::new();
     let plugin = "plugins/mysql/libPluginMySQL.so";
-    let path = scene.path("server").join(plugin);
+    let path = fixture.path("server").join(plugin);
     fs::create_dir_all(path.parent().unwrap()).unwrap();
     fs::write(&path, "the site uses it").unwrap();
     let names = OLD_PACKAGE.into_iter().chain([plugin]).map(PathBuf::from).collect();
-    let change = scene.change_with(Some(&names)).unwrap();
+    let change = fixture.change_with(Some(&names)).unwrap();
     assert_eq!(change.notes.retired, ["libOld.so"]);
     assert!(change.notes.unknown.contains(&plugin.to_owned()), "{:?}", change.notes.unknown);
 }
 
 #[test]
 fn without_the_old_package_nothing_is_retired_for_its_sake() {
-    let scene = Scene::new();
-    let change = scene.change_with(None).unwrap();
+    let fixture = Scene::new();
+    let change = fixture.change_with(None).unwrap();
     assert!(change.notes.retired.is_empty() && !change.notes.old_known);
     assert!(change.notes.unknown.contains(&"libOld.so".to_owned()));
 }
 
 #[test]
 fn links_are_kept_or_refused_and_never_moved() {
-    let scene = Scene::new();
-    fs::rename(scene.path("server/plugins"), scene.path("shared")).unwrap();
-    symlink(scene.path("shared"), scene.path("server/plugins")).unwrap();
-    let change = scene.change();
+    let fixture = Scene::new();
+    fs::rename(fixture.path("server/plugins"), fixture.path("shared")).unwrap();
+    symlink(fixture.path("shared"), fixture.path("server/plugins")).unwrap();
+    let change = fixture.change();
     assert_eq!(
         change.notes.kept,
         ["plugins/zip/PluginZip.txt", "plugins/fresh/deep/Plugin.txt"],
         "said, and left alone"
     );
-    let disk = scene.faulty(Fault::None);
-    scene.run(&disk, &change.operations).unwrap();
-    assert_eq!(scene.read("shared/zip/PluginZip.txt"), "old plugin");
-    assert!(fs::symlink_metadata(scene.path("server/plugins")).unwrap().is_symlink());
+    let disk = fixture.faulty(Fault::None);
+    fixture.run(&disk, &change.operations).unwrap();
+    assert_eq!(fixture.read("shared/zip/PluginZip.txt"), "old plugin");
+    assert!(fs::symlink_metadata(fixture.path("server/plugins")).unwrap().is_symlink());
 
-    let scene = Scene::new();
-    fs::remove_file(scene.path("server/libDolphinDB.so")).unwrap();
-    symlink("/usr/lib/x.so", scene.path("server/libDolphinDB.so")).unwrap();
-    let error = scene.change_with(None).unwrap_err();
+    let fixture = Scene::new();
+    fs::remove_file(fixture.path("server/libDolphinDB.so")).unwrap();
+    symlink("/usr/lib/x.so", fixture.path("server/libDolphinDB.so")).unwrap();
+    let error = fixture.change_with(None).unwrap_err();
     assert!(error.to_string().contains("libDolphinDB.so"), "{error}");
-    fs::remove_file(scene.path("server/libDolphinDB.so")).unwrap();
-    fs::create_dir(scene.path("server/libDolphinDB.so")).unwrap();
-    assert!(scene.change_with(None).is_err());
+    fs::remove_file(fixture.path("server/libDolphinDB.so")).unwrap();
+    fs::create_dir(fixture.path("server/libDolphinDB.so")).unwrap();
+    assert!(fixture.change_with(None).is_err());
 }
 
 #[test]
 fn links_of_the_package_are_installed_and_taken_back_across_a_crash() {
     let names = ["server/fresh.so", "server/moved.so", "server/same.so", "server/libOld.so"];
-    let scene = Scene::with_links(&names.map(|name| (name, "libNew.so")));
-    symlink("libSame.so", scene.path("server/moved.so")).unwrap();
-    symlink("libNew.so", scene.path("server/same.so")).unwrap();
-    let targets = || names.map(|name| fs::read_link(scene.path(name)).ok());
-    let before = (targets(), scene.snapshot("server"));
-    let change = scene.change();
+    let fixture = Scene::with_links(&names.map(|name| (name, "libNew.so")));
+    symlink("libSame.so", fixture.path("server/moved.so")).unwrap();
+    symlink("libNew.so", fixture.path("server/same.so")).unwrap();
+    let targets = || names.map(|name| fs::read_link(fixture.path(name)).ok());
+    let before = (targets(), fixture.snapshot("server"));
+    let change = fixture.change();
     assert!(!change.operations.contains(&retire_operation(Path::new("same.so"))));
     for at in 0.. {
-        let disk = scene.faulty(Fault::Crash(at));
-        let is_done = scene.run(&disk, &change.operations).is_ok();
-        let disk = if is_done { scene.faulty(Fault::None) } else { disk };
+        let disk = fixture.faulty(Fault::Crash(at));
+        let is_done = fixture.run(&disk, &change.operations).is_ok();
+        let disk = if is_done { fixture.faulty(Fault::None) } else { disk };
         disk.lose_power().unwrap();
-        scene.run(&disk, &change.operations).unwrap();
+        fixture.run(&disk, &change.operations).unwrap();
         assert_eq!(targets(), names.map(|_| Some("libNew.so".into())), "crash at {at}");
-        roll_back(&disk, &scene.ground(), &change.operations).unwrap();
-        assert_eq!((targets(), scene.snapshot("server")), before, "crash at {at}");
+        roll_back(&disk, &fixture.paths(), &change.operations).unwrap();
+        assert_eq!((targets(), fixture.snapshot("server")), before, "crash at {at}");
         if is_done {
             break;
         }
     }
-    symlink("/usr/lib/x.so", scene.path("server/fresh.so")).unwrap();
-    assert!(scene.change_with(None).is_err(), "a link that leads out is the site's");
+    symlink("/usr/lib/x.so", fixture.path("server/fresh.so")).unwrap();
+    assert!(fixture.change_with(None).is_err(), "a link that leads out is the site's");
 }
 
 /// A file cannot be moved there, although it is the same file system.
 #[test]
 fn what_is_mounted_in_the_installation_is_kept_or_refused_before_anything_is_stopped() {
-    let scene = Scene::new();
-    let change = scene.change_where(&["plugins".into()], None).unwrap();
+    let fixture = Scene::new();
+    let change = fixture.change_where(&["plugins".into()], None).unwrap();
     assert_eq!(change.notes.kept, ["plugins/zip/PluginZip.txt", "plugins/fresh/deep/Plugin.txt"]);
-    let error = scene.change_where(&["web".into()], None).unwrap_err();
+    let error = fixture.change_where(&["web".into()], None).unwrap_err();
     assert!(error.to_string().contains("a mount"), "{error}");
 }
 
 #[test]
 fn a_crash_with_power_loss_at_any_operation_is_completed_or_taken_back() {
-    let scene = Scene::new();
-    let change = scene.change();
-    let (server, stage) = (scene.snapshot("server"), scene.snapshot("stage"));
-    let counting = scene.faulty(Fault::None);
-    scene.run(&counting, &change.operations).unwrap();
+    let fixture = Scene::new();
+    let change = fixture.change();
+    let (server, stage) = (fixture.snapshot("server"), fixture.snapshot("stage"));
+    let counting = fixture.faulty(Fault::None);
+    fixture.run(&counting, &change.operations).unwrap();
     let count = counting.operation_count();
-    roll_back(&counting, &scene.ground(), &change.operations).unwrap();
-    assert_eq!(scene.snapshot("server"), server);
+    roll_back(&counting, &fixture.paths(), &change.operations).unwrap();
+    assert_eq!(fixture.snapshot("server"), server);
     assert!(count > 40, "{count}");
     for at in 0..count {
         // Directories of the old tree are made once; a fresh one makes every attempt alike.
-        fs::remove_dir_all(scene.path("old")).unwrap();
-        fs::create_dir(scene.path("old")).unwrap();
+        fs::remove_dir_all(fixture.path("old")).unwrap();
+        fs::create_dir(fixture.path("old")).unwrap();
         let what = format!("crash at {at}");
         // The crash, and then forward.
-        let disk = scene.faulty(Fault::Crash(at));
-        assert!(scene.run(&disk, &change.operations).is_err(), "{what}");
+        let disk = fixture.faulty(Fault::Crash(at));
+        assert!(fixture.run(&disk, &change.operations).is_err(), "{what}");
         disk.lose_power().unwrap();
-        scene.run(&disk, &change.operations).unwrap();
-        scene.assert_new(&what);
-        roll_back(&disk, &scene.ground(), &change.operations).unwrap();
-        assert_eq!(scene.snapshot("server"), server, "{what}");
+        fixture.run(&disk, &change.operations).unwrap();
+        fixture.assert_new(&what);
+        roll_back(&disk, &fixture.paths(), &change.operations).unwrap();
+        assert_eq!(fixture.snapshot("server"), server, "{what}");
         // The same crash, and back.
-        fs::remove_dir_all(scene.path("old")).unwrap();
-        fs::create_dir(scene.path("old")).unwrap();
-        let disk = scene.faulty(Fault::Crash(at));
-        assert!(scene.run(&disk, &change.operations).is_err(), "{what}");
+        fs::remove_dir_all(fixture.path("old")).unwrap();
+        fs::create_dir(fixture.path("old")).unwrap();
+        let disk = fixture.faulty(Fault::Crash(at));
+        assert!(fixture.run(&disk, &change.operations).is_err(), "{what}");
         disk.lose_power().unwrap();
-        roll_back(&disk, &scene.ground(), &change.operations).unwrap();
-        assert_eq!(scene.snapshot("server"), server, "{what}, back");
+        roll_back(&disk, &fixture.paths(), &change.operations).unwrap();
+        assert_eq!(fixture.snapshot("server"), server, "{what}, back");
         let names =
             |s: &Snapshot| s.iter().map(|(p, (_, b))| (p.clone(), b.clone())).collect::<Vec<_>>();
-        assert_eq!(names(&scene.snapshot("stage")), names(&stage), "{what}, back");
+        assert_eq!(names(&fixture.snapshot("stage")), names(&stage), "{what}, back");
     }
 }
 
 #[test]
 fn taking_back_survives_a_crash_at_any_operation_too() {
-    let scene = Scene::new();
-    let change = scene.change();
-    let server = scene.snapshot("server");
-    let counting = scene.faulty(Fault::None);
-    scene.run(&counting, &change.operations).unwrap();
+    let fixture = Scene::new();
+    let change = fixture.change();
+    let server = fixture.snapshot("server");
+    let counting = fixture.faulty(Fault::None);
+    fixture.run(&counting, &change.operations).unwrap();
     let before = counting.operation_count();
-    roll_back(&counting, &scene.ground(), &change.operations).unwrap();
+    roll_back(&counting, &fixture.paths(), &change.operations).unwrap();
     let count = counting.operation_count() - before;
     for at in 0..count {
-        scene.run(&scene.faulty(Fault::None), &change.operations).unwrap();
-        let disk = scene.faulty(Fault::Crash(at));
-        assert!(roll_back(&disk, &scene.ground(), &change.operations).is_err());
+        fixture.run(&fixture.faulty(Fault::None), &change.operations).unwrap();
+        let disk = fixture.faulty(Fault::Crash(at));
+        assert!(roll_back(&disk, &fixture.paths(), &change.operations).is_err());
         disk.lose_power().unwrap();
-        roll_back(&disk, &scene.ground(), &change.operations).unwrap();
-        assert_eq!(scene.snapshot("server"), server, "crash at {at}");
+        roll_back(&disk, &fixture.paths(), &change.operations).unwrap();
+        assert_eq!(fixture.snapshot("server"), server, "crash at {at}");
         // And once more: nothing is left to take back.
-        roll_back(&disk, &scene.ground(), &change.operations).unwrap();
-        assert_eq!(scene.snapshot("server"), server);
+        roll_back(&disk, &fixture.paths(), &change.operations).unwrap();
+        assert_eq!(fixture.snapshot("server"), server);
     }
 }
 
 /// Somebody has removed the unpacked package since, or some of it.
 #[test]
 fn the_old_software_comes_back_without_the_package_whatever_was_interrupted() {
-    let scene = Scene::new();
-    let counting = scene.faulty(Fault::None);
-    scene.run(&counting, &scene.change().operations).unwrap();
+    let fixture = Scene::new();
+    let counting = fixture.faulty(Fault::None);
+    fixture.run(&counting, &fixture.change().operations).unwrap();
     let removed = ["stage", "stage/server/web"].into_iter().cycle();
     for (at, removed) in (0..counting.operation_count()).zip(removed) {
-        let scene = Scene::new();
-        let operations = scene.change().operations;
-        let server = scene.snapshot("server");
-        let disk = scene.faulty(Fault::Crash(at));
-        assert!(scene.run(&disk, &operations).is_err());
+        let fixture = Scene::new();
+        let operations = fixture.change().operations;
+        let server = fixture.snapshot("server");
+        let disk = fixture.faulty(Fault::Crash(at));
+        assert!(fixture.run(&disk, &operations).is_err());
         disk.lose_power().unwrap();
-        fs::remove_dir_all(scene.path(removed)).unwrap();
-        let disk = scene.faulty(Fault::Crash(at / 2));
-        drop(roll_back(&disk, &scene.ground(), &operations));
+        fs::remove_dir_all(fixture.path(removed)).unwrap();
+        let disk = fixture.faulty(Fault::Crash(at / 2));
+        drop(roll_back(&disk, &fixture.paths(), &operations));
         disk.lose_power().unwrap();
-        roll_back(&disk, &scene.ground(), &operations).unwrap();
-        assert_eq!(scene.snapshot("server"), server, "crash at {at}, without `{removed}`");
+        roll_back(&disk, &fixture.paths(), &operations).unwrap();
+        assert_eq!(fixture.snapshot("server"), server, "crash at {at}, without `{removed}`");
     }
 }
 
 #[test]
 fn a_list_cut_anywhere_is_completed_and_taken_back() {
-    let scene = Scene::new();
-    let change = scene.change();
-    let server = scene.snapshot("server");
-    let disk = scene.faulty(Fault::None);
+    let fixture = Scene::new();
+    let change = fixture.change();
+    let server = fixture.snapshot("server");
+    let disk = fixture.faulty(Fault::None);
     for cut in 0..=change.operations.len() {
-        scene.run(&disk, &change.operations[..cut]).unwrap();
-        roll_back(&disk, &scene.ground(), &change.operations).unwrap();
-        assert_eq!(scene.snapshot("server"), server, "cut at {cut}");
-        scene.run(&disk, &change.operations[..cut]).unwrap();
-        scene.run(&disk, &change.operations).unwrap();
-        scene.assert_new(&format!("cut at {cut}"));
-        roll_back(&disk, &scene.ground(), &change.operations).unwrap();
+        fixture.run(&disk, &change.operations[..cut]).unwrap();
+        roll_back(&disk, &fixture.paths(), &change.operations).unwrap();
+        assert_eq!(fixture.snapshot("server"), server, "cut at {cut}");
+        fixture.run(&disk, &change.operations[..cut]).unwrap();
+        fixture.run(&disk, &change.operations).unwrap();
+        fixture.assert_new(&format!("cut at {cut}"));
+        roll_back(&disk, &fixture.paths(), &change.operations).unwrap();
     }
 }
 
 #[test]
 fn somebody_elses_changes_are_never_overwritten() {
-    let scene = Scene::new();
-    let change = scene.change();
-    let disk = scene.faulty(Fault::None);
+    let fixture = Scene::new();
+    let change = fixture.change();
+    let disk = fixture.faulty(Fault::None);
     // Between retiring and placing, somebody puts a file there.
     let retire = Operation::Retire { path: "libDolphinDB.so".into() };
     let at = change.operations.iter().position(|o| *o == retire).unwrap();
-    scene.run(&disk, std::slice::from_ref(&change.operations[at])).unwrap();
-    fs::write(scene.path("server/libDolphinDB.so"), "somebody's").unwrap();
-    let error = scene.run(&disk, &change.operations).unwrap_err();
+    fixture.run(&disk, std::slice::from_ref(&change.operations[at])).unwrap();
+    fs::write(fixture.path("server/libDolphinDB.so"), "somebody's").unwrap();
+    let error = fixture.run(&disk, &change.operations).unwrap_err();
     assert!(matches!(error, OperationError::Conflict(_)), "{error}");
-    let error = roll_back(&disk, &scene.ground(), &change.operations).unwrap_err();
+    let error = roll_back(&disk, &fixture.paths(), &change.operations).unwrap_err();
     assert!(matches!(error, OperationError::Conflict(_)), "{error}");
-    assert_eq!(scene.read("server/libDolphinDB.so"), "somebody's");
-    fs::remove_file(scene.path("server/libDolphinDB.so")).unwrap();
-    roll_back(&disk, &scene.ground(), &change.operations).unwrap();
+    assert_eq!(fixture.read("server/libDolphinDB.so"), "somebody's");
+    fs::remove_file(fixture.path("server/libDolphinDB.so")).unwrap();
+    roll_back(&disk, &fixture.paths(), &change.operations).unwrap();
     // A file that vanished is said, not passed over.
-    fs::remove_file(scene.path("server/libOld.so")).unwrap();
-    assert!(scene.run(&disk, &change.operations).is_err());
+    fs::remove_file(fixture.path("server/libOld.so")).unwrap();
+    assert!(fixture.run(&disk, &change.operations).is_err());
     let bad = [Operation::Retire { path: "../../etc/passwd".into() }];
-    assert!(matches!(scene.run(&disk, &bad), Err(OperationError::BadPath(_))));
+    assert!(matches!(fixture.run(&disk, &bad), Err(OperationError::BadPath(_))));
     assert!(Path::new("/etc/passwd").exists());
 }
 
 #[test]
 fn a_file_that_was_replaced_since_the_trial_is_read_again() {
-    let scene = Scene::new();
-    let trial = scene.change();
-    assert_eq!(scene.change(), trial);
-    fs::write(scene.path("other"), "SAME").unwrap();
-    fs::rename(scene.path("other"), scene.path("server/libSame.so")).unwrap();
+    let fixture = Scene::new();
+    let trial = fixture.change();
+    assert_eq!(fixture.change(), trial);
+    fs::write(fixture.path("other"), "SAME").unwrap();
+    fs::rename(fixture.path("other"), fixture.path("server/libSame.so")).unwrap();
     let replaces = |change: &UpgradeDiff| {
         change.operations.contains(&retire_operation(Path::new("libSame.so")))
     };
-    assert!(!replaces(&trial) && replaces(&scene.change()));
+    assert!(!replaces(&trial) && replaces(&fixture.change()));
 }
 
 #[test]
@@ -466,10 +466,10 @@ fn other_bytes_are_found_by_the_quicker_digest_and_without_it() {
     let mut older = Scene::new();
     assert!(!older.staged.quick.is_empty());
     older.staged.quick.clear();
-    for scene in [quick, older] {
-        let verify = || scene.staged.verify(&RealDisk, &IoControl::default());
+    for fixture in [quick, older] {
+        let verify = || fixture.staged.verify(&RealDisk, &IoControl::default());
         verify().unwrap();
-        fs::write(scene.path("stage/server/libSame.so"), "SAME").unwrap();
+        fs::write(fixture.path("stage/server/libSame.so"), "SAME").unwrap();
         assert!(verify().unwrap_err().to_string().contains("libSame.so`: has another content"));
     }
 }

@@ -63,8 +63,8 @@ impl Site {
         certificates::create_ca(&ca).unwrap();
         certificates::issue(&ca, &Identity::Coordinator(1), &ca.join("coordinator")).unwrap();
         let agent = Identity::HostAgent { host: HOST.parse().unwrap(), generation: Generation(1) };
-        let terms = certificates::CertParams { identity: &agent, clusters: &[], life };
-        certificates::issue_with_params(&ca, &terms, &ca.join("agent")).unwrap();
+        let params = certificates::CertParams { identity: &agent, clusters: &[], life };
+        certificates::issue_with_params(&ca, &params, &ca.join("agent")).unwrap();
         std::fs::create_dir_all(site.path().join("server")).unwrap();
         host::Host::make(&site.path().join("world"));
         site

@@ -395,9 +395,9 @@ fn canary_rows_per_second(rollout: &Rollout) -> u64 {
 /// Whether every host agent that a lock concerns has sent its hello to this leader. Each hello lists the hosts for
 /// which it has promised fencing tokens. Only with all of them is it known that no host that is asked to promise was
 /// held while these coordinators, or its ledger, were restored (S8). All must promise in any case.
-fn are_all_connected(state: &State, view: &View, held: &HostLock) -> bool {
-    let required = locks::required_promises(state, &held.host, &held.covers);
-    required.iter().all(|(host, _)| view.is_connected(host)) && view.is_connected(&held.host)
+fn are_all_connected(state: &State, view: &View, lock: &HostLock) -> bool {
+    let required = locks::required_promises(state, &lock.host, &lock.covers);
+    required.iter().all(|(host, _)| view.is_connected(host)) && view.is_connected(&lock.host)
 }
 
 /// Whether a host agent is connected, and neither read-only nor declared dead.

@@ -195,12 +195,12 @@ impl RolloutDecider<'_> {
         }
     }
 
-    fn wait_for_promises(&mut self, held: &HostLock) {
-        let mut missing = locks::missing_promises(self.state, held);
+    fn wait_for_promises(&mut self, lock: &HostLock) {
+        let mut missing = locks::missing_promises(self.state, lock);
         // Disconnected hosts, which need an operator, come first.
         missing.sort_by_key(|(other, _)| self.view.is_connected(other));
         for (other, cluster) in missing.into_iter().take(REASONS_MAX) {
-            let refusal = held
+            let refusal = lock
                 .promises
                 .iter()
                 .find(|p| p.host == other && p.cluster == cluster)
@@ -217,13 +217,13 @@ impl RolloutDecider<'_> {
                 ),
                 None if self.view.is_connected(&other) => (
                     Code::PromiseMissing,
-                    format!("it has not agreed yet that {} goes down", held.host),
+                    format!("it has not agreed yet that {} goes down", lock.host),
                 ),
                 None => (
                     Code::PromiseMissing,
                     format!(
                         "it must agree that {} goes down, and its host agent is not connected",
-                        held.host
+                        lock.host
                     ),
                 ),
             };

@@ -103,9 +103,9 @@ fn next_command(state: &State, view: &View, cluster: ClusterId, now_ms: u64) -> 
 /// Whether a lock's host needs the settings: it is down, or about to go down. A host that is up or untouched does not,
 /// even if it failed. Nor does one that has made no progress for so long that its replicas are better copied, if the
 /// other hosts have disk space for them.
-fn needs_settings(state: &State, view: &View, held: &HostLock, now_ms: u64) -> bool {
-    let Some(rollout) = state.rollouts.get(&held.rollout) else { return false };
-    let sequence = rollout.host(&held.host).and_then(|run| run.sequence());
+fn needs_settings(state: &State, view: &View, lock: &HostLock, now_ms: u64) -> bool {
+    let Some(rollout) = state.rollouts.get(&lock.rollout) else { return false };
+    let sequence = rollout.host(&lock.host).and_then(|run| run.sequence());
     let over = matches!(
         sequence,
         Some(
@@ -117,14 +117,14 @@ fn needs_settings(state: &State, view: &View, held: &HostLock, now_ms: u64) -> b
     );
     // Finding the cause may take until the morning; the host's replicas catch up meanwhile.
     let runs_again = matches!(sequence, Some(SequenceState::Failed { .. }))
-        && is_up(view, &rollout.cluster, &held.host, now_ms);
-    let works = match held.stage {
+        && is_up(view, &rollout.cluster, &lock.host, now_ms);
+    let works = match lock.stage {
         LockStage::Asking => true,
         LockStage::Held => !over && !runs_again,
         LockStage::Closing => false,
     };
     let is_recent = idle_ms(view, rollout, now_ms) < max_downtime_ms(&rollout.plan.policy);
-    works && (is_recent || would_fill_others(state, view, &rollout.cluster, &held.host))
+    works && (is_recent || would_fill_others(state, view, &rollout.cluster, &lock.host))
 }
 
 /// How long taking a host down and up again may last.

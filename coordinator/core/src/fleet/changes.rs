@@ -29,32 +29,32 @@ use crate::{
 const ACTS_KEPT: usize = 400;
 
 impl Applier<'_> {
-    fn apply_fleet_request(&mut self, wish: &FleetChangeRequest) -> Response {
-        let (word, done) = match &wish.act {
+    fn apply_fleet_request(&mut self, request: &FleetChangeRequest) -> Response {
+        let (word, done) = match &request.act {
             FleetAction::Declare { settings } => {
-                ("fleet apply".to_owned(), self.apply_fleet_config(settings, wish))
+                ("fleet apply".to_owned(), self.apply_fleet_config(settings, request))
             }
             FleetAction::Freeze { from_ms, until_ms, select } => {
-                ("freeze add".to_owned(), self.freeze((*from_ms, *until_ms), select, wish))
+                ("freeze add".to_owned(), self.freeze((*from_ms, *until_ms), select, request))
             }
             FleetAction::Unfreeze { id } => (format!("freeze end {id}"), self.unfreeze(*id)),
-            FleetAction::Launch(launch) => return self.launch_campaign(launch, wish),
+            FleetAction::Launch(launch) => return self.launch_campaign(launch, request),
             FleetAction::Steer { campaign, steer } => {
-                return self.control_campaign(campaign.as_ref(), steer, wish);
+                return self.control_campaign(campaign.as_ref(), steer, request);
             }
         };
         if done == Response::Done {
-            self.record_action(&word, wish);
-            let body = EventBody::Operator { action: word, reason: wish.reason.clone() };
-            self.broadcast_action(&wish.by, &body);
+            self.record_action(&word, request);
+            let body = EventBody::Operator { action: word, reason: request.reason.clone() };
+            self.broadcast_action(&request.by, &body);
         }
         done
     }
 
     /// Records an operator's action in the active fleet rollout.
-    fn record_action(&mut self, what: &str, wish: &FleetChangeRequest) {
+    fn record_action(&mut self, what: &str, request: &FleetChangeRequest) {
         let id = self.state.fleet.active().map(|campaign| campaign.id.clone());
-        let act = self.action_record(what, wish);
+        let act = self.action_record(what, request);
         if let Some(campaign) = id.and_then(|id| self.state.fleet.campaigns.get_mut(&id)) {
             campaign.acts.push(act);
             let surplus = campaign.acts.len().saturating_sub(ACTS_KEPT);
@@ -62,25 +62,25 @@ impl Applier<'_> {
         }
     }
 
-    fn action_record(&self, what: &str, wish: &FleetChangeRequest) -> ActionRecord {
+    fn action_record(&self, what: &str, request: &FleetChangeRequest) -> ActionRecord {
         ActionRecord {
             at_ms: self.at_ms,
-            by: wish.by.clone(),
+            by: request.by.clone(),
             signed_with: self.signed_with.clone(),
             what: what.to_owned(),
-            reason: wish.reason.clone(),
+            reason: request.reason.clone(),
         }
     }
 
     fn apply_fleet_config(
         &mut self,
         settings: &FleetConfig,
-        wish: &FleetChangeRequest,
+        request: &FleetChangeRequest,
     ) -> Response {
         if let Err(wrong) = settings.validate() {
             return Response::refused(Code::BadRequest, wrong.to_string());
         }
-        let (settings, by) = (settings.clone().with_mutual_partners(), wish.by.clone());
+        let (settings, by) = (settings.clone().with_mutual_partners(), request.by.clone());
         let declared = AppliedSettings { settings, by, at_ms: self.at_ms };
         let fleet = &mut self.state.fleet;
         fleet.declared = Some(declared.into());
@@ -114,7 +114,7 @@ impl Applier<'_> {
         &mut self,
         (from_ms, until_ms): (u64, u64),
         select: &Selector,
-        wish: &FleetChangeRequest,
+        request: &FleetChangeRequest,
     ) -> Response {
         if until_ms <= from_ms || until_ms <= self.at_ms {
             return Response::refused(
@@ -122,7 +122,7 @@ impl Applier<'_> {
                 "a freeze ends after it begins, and not in the past",
             );
         }
-        if wish.reason.trim().is_empty() {
+        if request.reason.trim().is_empty() {
             return Response::refused(Code::BadRequest, "a freeze needs a reason");
         }
         let (at_ms, fleet) = (self.at_ms, &mut self.state.fleet);
@@ -135,9 +135,9 @@ impl Applier<'_> {
             id: fleet.changes,
             from_ms,
             until_ms,
-            reason: wish.reason.clone(),
+            reason: request.reason.clone(),
             select: select.clone(),
-            by: wish.by.clone(),
+            by: request.by.clone(),
             at_ms,
         };
         fleet.freezes.push(freeze);
@@ -157,7 +157,7 @@ impl Applier<'_> {
         Response::Done
     }
 
-    fn launch_campaign(&mut self, launch: &CampaignSpec, wish: &FleetChangeRequest) -> Response {
+    fn launch_campaign(&mut self, launch: &CampaignSpec, request: &FleetChangeRequest) -> Response {
         let fleet = &self.state.fleet;
         if let Some(active) = fleet.active() {
             return wrong_state(format!(
@@ -188,7 +188,7 @@ impl Applier<'_> {
             strategy,
             terms: launch.terms.clone(),
             packages,
-            by: wish.by.clone(),
+            by: request.by.clone(),
             started_ms: self.at_ms,
             ended_ms: None,
             stage: CampaignStage::Checking,
@@ -198,7 +198,7 @@ impl Applier<'_> {
             against: None,
             approved: std::collections::BTreeSet::new(),
             members: members.collect(),
-            acts: vec![self.action_record("start", wish)],
+            acts: vec![self.action_record("start", request)],
         };
         self.state.fleet.campaigns.insert(launch.campaign.clone(), campaign);
         self.evict_old_campaigns();
@@ -221,7 +221,7 @@ impl Applier<'_> {
         &mut self,
         named: Option<&CampaignId>,
         steer: &CampaignAction,
-        wish: &FleetChangeRequest,
+        request: &FleetChangeRequest,
     ) -> Response {
         let active = self.state.fleet.active();
         let Some(id) = active.map(|campaign| campaign.id.clone()) else {
@@ -234,16 +234,16 @@ impl Applier<'_> {
             CampaignAction::Pause => self.update_campaign(&id, |campaign| campaign.paused = true),
             CampaignAction::Resume => self.resume_campaign(&id),
             CampaignAction::Approve => self.approve_wave(&id),
-            CampaignAction::Skip { cluster } => self.skip_cluster(&id, cluster, wish),
-            CampaignAction::Retry { cluster } => self.retry_cluster(&id, cluster, wish),
+            CampaignAction::Skip { cluster } => self.skip_cluster(&id, cluster, request),
+            CampaignAction::Retry { cluster } => self.retry_cluster(&id, cluster, request),
             CampaignAction::Stop => {
                 // Recorded first: nothing is written to a fleet rollout that has ended.
-                self.record_action(&steer.describe(), wish);
-                return self.stop_campaign(&id, wish);
+                self.record_action(&steer.describe(), request);
+                return self.stop_campaign(&id, request);
             }
         };
         if done == Response::Done {
-            self.record_action(&steer.describe(), wish);
+            self.record_action(&steer.describe(), request);
         }
         done
     }
@@ -289,7 +289,7 @@ impl Applier<'_> {
         &mut self,
         id: &CampaignId,
         cluster: &ClusterId,
-        wish: &FleetChangeRequest,
+        request: &FleetChangeRequest,
     ) -> Response {
         let member = match self.member_mut(id, cluster) {
             Ok(member) => member,
@@ -307,8 +307,9 @@ impl Applier<'_> {
         member.state = ClusterState::Skipped;
         member.found.blocked = false;
         member.found.reason = None;
-        let why = if wish.reason.is_empty() { String::new() } else { format!(": {}", wish.reason) };
-        member.skipped = Some(format!("{}{why}", wish.by));
+        let why =
+            if request.reason.is_empty() { String::new() } else { format!(": {}", request.reason) };
+        member.skipped = Some(format!("{}{why}", request.by));
         Response::Done
     }
 
@@ -316,7 +317,7 @@ impl Applier<'_> {
         &mut self,
         id: &CampaignId,
         cluster: &ClusterId,
-        wish: &FleetChangeRequest,
+        request: &FleetChangeRequest,
     ) -> Response {
         let member = match self.member_mut(id, cluster) {
             Ok(member) => member,
@@ -326,7 +327,7 @@ impl Applier<'_> {
             (ClusterState::Halted, Some(rollout)) => self.control_on_behalf(
                 &rollout,
                 ControlAction::Retry,
-                wish,
+                request,
                 "the fleet rollout takes it up again",
             ),
             (ClusterState::Waiting | ClusterState::Failed | ClusterState::Skipped, _) => {
@@ -359,7 +360,7 @@ impl Applier<'_> {
     }
 
     /// Ends a fleet rollout. The rollouts that it has begun are left to operators.
-    fn stop_campaign(&mut self, id: &CampaignId, wish: &FleetChangeRequest) -> Response {
+    fn stop_campaign(&mut self, id: &CampaignId, request: &FleetChangeRequest) -> Response {
         let at_ms = self.at_ms;
         self.update_campaign(id, |campaign| {
             campaign.stopped = true;
@@ -377,7 +378,7 @@ impl Applier<'_> {
             self.control_on_behalf(
                 &rollout,
                 ControlAction::Pause,
-                wish,
+                request,
                 "its fleet rollout was stopped",
             );
         }
@@ -389,17 +390,20 @@ impl Applier<'_> {
         &mut self,
         rollout: &RolloutId,
         action: ControlAction,
-        wish: &FleetChangeRequest,
+        request: &FleetChangeRequest,
         why: &str,
     ) -> Response {
-        let reason =
-            if wish.reason.is_empty() { why.to_owned() } else { format!("{why}: {}", wish.reason) };
+        let reason = if request.reason.is_empty() {
+            why.to_owned()
+        } else {
+            format!("{why}: {}", request.reason)
+        };
         self.apply_control(&Control {
             request_id: String::new(),
             rollout: rollout.clone(),
             action,
             reason,
-            by: wish.by.clone(),
+            by: request.by.clone(),
         })
     }
 }
@@ -413,9 +417,9 @@ const BLOCKED_AGAIN_MS: u64 = 300_000;
 impl Applier<'_> {
     pub(crate) fn apply_fleet_cmd(&mut self, cmd: &FleetCmd) -> Response {
         match cmd {
-            FleetCmd::Wish(wish) => {
-                self.run_idempotent(&wish.request_id, |applier| applier.apply_fleet_request(wish))
-            }
+            FleetCmd::Wish(request) => self.run_idempotent(&request.request_id, |applier| {
+                applier.apply_fleet_request(request)
+            }),
             FleetCmd::Checked { campaign, cluster, found } => {
                 self.record_check(campaign, cluster, found)
             }

@@ -377,7 +377,7 @@ impl HostRun {
             // The machine rebooted, and its agent brings the host up again. The next outcome decides: a host that is
             // done has to soak again, and any other pending close is carried out then.
             self.phase = HostPhase::Working { step };
-            self.close_as.take_if(|wish| *wish == CloseAs::Done);
+            self.close_as.take_if(|request| *request == CloseAs::Done);
             return false;
         }
         let done = self.close_as.take() == Some(CloseAs::Done);

@@ -81,8 +81,8 @@ impl ClientConfig {
             };
             return Self::read(folder)?.map(Some).ok_or_else(none);
         }
-        for person in [UnixAccount::invoking_user(), UnixAccount::current()] {
-            if let Some(kept) = Self::read(&person.config_dir())? {
+        for account in [UnixAccount::invoking_user(), UnixAccount::current()] {
+            if let Some(kept) = Self::read(&account.config_dir())? {
                 return Ok(Some(kept));
             }
         }
@@ -133,7 +133,7 @@ impl ClientConfig {
 
     /// Writes the certificate, key and addresses into a directory, owned by this user.
     pub(crate) fn store(
-        person: &UnixAccount,
+        account: &UnixAccount,
         folder: &Path,
         coordinators: &[String],
         (ca, cert, key): (&str, &str, &str),
@@ -141,7 +141,7 @@ impl ClientConfig {
         let missing: Vec<&Path> = folder.ancestors().take_while(|it| !it.exists()).collect();
         for made in missing.into_iter().rev() {
             fs::DirBuilder::new().mode(0o700).create(made)?;
-            person.take_ownership(made)?;
+            account.take_ownership(made)?;
         }
         let kept = ClientConfigFile {
             coordinators: coordinators.to_vec(),
@@ -157,7 +157,7 @@ impl ClientConfig {
         {
             let file = folder.join(name);
             grayfin_proto::atomic_file::write(&file, text.as_bytes(), 0o600)?;
-            person.take_ownership(&file)?;
+            account.take_ownership(&file)?;
         }
         let file = |name: &str| folder.join(name);
         let files = certificate_files::TlsFiles {

@@ -62,10 +62,11 @@ fn common() -> ConnectionArgs {
 #[test]
 fn what_is_kept_is_read_again_and_what_is_given_wins() {
     let home = tempfile::tempdir().unwrap();
-    let person = UnixAccount { home: home.path().to_owned(), ..UnixAccount::current() };
+    let account = UnixAccount { home: home.path().to_owned(), ..UnixAccount::current() };
     let folder = home.path().join("own/grayfin");
     let coordinators = ["db1:7430".to_owned()];
-    let made = ClientConfig::store(&person, &folder, &coordinators, ("CA", "CERT", "KEY")).unwrap();
+    let made =
+        ClientConfig::store(&account, &folder, &coordinators, ("CA", "CERT", "KEY")).unwrap();
     let kept = ClientConfig::read(&folder).unwrap().unwrap();
     let named = ConnectionArgs { access: Some(folder), ..common() };
     assert_eq!(ClientConfig::from_args(&named).unwrap().addresses, coordinators);

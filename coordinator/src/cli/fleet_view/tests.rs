@@ -83,8 +83,8 @@ fn site() -> (State, View) {
         [(FleetAction::Declare { settings: Box::new(declared) }, ""), (freeze, "annual accounts")]
     {
         let (request_id, by) = (commands.len().to_string(), "ann".to_owned());
-        let wish = FleetChangeRequest { request_id, act, reason: reason.to_owned(), by };
-        commands.push(Cmd::Fleet(FleetCmd::Wish(wish)));
+        let request = FleetChangeRequest { request_id, act, reason: reason.to_owned(), by };
+        commands.push(Cmd::Fleet(FleetCmd::Wish(request)));
     }
     for command in commands {
         let hasher = |bytes: &[u8]| bytes.len().to_string();
@@ -163,6 +163,6 @@ fn what_a_campaign_would_do() {
 
 #[test]
 fn a_campaign_that_a_new_version_has_halted() {
-    let frame = FleetLayout { width: WIDTH, rows_each: ROWS_EACH, later_ms: 0, zone: zone() };
-    shows("fleet status", &render_status(&halted(), &frame));
+    let layout = FleetLayout { width: WIDTH, rows_each: ROWS_EACH, later_ms: 0, zone: zone() };
+    shows("fleet status", &render_status(&halted(), &layout));
 }

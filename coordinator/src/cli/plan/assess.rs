@@ -28,19 +28,14 @@ pub(crate) struct AssessArgs {
 }
 
 /// Assesses the upgrade path to a version.
-pub(crate) async fn run(
-    client: &Client,
-    asked: &AssessArgs,
-    output: Output,
-) -> Result<Exit, Error> {
+pub(crate) async fn run(client: &Client, args: &AssessArgs, output: Output) -> Result<Exit, Error> {
     // Reject an invalid version before the cluster is inspected.
-    asked
-        .to
+    args.to
         .parse::<DdbVersion>()
         .map_err(|bad| Error::refused(Code::UnknownVersion, bad.to_string()))?;
-    let again = |cluster: &ClusterId| format!("grayfin assess {cluster} --to {}", asked.to);
-    let cluster = show::resolve_cluster(client, asked.cluster.as_ref(), again).await?;
-    let answer = fetch_plan(client, &PlanRequest::new(cluster, asked.to.clone()), output).await?;
+    let again = |cluster: &ClusterId| format!("grayfin assess {cluster} --to {}", args.to);
+    let cluster = show::resolve_cluster(client, args.cluster.as_ref(), again).await?;
+    let answer = fetch_plan(client, &PlanRequest::new(cluster, args.to.clone()), output).await?;
     let Some(assessment) = answer.assessment else {
         let reasons: Vec<_> =
             answer.findings.iter().flat_map(|f| f.decision.reasons().to_vec()).collect();

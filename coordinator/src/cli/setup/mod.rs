@@ -72,8 +72,8 @@ struct SetupResult {
     id: u64,
 }
 
-pub(crate) fn run(asked: &SetupArgs, output: Output) -> Result<Exit, Error> {
-    let place = SetupPaths::new(asked.dir.as_deref())?;
+pub(crate) fn run(args: &SetupArgs, output: Output) -> Result<Exit, Error> {
+    let place = SetupPaths::new(args.dir.as_deref())?;
     if let Some(home) = UnixAccount::unwritable_home() {
         output.print_note(&format!(
             "Root may not write into `{}`, so your credentials are kept in root's home: type `sudo grayfin` where the manual says `grayfin`.",
@@ -81,21 +81,21 @@ pub(crate) fn run(asked: &SetupArgs, output: Output) -> Result<Exit, Error> {
         ));
     }
     if place.config.exists() {
-        return report_existing(&place, asked, output);
+        return report_existing(&place, args, output);
     }
     let program = service_executable(&place)?;
-    let made = match &asked.join {
+    let made = match &args.join {
         None => {
             confirm_new_group(&place.config.with_file_name("agent.toml"))?;
-            bootstrap_group(&place, asked, output)?
+            bootstrap_group(&place, args, output)?
         }
-        Some(first) => join_group(&place, asked, first, output)?,
+        Some(first) => join_group(&place, args, first, output)?,
     };
     if let Some(service) = place.service {
         service.install(&program).map_err(|e| service_error(&e))?;
         service.start().map_err(|e| service_error(&e))?;
     }
-    finish(&place, asked, &made, output)
+    finish(&place, args, &made, output)
 }
 
 fn service_error(error: &service::Error) -> Error {
@@ -141,38 +141,38 @@ fn agent_coordinators(agent: &Path) -> Option<String> {
 
 /// Creates a CA and a single-coordinator group.
 fn bootstrap_group(
-    place: &SetupPaths,
-    asked: &SetupArgs,
+    paths: &SetupPaths,
+    args: &SetupArgs,
     output: Output,
 ) -> Result<SetupResult, Error> {
-    let address = paths::choose_address(asked.address.as_deref(), place.access.is_some(), output)?;
-    let account = place.ensure_account()?;
+    let address = paths::choose_address(args.address.as_deref(), paths.access.is_some(), output)?;
+    let account = paths.ensure_account()?;
     let owner = account.as_ref();
-    place.ensure_ca(owner)?;
-    let (certificate, key) = issue_certificate(place, &Identity::Coordinator(1))?;
-    let access = issue_credentials(place, std::slice::from_ref(&address), output)?;
-    install_files(place, owner, &certificate, &key)?;
-    place.write_config(1, false, &address)?;
+    paths.ensure_ca(owner)?;
+    let (certificate, key) = issue_certificate(paths, &Identity::Coordinator(1))?;
+    let access = issue_credentials(paths, std::slice::from_ref(&address), output)?;
+    install_files(paths, owner, &certificate, &key)?;
+    paths.write_config(1, false, &address)?;
     Ok(SetupResult { access, address, id: 1 })
 }
 
 /// Issues a certificate for a new key, and returns `(certificate, key)`. The CA must be on this machine.
-fn issue_certificate(place: &SetupPaths, identity: &Identity) -> Result<(String, String), Error> {
+fn issue_certificate(paths: &SetupPaths, identity: &Identity) -> Result<(String, String), Error> {
     let failed = |e: certificates::Error| Error::from_chain(Exit::Refused, &e);
     let asking = certificates::generate_csr().map_err(failed)?;
-    let terms = certificates::CertParams { identity, clusters: &[], life: certificates::YEAR };
-    Ok((certificates::sign_csr(&place.ca, &terms, &asking.request).map_err(failed)?, asking.key))
+    let params = certificates::CertParams { identity, clusters: &[], life: certificates::YEAR };
+    Ok((certificates::sign_csr(&paths.ca, &params, &asking.request).map_err(failed)?, asking.key))
 }
 
 /// Obtains certificates from an existing group, and configures this machine as a new member.
 fn join_group(
-    place: &SetupPaths,
-    asked: &SetupArgs,
+    paths: &SetupPaths,
+    args: &SetupArgs,
     first: &str,
     output: Output,
 ) -> Result<SetupResult, Error> {
     let first = parse_join_address(first)?;
-    let token_file = asked.token_file.as_deref();
+    let token_file = args.token_file.as_deref();
     token_file.and_then(Path::to_str).map_or(Ok(()), ensure_no_token)?;
     let token = command_line::read_token(token_file).map_err(|e| Error::usage(e.to_string()))?;
     let runtime = build_runtime()?;
@@ -194,9 +194,9 @@ fn join_group(
     };
     // Dry run, before the user is prompted for anything more.
     send(true, CoordinatorJoins::default())?;
-    let address = paths::choose_address(asked.address.as_deref(), place.access.is_some(), output)?;
-    let account = place.ensure_account()?;
-    let person = UnixAccount::invoking_user();
+    let address = paths::choose_address(args.address.as_deref(), paths.access.is_some(), output)?;
+    let account = paths.ensure_account()?;
+    let unix_account = UnixAccount::invoking_user();
     let internal = |e: certificates::Error| Error::from_chain(Exit::Internal, &e);
     let (own, operator) = (
         certificates::generate_csr().map_err(internal)?,
@@ -205,20 +205,20 @@ fn join_group(
     let one = CoordinatorJoins {
         address: address.clone(),
         request: own.request.clone(),
-        operator: operator_name(&person),
+        operator: operator_name(&unix_account),
         operator_request: operator.request.clone(),
     };
     let answer = send(false, one)?;
-    place.create_private_dir(&place.ca, account.as_ref())?;
+    paths.create_private_dir(&paths.ca, account.as_ref())?;
     for (name, text) in [("ca.pem", &answer.issuer_certificate), ("ca.key", &answer.issuer_key)] {
-        place.write_private_file(&place.ca.join(name), text, account.as_ref())?;
+        paths.write_private_file(&paths.ca.join(name), text, account.as_ref())?;
     }
     let mut coordinators = answer.coordinators.clone();
     coordinators.push(address.clone());
     let given = (answer.ca.as_str(), answer.operator_certificate.as_str(), operator.key.as_str());
-    let access = store_credentials(place, &person, &coordinators, given, output)?;
-    install_files(place, account.as_ref(), &answer.certificate, &own.key)?;
-    place.write_config(answer.id, true, &address)?;
+    let access = store_credentials(paths, &unix_account, &coordinators, given, output)?;
+    install_files(paths, account.as_ref(), &answer.certificate, &own.key)?;
+    paths.write_config(answer.id, true, &address)?;
     Ok(SetupResult { access, address, id: answer.id })
 }
 
@@ -241,16 +241,16 @@ fn ensure_no_token(typed: &str) -> Result<(), Error> {
 
 /// Writes certificate and key, and creates the coordinator's data directories.
 fn install_files(
-    place: &SetupPaths,
+    paths: &SetupPaths,
     owner: Option<&UnixAccount>,
     certificate: &str,
     key: &str,
 ) -> Result<(), Error> {
-    place.create_private_dir(&place.own, owner)?;
-    place.write_private_file(&place.cert(), certificate, owner)?;
-    place.write_private_file(&place.key(), key, owner)?;
-    place.create_private_dir(&place.data, owner)?;
-    place.create_private_dir(&place.data.join("packages"), owner)
+    paths.create_private_dir(&paths.own, owner)?;
+    paths.write_private_file(&paths.cert(), certificate, owner)?;
+    paths.write_private_file(&paths.key(), key, owner)?;
+    paths.create_private_dir(&paths.data, owner)?;
+    paths.create_private_dir(&paths.data.join("packages"), owner)
 }
 
 fn read(file: &Path) -> Result<String, Error> {
@@ -261,25 +261,26 @@ fn read(file: &Path) -> Result<String, Error> {
 
 /// Issues an operator certificate to the invoking user. The CA must be on this machine.
 fn issue_credentials(
-    place: &SetupPaths,
+    paths: &SetupPaths,
     coordinators: &[String],
     output: Output,
 ) -> Result<ClientConfig, Error> {
-    let person = UnixAccount::invoking_user();
-    let (certificate, key) = issue_certificate(place, &Identity::Operator(operator_name(&person)))?;
-    let ca = read(&place.ca.join("ca.pem"))?;
-    store_credentials(place, &person, coordinators, (&ca, &certificate, &key), output)
+    let account = UnixAccount::invoking_user();
+    let (certificate, key) =
+        issue_certificate(paths, &Identity::Operator(operator_name(&account)))?;
+    let ca = read(&paths.ca.join("ca.pem"))?;
+    store_credentials(paths, &account, coordinators, (&ca, &certificate, &key), output)
 }
 
 /// Stores a user's credentials. Existing ones for other coordinators are moved aside.
 fn store_credentials(
-    place: &SetupPaths,
-    person: &UnixAccount,
+    paths: &SetupPaths,
+    account: &UnixAccount,
     coordinators: &[String],
     given: (&str, &str, &str),
     output: Output,
 ) -> Result<ClientConfig, Error> {
-    let folder = place.credentials_dir(person);
+    let folder = paths.credentials_dir(account);
     let failed = |e: io::Error| {
         Error::from_chain(Exit::Refused, &e).cause(format!("write into `{}`", folder.display()))
     };
@@ -290,7 +291,7 @@ fn store_credentials(
             export_command(&aside)
         ));
     }
-    ClientConfig::store(person, &folder, coordinators, given).map_err(failed)
+    ClientConfig::store(account, &folder, coordinators, given).map_err(failed)
 }
 
 /// The shell command that makes `grayfin` use the credentials in a directory.
@@ -299,26 +300,26 @@ fn export_command(folder: &Path) -> String {
 }
 
 /// An account's name, sanitized for use in a certificate.
-fn operator_name(person: &UnixAccount) -> String {
+fn operator_name(account: &UnixAccount) -> String {
     let plain = |c: char| if c.is_ascii_alphanumeric() || "._-@".contains(c) { c } else { '-' };
-    person.name.chars().map(plain).take(MAX_ID_BYTES).collect()
+    account.name.chars().map(plain).take(MAX_ID_BYTES).collect()
 }
 
 /// Waits for the coordinator, and prints the next steps.
 fn finish(
-    place: &SetupPaths,
-    asked: &SetupArgs,
+    paths: &SetupPaths,
+    args: &SetupArgs,
     made: &SetupResult,
     output: Output,
 ) -> Result<Exit, Error> {
-    let (address, config) = (&made.address, place.config.display());
-    if place.service.is_none() {
-        let (then, start) = (next_step(asked, made), place.manual_start_command());
+    let (address, config) = (&made.address, paths.config.display());
+    if paths.service.is_none() {
+        let (then, start) = (next_step(args, made), paths.manual_start_command());
         let document = json!({
-            "config": place.config, "address": address, "id": made.id, "started": false, "start": start,
-            "access": place.access,
+            "config": paths.config, "address": address, "id": made.id, "started": false, "start": start,
+            "access": paths.access,
         });
-        let access = place.access.as_deref().map(|folder| {
+        let access = paths.access.as_deref().map(|folder| {
             format!(
                 "Your other credentials stay as they are. To use this one, type in each shell:\n\n    {}\n\n",
                 export_command(folder)
@@ -333,17 +334,17 @@ fn finish(
     let client = Client::from_config(made.access.clone(), output)?;
     let runtime = build_runtime()?;
     runtime.block_on(async {
-        let log = place.service.map(|service| service.log_location()).unwrap_or_default();
+        let log = paths.service.map(|service| service.log_location()).unwrap_or_default();
         wait_until_reachable(&client, address, &log).await?;
         if let Some(shut) = paths::firewall_hint(address) {
             output.print_note(&shut);
         }
-        if asked.join.is_some() {
-            return add_to_group(&client, place, made, output).await;
+        if args.join.is_some() {
+            return add_to_group(&client, paths, made, output).await;
         }
         let token = crate::cli::joining::create_token(&client, "", false, VALID_MS).await?;
         let document = json!({
-            "config": place.config, "address": address, "id": made.id, "started": true,
+            "config": paths.config, "address": address, "id": made.id, "started": true,
             "token": token.token, "until_ms": token.until_ms,
         });
         let line = crate::cli::joining::join_command(&token, false);
@@ -361,8 +362,8 @@ fn finish(
     })
 }
 
-fn next_step(asked: &SetupArgs, made: &SetupResult) -> String {
-    if asked.join.is_some() {
+fn next_step(args: &SetupArgs, made: &SetupResult) -> String {
+    if args.join.is_some() {
         return format!("grayfin coordinator add {} {}", made.id, made.address);
     }
     "`grayfin token create` prints what to type on each server with DolphinDB.".to_owned()
@@ -393,7 +394,7 @@ async fn wait_until_reachable(client: &Client, address: &str, log: &str) -> Resu
 /// Adds the new coordinator to the group, and prints the result.
 async fn add_to_group(
     client: &Client,
-    place: &SetupPaths,
+    paths: &SetupPaths,
     made: &SetupResult,
     output: Output,
 ) -> Result<Exit, Error> {
@@ -411,7 +412,7 @@ async fn add_to_group(
             "the new one runs; fix that, then `grayfin coordinator add {id} {address}`"
         ))
     })?;
-    let document = json!({ "config": place.config, "address": address, "id": id, "started": true });
+    let document = json!({ "config": paths.config, "address": address, "id": id, "started": true });
     output.print_json_or_text(&document, || {
         format!(
             "Coordinator {id} at {address} has joined the group. `grayfin coordinators` shows it.\n"
@@ -422,53 +423,53 @@ async fn add_to_group(
 
 /// Reports on an existing setup. Creates only what may be missing: the caller's credentials, and the service if an
 /// earlier run was interrupted before installing it.
-fn report_existing(place: &SetupPaths, asked: &SetupArgs, output: Output) -> Result<Exit, Error> {
-    let config = Config::read(&place.config).map_err(|e| Error::from_chain(Exit::Usage, &e))?;
-    let person = UnixAccount::invoking_user();
-    let folder = place.credentials_dir(&person);
-    let (access, new, none) = match ensure_credentials(place, &config, &person, output)? {
+fn report_existing(paths: &SetupPaths, args: &SetupArgs, output: Output) -> Result<Exit, Error> {
+    let config = Config::read(&paths.config).map_err(|e| Error::from_chain(Exit::Usage, &e))?;
+    let account = UnixAccount::invoking_user();
+    let folder = paths.credentials_dir(&account);
+    let (access, new, none) = match ensure_credentials(paths, &config, &account, output)? {
         CallerCredentials::Kept(access) => (Some(access), false, None),
         CallerCredentials::Made(access) => (Some(access), true, None),
         CallerCredentials::None(why) => (None, false, Some(why)),
     };
-    let active = place.service.map(|service| service.is_active());
-    let served = active == Some(false) && ensure_service(place)?;
+    let active = paths.service.map(|service| service.is_active());
+    let served = active == Some(false) && ensure_service(paths)?;
     let greeting =
         access.as_ref().map(|access| try_handshake(access, &config, output)).transpose()?;
     let answers = matches!(greeting, Some(Ok(_)));
     let (access, new) = match access {
         Some(access) if answers => {
-            let (access, moved) = update_addresses(place, access, &config, &person, output)?;
+            let (access, moved) = update_addresses(paths, access, &config, &account, output)?;
             (Some(access), new || moved)
         }
         other => (other, new),
     };
     let waits = pending_join_hint(&config, greeting.as_ref());
-    if let Some(access) = access.clone().filter(|_| waits.is_some() && asked.join.is_some()) {
+    if let Some(access) = access.clone().filter(|_| waits.is_some() && args.join.is_some()) {
         // The first run was interrupted, or the other coordinators could not reach this machine then.
         let client = Client::from_config(access.clone(), output)?;
         let made = SetupResult { access, address: config.advertise.clone(), id: config.id };
-        return build_runtime()?.block_on(add_to_group(&client, place, &made, output));
+        return build_runtime()?.block_on(add_to_group(&client, paths, &made, output));
     }
     let shown = folder.display();
     let own = |access: &ClientConfig| describe_validity(access.files.validity().ok());
     let mut lines = vec![
-        format!("Coordinator {} at {}: {}", config.id, config.advertise, place.config.display()),
+        format!("Coordinator {} at {}: {}", config.id, config.advertise, paths.config.display()),
         format!("Its certificate is {}.", describe_validity(config.tls.validity().ok())),
         match (&greeting, active) {
             (Some(Ok(_)), _) => "It runs and answers.".to_owned(),
             (_, Some(false)) => {
                 let start =
-                    place.service.map(|service| service.start_command()).unwrap_or_default();
+                    paths.service.map(|service| service.start_command()).unwrap_or_default();
                 format!("It does not run: `{start}`.")
             }
             (Some(Err(why)), _) => format!("It does not answer: {why}"),
             (None, Some(true)) => "It runs.".to_owned(),
-            (None, None) => format!("You start it yourself: {}", place.manual_start_command()),
+            (None, None) => format!("You start it yourself: {}", paths.manual_start_command()),
         },
         match &access {
             Some(access) if new => {
-                format!("`{}` now has credentials, {}: {shown}", person.name, own(access))
+                format!("`{}` now has credentials, {}: {shown}", account.name, own(access))
             }
             Some(access) => format!("Your credentials are {}: {shown}", own(access)),
             None => none.unwrap_or_default(),
@@ -479,18 +480,18 @@ fn report_existing(place: &SetupPaths, asked: &SetupArgs, output: Output) -> Res
             "No server can use a join token: `issuer_dir` is not set.".to_owned()
         },
     ];
-    if place.access.is_some() {
+    if paths.access.is_some() {
         lines.push(format!("To use it in a shell: `{}`", export_command(&folder)));
     }
     lines.extend(waits);
-    lines.extend(ignored_option_note(asked, &config, answers));
+    lines.extend(ignored_option_note(args, &config, answers));
     if served {
         lines.push("Its service was missing, and was made.".to_owned());
     } else if !new {
         lines.push("Nothing was changed.".to_owned());
     }
     let document = json!({
-        "config": place.config, "address": config.advertise, "id": config.id, "active": active,
+        "config": paths.config, "address": config.advertise, "id": config.id, "active": active,
         "answers": answers, "changed": new || served,
     });
     output.print_json_or_text(&document, || lines.join("\n") + "\n")?;
@@ -498,10 +499,10 @@ fn report_existing(place: &SetupPaths, asked: &SetupArgs, output: Output) -> Res
 }
 
 /// Installs the service unless it exists. Returns whether it was installed.
-fn ensure_service(place: &SetupPaths) -> Result<bool, Error> {
-    let missing = place.service.filter(|service| service.unit_file().is_none());
+fn ensure_service(paths: &SetupPaths) -> Result<bool, Error> {
+    let missing = paths.service.filter(|service| service.unit_file().is_none());
     let Some(service) = missing else { return Ok(false) };
-    service.install(&service_executable(place)?).map_err(|e| service_error(&e))?;
+    service.install(&service_executable(paths)?).map_err(|e| service_error(&e))?;
     Ok(service.unit_file().is_some())
 }
 
@@ -520,19 +521,19 @@ fn pending_join_hint(
 }
 
 /// Describes a requested option that was not applied because a coordinator already exists.
-fn ignored_option_note(asked: &SetupArgs, config: &Config, answers: bool) -> Option<String> {
-    if let Some(others) = asked.join.as_ref().filter(|_| !config.join) {
+fn ignored_option_note(args: &SetupArgs, config: &Config, answers: bool) -> Option<String> {
+    if let Some(others) = args.join.as_ref().filter(|_| !config.join) {
         return Some(format!(
             "It did not join the coordinators at {others}: it is a group of its own. `grayfin help coordinators.md` says more."
         ));
     }
-    if asked.join.is_some() && !answers {
+    if args.join.is_some() && !answers {
         return Some(
             "If its group has removed it, `grayfin help coordinators.md` says how this machine joins again."
                 .to_owned(),
         );
     }
-    let wanted = client::parse_address(asked.address.as_deref()?).ok()?;
+    let wanted = client::parse_address(args.address.as_deref()?).ok()?;
     (wanted != config.advertise).then(|| {
         format!(
             "Its address is not {wanted}. To change that, correct `advertise` in {}, restart the coordinator, then type `grayfin setup` again.",
@@ -553,10 +554,10 @@ fn try_handshake(
 /// Adds the coordinator's address to credentials that lack it, if none of their addresses responds: `advertise` was
 /// changed.
 fn update_addresses(
-    place: &SetupPaths,
+    paths: &SetupPaths,
     access: ClientConfig,
     config: &Config,
-    person: &UnixAccount,
+    account: &UnixAccount,
     output: Output,
 ) -> Result<(ClientConfig, bool), Error> {
     if access.addresses.contains(&config.advertise) {
@@ -569,7 +570,7 @@ fn update_addresses(
     let (ca, cert, key) = (read(&files.ca)?, read(&files.cert)?, read(&files.key)?);
     let mut coordinators = vec![config.advertise.clone()];
     coordinators.extend(access.addresses);
-    Ok((store_credentials(place, person, &coordinators, (&ca, &cert, &key), output)?, true))
+    Ok((store_credentials(paths, account, &coordinators, (&ca, &cert, &key), output)?, true))
 }
 
 fn is_any_reachable(access: &ClientConfig, output: Output) -> Result<bool, Error> {
@@ -577,12 +578,12 @@ fn is_any_reachable(access: &ClientConfig, output: Output) -> Result<bool, Error
     Ok(access.addresses.iter().any(|known| runtime.block_on(client.handshake(known)).is_ok()))
 }
 
-fn describe_validity(life: Option<Validity>) -> String {
-    match life {
-        Some(life) if life.until_ms <= system_ms() => {
-            format!("expired on {}", format_day(life.until_ms))
+fn describe_validity(validity: Option<Validity>) -> String {
+    match validity {
+        Some(validity) if validity.until_ms <= system_ms() => {
+            format!("expired on {}", format_day(validity.until_ms))
         }
-        Some(life) => format!("valid until {}", format_day(life.until_ms)),
+        Some(validity) => format!("valid until {}", format_day(validity.until_ms)),
         None => "not readable".to_owned(),
     }
 }
@@ -599,18 +600,18 @@ enum CallerCredentials {
 /// Finds the caller's credentials, and reissues them if they were lost. Credentials for other coordinators are replaced
 /// only if unusable: they are damaged, or none of those coordinators responds.
 fn ensure_credentials(
-    place: &SetupPaths,
+    paths: &SetupPaths,
     config: &Config,
-    person: &UnixAccount,
+    account: &UnixAccount,
     output: Output,
 ) -> Result<CallerCredentials, Error> {
-    let (ca, folder) = (read(&config.tls.ca)?, place.credentials_dir(person));
+    let (ca, folder) = (read(&config.tls.ca)?, paths.credentials_dir(account));
     let kept = ClientConfig::read(&folder).ok().flatten().filter(|kept| kept.files.check().is_ok());
     let is_ours = |kept: &ClientConfig| read(&kept.files.ca).is_ok_and(|known| known == ca);
     let lasts = |access: &ClientConfig| {
         access.files.validity().is_ok_and(|it| !it.is_renewal_due(system_ms()))
     };
-    let made_here = config.issuer_dir.as_deref() == Some(&*place.ca);
+    let made_here = config.issuer_dir.as_deref() == Some(&*paths.ca);
     let is_revoked = |access: &ClientConfig| {
         let client = Client::from_config(access.clone(), output);
         let asked = client
@@ -636,7 +637,7 @@ fn ensure_credentials(
         ));
     }
     let coordinators = if known.is_empty() { vec![config.advertise.clone()] } else { known };
-    issue_credentials(place, &coordinators, output).map(CallerCredentials::Made)
+    issue_credentials(paths, &coordinators, output).map(CallerCredentials::Made)
 }
 
 /// Explains how a user of other coordinators switches to this one.

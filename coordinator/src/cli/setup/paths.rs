@@ -78,8 +78,8 @@ impl SetupPaths {
     }
 
     /// The directory of a user's credentials for this coordinator.
-    pub(super) fn credentials_dir(&self, person: &UnixAccount) -> PathBuf {
-        self.access.clone().unwrap_or_else(|| person.config_dir())
+    pub(super) fn credentials_dir(&self, account: &UnixAccount) -> PathBuf {
+        self.access.clone().unwrap_or_else(|| account.config_dir())
     }
 
     pub(super) fn cert(&self) -> PathBuf {
@@ -99,8 +99,8 @@ impl SetupPaths {
         let Some(name) = unit.lines().find_map(|line| line.strip_prefix("User=")) else {
             return Ok(None);
         };
-        if let Some(person) = UnixAccount::find(name) {
-            return Ok(Some(person));
+        if let Some(account) = UnixAccount::find(name) {
+            return Ok(Some(account));
         }
         let nologin = ["/usr/sbin/nologin", "/sbin/nologin", "/bin/false"];
         let shell = nologin.into_iter().find(|it| Path::new(it).exists()).unwrap_or("/bin/false");
@@ -234,7 +234,7 @@ fn listen_address(advertise: &str) -> String {
 }
 
 /// Returns the path of this executable, if a service can start it from there.
-pub(super) fn service_executable(place: &SetupPaths) -> Result<PathBuf, Error> {
+pub(super) fn service_executable(paths: &SetupPaths) -> Result<PathBuf, Error> {
     let program = env::current_exe().map_err(|e| Error::from_chain(Exit::Internal, &e))?;
     let shown = program.display().to_string();
     if shown.to_ascii_lowercase().contains(FORBIDDEN) {
@@ -243,7 +243,7 @@ pub(super) fn service_executable(place: &SetupPaths) -> Result<PathBuf, Error> {
         ))
         .hint("move `grayfin` to another directory, such as /usr/local/bin"));
     }
-    let hidden = place.service.is_some() && HIDDEN.iter().any(|folder| program.starts_with(folder));
+    let hidden = paths.service.is_some() && HIDDEN.iter().any(|folder| program.starts_with(folder));
     if hidden {
         return Err(Error::usage(format!(
             "a service cannot start `{shown}`: it cannot see that directory"

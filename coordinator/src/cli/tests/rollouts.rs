@@ -44,10 +44,10 @@ fn one_that_halted() {
 #[test]
 fn a_hundred_hosts_fit_a_terminal() {
     let many = hundred();
-    let frame = StatusLayout { hosts_max: 5, ..live(60) };
+    let layout = StatusLayout { hosts_max: 5, ..live(60) };
     assert_screen(
         "rollouts-a_hundred_hosts_fit_a_terminal",
-        &draw_rollout(&many, frame).render(false),
+        &draw_rollout(&many, layout).render(false),
     );
     assert_eq!(draw_rollout(&many, live(60)).height(), 107);
 }

@@ -53,13 +53,13 @@ fn a_cluster_that_is_skipped_makes_the_campaign_incomplete() {
     assert_eq!(world.status().waves[1].clusters[0].text, "left out by lab: «because»");
     assert_eq!(world.steer(CampaignAction::Retry { cluster: cluster("b") }), Response::Done);
     assert_eq!(world.of("b"), ClusterState::Waiting);
-    let wish = FleetChangeRequest {
+    let request = FleetChangeRequest {
         request_id: "without a reason".to_owned(),
         act: FleetAction::Steer { campaign: None, steer: skip("b") },
         reason: String::new(),
         by: "ann".to_owned(),
     };
-    assert_eq!(world.apply(Cmd::Fleet(FleetCmd::Wish(wish))), Response::Done);
+    assert_eq!(world.apply(Cmd::Fleet(FleetCmd::Wish(request))), Response::Done);
     assert_eq!(world.status().waves[1].clusters[0].text, "left out by ann");
     world.until("the end", |it| it.status().state == CampaignState::Incomplete);
     assert_eq!(world.of("c"), ClusterState::Succeeded);

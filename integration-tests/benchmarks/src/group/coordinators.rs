@@ -52,7 +52,7 @@ impl Group for Coordinators<'_> {
 
     async fn write(&mut self, at: usize) -> Result<(), String> {
         self.wishes += 1;
-        let wish = ControlRequest {
+        let request = ControlRequest {
             request_id: format!("bench-{}", self.wishes),
             rollout: self.rollout.clone(),
             action: ControlAction::Pause.into(),
@@ -60,7 +60,7 @@ impl Group for Coordinators<'_> {
             ..ControlRequest::default()
         };
         let client = self.clients.get_mut(at).ok_or("three coordinators")?;
-        client.control(wish).await.map(drop).map_err(|status| status.to_string())
+        client.control(request).await.map(drop).map_err(|status| status.to_string())
     }
 
     async fn kill(&mut self, at: usize) -> anyhow::Result<Instant> {

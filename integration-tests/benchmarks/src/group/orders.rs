@@ -105,7 +105,7 @@ async fn resume(
     rollout: &str,
     number: usize,
 ) -> anyhow::Result<()> {
-    let wish = ControlRequest {
+    let request = ControlRequest {
         request_id: format!("bench-{rollout}-{number}"),
         rollout: rollout.to_owned(),
         action: ControlAction::Resume.into(),
@@ -114,7 +114,7 @@ async fn resume(
     };
     let answer = retry_on_survivors(dead, async |at| {
         let mut client = clients.get(at)?.clone();
-        client.control(wish.clone()).await.ok()
+        client.control(request.clone()).await.ok()
     })
     .await?
     .into_inner();

@@ -70,22 +70,22 @@ async fn start(site: &CoordinatorProcess) -> anyhow::Result<()> {
     let wave = Wave { approval: true, ..Wave::catch_all("all") };
     let strategies = [(STRATEGY.to_owned(), Strategy { waves: vec![wave] })].into();
     let settings = FleetConfig { strategies, ..FleetConfig::default() };
-    let wish = FleetSettings {
+    let message = FleetSettings {
         request_id: "bench-settings".to_owned(),
         settings: Some(documents::to_document(&settings)),
     };
-    let answer = client.apply(wish).await?.into_inner();
+    let answer = client.apply(message).await?.into_inner();
     ensure!(answer.accepted, "{}: {}", answer.code, answer.why);
     let request = FleetRequest {
         target: TO.to_owned(),
         strategy: STRATEGY.to_owned(),
         terms: RolloutOptions { canary: CanarySpec::Off, ..RolloutOptions::default() },
     };
-    let wish = CampaignStart {
+    let message = CampaignStart {
         request_id: "bench-campaign".to_owned(),
         request: Some(documents::to_document(&request)),
     };
-    let started = client.start(wish).await?.into_inner();
+    let started = client.start(message).await?.into_inner();
     ensure!(!started.campaign.is_empty(), "{}: {}", started.code, started.why);
     wait::until("every cluster to be checked", CHECKED_MAX, || async {
         let answer = client.clone().status(CampaignName::default()).await;

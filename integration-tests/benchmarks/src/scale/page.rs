@@ -109,14 +109,14 @@ async fn measure_viewers(
         [ControlAction::Pause, ControlAction::Resume].repeat(events / 2).into_iter().enumerate()
     {
         tokio::time::sleep(QUIET).await;
-        let wish = ControlRequest {
+        let message = ControlRequest {
             request_id: format!("event {number} for {viewers}"),
             rollout: rollout.to_owned(),
             action: action.into(),
             ..ControlRequest::default()
         };
         let began = Instant::now();
-        let answer = operator.control(wish).await?.into_inner();
+        let answer = operator.control(message).await?.into_inner();
         ensure!(answer.accepted, "{}: {}", answer.code, answer.why);
         times.push(millis(last_of_all().await? - began));
     }

@@ -57,12 +57,12 @@ pub(super) async fn measure(
 
 /// Starts a rollout that nobody works on.
 pub(super) async fn start(site: &CoordinatorProcess, cluster: &str) -> anyhow::Result<String> {
-    let wish = StartRequest {
+    let message = StartRequest {
         request_id: "bench-scale".to_owned(),
         request: Some(documents::to_document(&request(cluster)?)),
         plan_hash: String::new(),
     };
-    let answer = site.operator()?.start(wish).await?.into_inner();
+    let answer = site.operator()?.start(message).await?.into_inner();
     ensure!(!answer.rollout.is_empty(), "no rollout was started: {answer:?}");
     Ok(answer.rollout)
 }
@@ -117,7 +117,7 @@ async fn measure_watchers(
     for number in 0..events {
         let reason = format!("event {number} for {watchers}");
         let action = if number % 2 == 0 { ControlAction::Pause } else { ControlAction::Resume };
-        let wish = ControlRequest {
+        let request = ControlRequest {
             request_id: reason.clone(),
             rollout: rollout.to_owned(),
             action: action.into(),
@@ -125,7 +125,7 @@ async fn measure_watchers(
             ..ControlRequest::default()
         };
         let began = Instant::now();
-        let answer = operator.control(wish).await?.into_inner();
+        let answer = operator.control(request).await?.into_inner();
         ensure!(answer.accepted, "{}: {}", answer.code, answer.why);
         let (mut last, mut left) = (began, watchers);
         tokio::time::sleep(QUIET).await;

@@ -66,9 +66,9 @@ fn a_plan_judged_on_a_copy_is_the_one_that_would_be_made_in_place() {
         if dice.roll(4) == 0 {
             neighbour(&mut world);
         }
-        let wish = request(CanarySpec::Off);
+        let message = request(CanarySpec::Off);
         let build = |view: &View| -> PlanResponse {
-            plan::build(&world.state, view, &wish, &policy(), &hasher, world.now_ms)
+            plan::build(&world.state, view, &message, &policy(), &hasher, world.now_ms)
         };
         let in_place = build(&world.view);
         assert_eq!(build(&world.view.for_plan(&world.state, &cluster())), in_place, "seed {seed}");

@@ -36,8 +36,8 @@ fn dies(world: &mut World, number: usize) {
 /// All but the last host are done, and that one dies.
 fn last_one_dies(hosts: usize) -> World {
     let mut world = World::new(hosts);
-    let wish = PlanRequest { pause_after: PauseAfter::Each, ..request(CanarySpec::Off) };
-    assert!(world.start(&wish).ready);
+    let request = PlanRequest { pause_after: PauseAfter::Each, ..request(CanarySpec::Off) };
+    assert!(world.start(&request).ready);
     for done in 1..hosts {
         world.until("the next host is done", |w| {
             let runs = &w.state.rollouts[&w.id].hosts;
@@ -73,9 +73,9 @@ fn explain_names_the_way_of_a_host_that_only_its_upgrade_can_start() {
     world.id = "r2".parse().unwrap();
     let plain = world.start(&request(CanarySpec::Off));
     assert!(!plain.ready, "without a word it does not begin");
-    let mut wish = request(CanarySpec::Off);
-    wish.overrides = vec![("nodes-up".to_owned(), "the new ones refuse db1".to_owned())];
-    let answer = world.start(&wish);
+    let mut message = request(CanarySpec::Off);
+    message.overrides = vec![("nodes-up".to_owned(), "the new ones refuse db1".to_owned())];
+    let answer = world.start(&message);
     assert!(answer.ready, "{:#?}", answer.findings);
     assert!(!fleet::preflight_outcome(&answer).blocked, "the same word does for a whole fleet");
     world.finish(RolloutState::Succeeded);
@@ -91,8 +91,8 @@ fn a_dead_host_that_has_the_only_copy_of_a_chunk_is_upgraded_next() {
     assert_eq!(world.control(ControlAction::Abort), Response::Done);
     world.finish(RolloutState::Aborted);
     world.id = "r2".parse().unwrap();
-    let mut wish = request(CanarySpec::Off);
-    let plain = world.start(&wish);
+    let mut message = request(CanarySpec::Off);
+    let plain = world.start(&message);
     let passes = |gate: &str| {
         plain.findings.iter().find(|found| found.gate == gate).unwrap().decision.is_pass()
     };
@@ -101,8 +101,8 @@ fn a_dead_host_that_has_the_only_copy_of_a_chunk_is_upgraded_next() {
     let remedy = &down.decision.reasons()[0].remedy;
     assert!(remedy.contains("--override nodes-up=REASON`") && remedy.contains(AT_STAKE));
     assert!(passes("replica-elsewhere"), "nothing is taken away with a host that is down");
-    wish.overrides = vec![("nodes-up".to_owned(), "the new ones refuse db1".to_owned())];
-    let answer = world.start(&wish);
+    message.overrides = vec![("nodes-up".to_owned(), "the new ones refuse db1".to_owned())];
+    let answer = world.start(&message);
     assert!(answer.ready, "{:#?}", answer.findings);
     let in_fleet = fleet::preflight_outcome(&answer);
     assert!(in_fleet.blocked, "a word for a whole fleet does not do here: {in_fleet:?}");
@@ -123,9 +123,9 @@ fn a_dead_host_that_has_the_only_copy_of_a_chunk_is_upgraded_next() {
 fn a_host_that_is_down_is_upgraded_before_all_others() {
     let mut world = World::new(5);
     dies(&mut world, 4);
-    let mut wish = request(CanarySpec::Off);
-    wish.overrides = vec![("nodes-up".to_owned(), "db4 does not start any more".to_owned())];
-    let answer = world.start(&wish);
+    let mut message = request(CanarySpec::Off);
+    message.overrides = vec![("nodes-up".to_owned(), "db4 does not start any more".to_owned())];
+    let answer = world.start(&message);
     assert!(answer.ready, "{:#?}", answer.findings);
     assert_eq!(answer.plan.unwrap().hosts[0].host, host(4), "and the plan says so");
     world.until("a host is held", |w| w.held().is_some());
@@ -143,9 +143,9 @@ fn a_host_that_is_down_is_not_upgraded_while_another_controller_is_missing() {
     dies(&mut world, 3);
     let now_ms = world.now_ms;
     world.model.set_up(&alias("ctl2"), false, now_ms);
-    let mut wish = request(CanarySpec::Off);
-    wish.overrides = vec![("nodes-up".to_owned(), "db3 does not start any more".to_owned())];
-    let answer = world.start(&wish);
+    let mut message = request(CanarySpec::Off);
+    message.overrides = vec![("nodes-up".to_owned(), "db3 does not start any more".to_owned())];
+    let answer = world.start(&message);
     assert!(!answer.ready);
     let stops = answer.findings.iter().filter(|f| !f.decision.is_pass() && f.overridden.is_none());
     let gates: Vec<&str> = stops.map(|finding| finding.gate.as_str()).collect();
@@ -157,9 +157,9 @@ fn a_host_that_is_down_is_not_upgraded_while_another_controller_is_missing() {
 fn a_host_of_which_nothing_runs_is_not_the_one_that_is_prepared_first() {
     let mut world = World::new(5);
     dies(&mut world, 2);
-    let mut wish = request(CanarySpec::Off);
-    wish.overrides = vec![("nodes-up".to_owned(), "db2 does not start any more".to_owned())];
-    assert!(world.start(&wish).ready);
+    let mut message = request(CanarySpec::Off);
+    message.overrides = vec![("nodes-up".to_owned(), "db2 does not start any more".to_owned())];
+    assert!(world.start(&message).ready);
     let told = |world: &World| -> Vec<HostId> {
         let hosts = world.state.rollouts[&world.id].hosts.iter();
         hosts

@@ -25,9 +25,9 @@ const WRITE: &str = "GRAYFIN_WRITE_FORM";
 /// coordinator, an operator.
 fn record() -> Vec<String> {
     let mut world = World::new(3);
-    let mut wish = request(CanarySpec::Off);
-    wish.recovery = Some(RecoveryPolicy::Suspend);
-    assert!(world.start(&wish).ready);
+    let mut message = request(CanarySpec::Off);
+    message.recovery = Some(RecoveryPolicy::Suspend);
+    assert!(world.start(&message).ready);
     world.twice = 10;
     world.until("db2 is down", |w| w.model.of_host(&host(2)).all(|n| !n.up));
     world.restart_coordinator();

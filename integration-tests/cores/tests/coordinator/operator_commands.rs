@@ -98,10 +98,10 @@ fn a_host_that_restarts_just_when_its_lock_is_to_be_closed_comes_up_first() {
         (ControlAction::Skip { host: None }, RolloutState::Incomplete),
         (ControlAction::Abort, RolloutState::Aborted),
     ];
-    for (wish, end) in wishes {
+    for (request, end) in wishes {
         let mut world = failing(Fault::Undo(Step::Stop));
         let (halts, now_ms) = (world.halts(), world.now_ms);
-        assert_eq!(world.control(wish), Response::Done);
+        assert_eq!(world.control(request), Response::Done);
         let agent = world.agents.get_mut(&host(2)).unwrap();
         agent.restarted(&mut world.model, now_ms);
         world.until("its lock is closed", |w| w.agents[&host(2)].lock.is_none());
@@ -156,9 +156,9 @@ fn a_pause_lets_the_present_host_finish_and_takes_no_other() {
 fn a_rollout_pauses_by_itself_as_planned() {
     for (when, pauses) in [(PauseAfter::First, 1), (PauseAfter::Each, 2)] {
         let mut world = World::new(3);
-        let mut wish = request(CanarySpec::Off);
-        wish.pause_after = when;
-        assert!(world.start(&wish).ready);
+        let mut message = request(CanarySpec::Off);
+        message.pause_after = when;
+        assert!(world.start(&message).ready);
         for done in 1..=pauses {
             world.until_state(RolloutState::Paused);
             assert_eq!(world.granted().len(), done);
@@ -172,9 +172,9 @@ fn a_rollout_pauses_by_itself_as_planned() {
 #[test]
 fn a_host_that_is_left_out_does_not_pause_a_rollout_again() {
     let mut world = World::new(3);
-    let mut wish = request(CanarySpec::Off);
-    wish.pause_after = PauseAfter::First;
-    assert!(world.start(&wish).ready);
+    let mut message = request(CanarySpec::Off);
+    message.pause_after = PauseAfter::First;
+    assert!(world.start(&message).ready);
     world.until_state(RolloutState::Paused);
     world.agents.get_mut(&host(3)).unwrap().fault = Some(Fault::Refuse);
     assert_eq!(world.control(ControlAction::Resume), Response::Done);

@@ -95,8 +95,8 @@ fn a_target_that_is_no_version_is_refused() {
     let mut world = World::new(3);
     world.look_around(NEW);
     for bad in ["", "latest", "2.0.8", "2.00.8.12.1"] {
-        let wish = PlanRequest { target: bad.to_owned(), ..request(CanarySpec::Off) };
-        let answer = world.plan(&wish);
+        let request = PlanRequest { target: bad.to_owned(), ..request(CanarySpec::Off) };
+        let answer = world.plan(&request);
         assert_eq!(code_of(&answer, "target"), Some(Code::UnknownVersion), "{bad}");
         assert!(answer.plan.is_none() && !answer.ready);
     }
@@ -109,10 +109,10 @@ fn the_tutorials_own_pair_needs_nothing_accepted_and_the_plan_says_why() {
         node.version = version("2.00.7.4");
     }
     world.look_around(NEW);
-    let mut wish = request(CanarySpec::Off);
+    let mut message = request(CanarySpec::Off);
     // An operator's word adds nothing where the vendor's is enough.
-    wish.accept_compat_risk = Some("out of habit".to_owned());
-    let answer = world.plan(&wish);
+    message.accept_compat_risk = Some("out of habit".to_owned());
+    let answer = world.plan(&message);
     assert!(answer.ready, "{:?}", answer.findings);
     let evidence = answer.plan.unwrap().compatibility.evidence.unwrap();
     assert_eq!(evidence.kind, EvidenceKind::Tutorial);
@@ -127,14 +127,14 @@ fn a_pair_without_the_vendors_word_needs_an_operators_and_the_plan_keeps_it() {
         node.version = version("2.00.6.4");
     }
     world.look_around(NEW);
-    let mut wish = request(CanarySpec::Off);
-    let answer = world.plan(&wish);
+    let mut message = request(CanarySpec::Off);
+    let answer = world.plan(&message);
     assert!(!answer.ready);
     assert_eq!(code_of(&answer, "compat"), Some(Code::CompatRisk));
     let found = answer.plan.unwrap().compatibility;
     assert_eq!((found.level, found.evidence), (Some(1), None));
-    wish.accept_compat_risk = Some("the vendor was asked".to_owned());
-    let answer = world.plan(&wish);
+    message.accept_compat_risk = Some("the vendor was asked".to_owned());
+    let answer = world.plan(&message);
     assert!(answer.ready);
     let evidence = answer.plan.unwrap().compatibility.evidence.unwrap();
     assert_eq!(evidence.kind, EvidenceKind::Operator);
@@ -148,9 +148,9 @@ fn an_override_of_a_gate_that_has_none_is_refused_and_not_ignored() {
     for (gate, why) in
         [("controller-quorum", "x"), ("no-such-gate", "x"), ("partition-capacity", " ")]
     {
-        let mut wish = request(CanarySpec::Off);
-        wish.overrides.push((gate.to_owned(), why.to_owned()));
-        let answer = world.plan(&wish);
+        let mut message = request(CanarySpec::Off);
+        message.overrides.push((gate.to_owned(), why.to_owned()));
+        let answer = world.plan(&message);
         assert!(!answer.ready);
         assert_eq!(code_of(&answer, "overrides"), Some(Code::BadRequest), "{gate}");
     }
@@ -161,10 +161,10 @@ fn an_override_is_shown_with_its_reason_and_author() {
     let mut world = World::new(3);
     world.model.factor = 3;
     world.look_around(NEW);
-    let mut wish = request(CanarySpec::Off);
-    assert!(!world.plan(&wish).ready);
-    wish.overrides.push(("partition-capacity".to_owned(), "no new partitions".to_owned()));
-    let answer = world.plan(&wish);
+    let mut message = request(CanarySpec::Off);
+    assert!(!world.plan(&message).ready);
+    message.overrides.push(("partition-capacity".to_owned(), "no new partitions".to_owned()));
+    let answer = world.plan(&message);
     assert!(answer.ready);
     let name = Gate::PartitionCapacity.name();
     let finding = answer.findings.iter().find(|f| f.gate == name).unwrap();
@@ -192,8 +192,8 @@ fn a_chunk_that_recovers_lets_a_rollout_start_and_wait() {
 #[test]
 fn a_cluster_that_nobody_knows_is_refused() {
     let world = World::new(3);
-    let wish = PlanRequest { cluster: "other".parse().unwrap(), ..request(CanarySpec::Off) };
-    let answer = world.plan(&wish);
+    let request = PlanRequest { cluster: "other".parse().unwrap(), ..request(CanarySpec::Off) };
+    let answer = world.plan(&request);
     assert!(!answer.ready && answer.plan.is_none());
     assert_eq!(code_of(&answer, "agents-connected"), Some(Code::AgentMissing));
 }
@@ -220,8 +220,8 @@ fn recovery_is_suspended_where_dolphindb_has_a_wait_and_nobody_says_otherwise() 
     let mut world = World::new(3);
     world.look_around(NEW);
     let planned = |world: &World, asked: Option<RecoveryPolicy>| {
-        let wish = PlanRequest { recovery: asked, ..request(CanarySpec::Off) };
-        world.plan(&wish).plan.unwrap().policy.recovery
+        let request = PlanRequest { recovery: asked, ..request(CanarySpec::Off) };
+        world.plan(&request).plan.unwrap().policy.recovery
     };
     assert_eq!(planned(&world, None), RecoveryPolicy::Allow, "there is no wait: nothing is copied");
     let seen = world.view.clusters.get_mut(&cluster()).unwrap().facts.as_mut().unwrap();

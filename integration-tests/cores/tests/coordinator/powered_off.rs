@@ -113,8 +113,8 @@ fn a_rollout_that_waits_for_a_host_declared_dead_names_the_command_that_leaves_i
 #[test]
 fn a_rollout_ends_without_a_host_that_was_upgraded_and_declared_dead_since() {
     let mut world = World::new(5);
-    let wish = PlanRequest { pause_after: PauseAfter::First, ..request(CanarySpec::Off) };
-    assert!(world.start(&wish).ready);
+    let request = PlanRequest { pause_after: PauseAfter::First, ..request(CanarySpec::Off) };
+    assert!(world.start(&request).ready);
     world.until_state(RolloutState::Paused);
     power_off(&mut world, 2);
     world.model.chunks.retain(|c| !c.current_on.contains(&alias("node2")));

@@ -57,8 +57,8 @@ fn pass(world: &mut World, ms: u64, step_ms: u64) {
 }
 
 /// Upgrades one host, runs both versions side by side for a while, and upgrades the others.
-fn upgraded(world: &mut World, wish: &PlanRequest, side_by_side_ms: u64) {
-    let answer = world.start(wish);
+fn upgraded(world: &mut World, request: &PlanRequest, side_by_side_ms: u64) {
+    let answer = world.start(request);
     assert!(answer.ready, "{:#?}", answer.findings);
     world.until_state(RolloutState::Paused);
     pass(world, side_by_side_ms, MINUTE_MS);
@@ -232,13 +232,13 @@ fn the_next_upgrade_within_the_day_ends_the_proof_and_what_was_proven_stays() {
 fn planned(
     proofs: &Proofs,
     uses: FeaturesInUse,
-    wish: &PlanRequest,
+    request: &PlanRequest,
 ) -> (World, grayfin_types::plan::PlanResponse) {
     let mut world = world();
     world.model.uses = Observed::Known(uses);
     world.state.proofs = proofs.clone();
     world.look_around(NEW);
-    let answer = world.plan(wish);
+    let answer = world.plan(request);
     (world, answer)
 }
 
@@ -272,28 +272,28 @@ fn the_first_cluster_that_relies_on_a_proof_is_asked_and_no_other() {
 #[test]
 fn a_proof_counts_for_clusters_that_use_nothing_else_and_for_others_alone() {
     let proofs = proofs_of_another();
-    let wish = PlanRequest { accept_proof: true, ..request(CanarySpec::Off) };
+    let request = PlanRequest { accept_proof: true, ..request(CanarySpec::Off) };
     let more = [
         (uses(&["PKEY"], &[]), "also uses PKEY"),
         (uses(&[], &["replication", "streams"]), "also uses replication"),
     ];
     for (uses, why) in more {
-        let (_, answer) = planned(&proofs, uses, &wish);
+        let (_, answer) = planned(&proofs, uses, &request);
         let (code, evidence) = against(&answer);
         assert_eq!(code, Some(Code::CompatRisk), "a proof for less counts: {why}");
         assert!(evidence.contains(&format!("test: it works there, but trade {why}")), "{evidence}");
     }
-    let (mut world, _) = planned(&proofs, FeaturesInUse::default(), &wish);
+    let (mut world, _) = planned(&proofs, FeaturesInUse::default(), &request);
     world.model.uses = Observed::Unknown("nobody could be asked".to_owned());
     world.look_around(NEW);
-    assert_eq!(against(&world.plan(&wish)).0, Some(Code::CompatRisk), "unknown is never fine");
+    assert_eq!(against(&world.plan(&request)).0, Some(Code::CompatRisk), "unknown is never fine");
     let mut own = proofs.clone();
     own.proven[0].cluster = cluster();
-    let (_, answer) = planned(&own, FeaturesInUse::default(), &wish);
+    let (_, answer) = planned(&own, FeaturesInUse::default(), &request);
     assert_eq!(against(&answer).0, Some(Code::CompatRisk), "its own proof");
     let mut other = proofs;
     other.proven[0].pair.to = version("2.00.8.11");
-    let (_, answer) = planned(&other, FeaturesInUse::default(), &wish);
+    let (_, answer) = planned(&other, FeaturesInUse::default(), &request);
     assert_eq!(against(&answer).0, Some(Code::CompatRisk), "another pair");
 }
 

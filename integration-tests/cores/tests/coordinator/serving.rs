@@ -26,12 +26,12 @@ pub(crate) fn is_new(node: &Node) -> bool {
 }
 
 pub(crate) fn started(
-    wish: &PlanRequest,
+    request: &PlanRequest,
     behaviour: impl FnMut(&Node) -> Option<Latency> + 'static,
 ) -> World {
     let mut world = World::new(3);
     world.reads = Some(ReadProber::new(behaviour));
-    let answer = world.start(wish);
+    let answer = world.start(request);
     assert!(answer.ready, "{:#?}", failures(&answer.findings));
     world
 }

@@ -22,8 +22,8 @@ use crate::{
 
 fn paused_after_the_first_host() -> World {
     let mut world = World::new(3);
-    let wish = PlanRequest { pause_after: PauseAfter::First, ..request(CanarySpec::Off) };
-    assert!(world.start(&wish).ready);
+    let request = PlanRequest { pause_after: PauseAfter::First, ..request(CanarySpec::Off) };
+    assert!(world.start(&request).ready);
     world.until_state(RolloutState::Paused);
     world
 }

@@ -30,16 +30,16 @@ fn deaf() -> World {
 #[test]
 fn controllers_that_hear_no_sigterm_are_named_and_killed_only_with_an_operators_word() {
     let world = deaf();
-    let mut wish = request(CanarySpec::Off);
-    let answer = world.plan(&wish);
+    let mut message = request(CanarySpec::Off);
+    let answer = world.plan(&message);
     assert!(!answer.ready);
     let finding = answer.findings.iter().find(|f| f.gate == GATE).unwrap();
     let named: Vec<&str> = finding.decision.reasons().iter().map(|r| r.subject.as_str()).collect();
     assert_eq!(named, ["ctl1", "ctl3"], "`ctl2` ends");
     assert!(answer.plan.unwrap().hosts.iter().all(|host| host.may_kill.is_empty()));
 
-    wish.overrides.push((GATE.to_owned(), "the vendor says so".to_owned()));
-    let answer = world.plan(&wish);
+    message.overrides.push((GATE.to_owned(), "the vendor says so".to_owned()));
+    let answer = world.plan(&message);
     let finding = answer.findings.iter().find(|f| f.gate == GATE).unwrap();
     assert!(finding.overridden.is_some());
     let plan = answer.plan.unwrap();
@@ -48,9 +48,9 @@ fn controllers_that_hear_no_sigterm_are_named_and_killed_only_with_an_operators_
     assert_eq!(allowed, [alias("ctl1"), alias("ctl3")]);
     assert!(!plan.policy.allow_kill, "nobody else may be killed");
 
-    let mut wish = request(CanarySpec::Off);
-    wish.allow_kill = true;
-    let answer = world.plan(&wish);
+    let mut message = request(CanarySpec::Off);
+    message.allow_kill = true;
+    let answer = world.plan(&message);
     let finding = answer.findings.iter().find(|f| f.gate == GATE).unwrap();
     assert!(finding.decision.is_pass(), "that allows all of it");
 }

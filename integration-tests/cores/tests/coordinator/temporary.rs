@@ -25,9 +25,9 @@ use crate::{
 fn suspending() -> World {
     let mut world = World::new(3);
     world.model.restart_interval_s = Observed::Known(60);
-    let mut wish = request(CanarySpec::Off);
-    wish.recovery = Some(RecoveryPolicy::Suspend);
-    let answer = world.start(&wish);
+    let mut message = request(CanarySpec::Off);
+    message.recovery = Some(RecoveryPolicy::Suspend);
+    let answer = world.start(&message);
     assert!(answer.ready, "{:#?}", answer.findings);
     world
 }

@@ -161,13 +161,13 @@ impl World {
 
     /// True if the coordinators did it.
     fn request_fleet_action(&mut self, act: FleetAction, what: &'static str) -> bool {
-        let wish = FleetChangeRequest {
+        let request = FleetChangeRequest {
             request_id: format!("{what}, {} at {} ms", self.cluster.id, self.now_ms),
             act,
             reason: "because".to_owned(),
             by: "ann".to_owned(),
         };
-        let done = self.propose(0, Cmd::Fleet(FleetCmd::Wish(wish))) == Some(Response::Done);
+        let done = self.propose(0, Cmd::Fleet(FleetCmd::Wish(request))) == Some(Response::Done);
         if done {
             self.tally.record(what);
         }

@@ -62,7 +62,7 @@ impl World {
             membership: group.membership,
             voters: group.members().count(),
         };
-        let wish = GroupChangeRequest {
+        let request = GroupChangeRequest {
             request_id: format!("members-{}-{}", self.cluster.id, self.now_ms),
             what,
             id: r as u64,
@@ -72,7 +72,7 @@ impl World {
             reason: "because".to_owned(),
             by: "ann".to_owned(),
         };
-        let done = self.propose(0, Cmd::Coordinators(wish)) == Some(Response::Done);
+        let done = self.propose(0, Cmd::Coordinators(request)) == Some(Response::Done);
         // Who leads may die between the command and the engine's change: then nothing has changed yet.
         if !done || self.groups[0].leader.is_none() || !self.groups[0].has_majority() {
             return false;
