@@ -21,7 +21,7 @@ use grayfin_proto::{
     server::ClientConnection,
 };
 use grayfin_types::{
-    fleet::CampaignState,
+    fleet::FleetRolloutState,
     rollout::{RolloutState, RolloutStatus},
     status_view::{HostGroup, RolloutHealth},
 };
@@ -298,8 +298,8 @@ fn gather_fleet(out: &mut Samples, state: &State, view: &View) -> WriteResult {
             line.window.open,
         )?;
     }
-    let Some(campaign) = state.fleet.active() else { return Ok(()) };
-    let at = [("target", &*campaign.target.to_string())];
-    let halted = campaign.state() == CampaignState::Halted;
+    let Some(fleet_rollout) = state.fleet.active() else { return Ok(()) };
+    let at = [("target", &*fleet_rollout.target.to_string())];
+    let halted = fleet_rollout.state() == FleetRolloutState::Halted;
     out.set("grayfin_campaign_halted", "1 if the fleet rollout under way has halted.", &at, halted)
 }

@@ -194,7 +194,7 @@ impl Windows {
             Instant::now()
         };
         // Holding on to the fleet rollouts as well would force a copy of them on each change.
-        let of = Fleet { campaigns: SharedMap::default(), ..fleet.clone() };
+        let of = Fleet { fleet_rollouts: SharedMap::default(), ..fleet.clone() };
         self.known = Some((of, since));
         Some(self.openings.clone())
     }

@@ -220,7 +220,7 @@ impl Applier<'_> {
         }
         self.notify_state_change(rollout, to);
         self.advance_trial(rollout, to);
-        self.update_campaign_member(rollout, to);
+        self.update_fleet_rollout_member(rollout, to);
     }
 
     /// Halts the rollout: the lock stays and an operator decides.

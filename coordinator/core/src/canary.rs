@@ -232,7 +232,7 @@ impl RolloutDecider<'_> {
         let canary = &self.rollout.canary;
         let rests = canary.phase == CanaryPhase::Idle && !self.rollout.has_begun();
         let findings = gates::evaluate_gates(
-            [Gate::Window, Gate::Campaign],
+            [Gate::Window, Gate::FleetRollout],
             &self.gate_input(GatePhase::Grant, None),
         );
         if rests || canary.idle || is_postponed(&gates::failures(&findings)) {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use grayfin_types::{
     Code, HostId, RolloutId,
-    fleet::{CampaignState, ClusterState},
+    fleet::{ClusterState, FleetRolloutState},
     notices::{NOTICE_FORM, Notice, NoticeKind},
     reason::{Reason, Responsible},
     rollout::RolloutState,
@@ -13,7 +13,7 @@ use grayfin_types::{
 use crate::{
     apply::Applier,
     state::{
-        Campaign, CampaignMember, Rollout, State, WAITING_MAX,
+        FleetRollout, FleetRolloutMember, Rollout, State, WAITING_MAX,
         commands::{NoticeAction, Response},
     },
 };
@@ -45,7 +45,7 @@ fn needs_operator(reason: &Reason) -> bool {
 pub struct WaitTracker {
     since_ms: BTreeMap<RolloutId, u64>,
     /// The id of the notification that the fleet rollout needs an operator, and since when it has needed one.
-    campaign: Option<(String, u64)>,
+    fleet_rollout: Option<(String, u64)>,
 }
 
 impl WaitTracker {
@@ -89,33 +89,33 @@ impl WaitTracker {
         now_ms: u64,
         after_ms: u64,
     ) -> Option<Notice> {
-        let known = self.campaign.take();
+        let known = self.fleet_rollout.take();
         let notice = state.fleet.active().and_then(fleet_notice)?;
         let known = known.filter(|(id, _)| *id == notice.id);
         let since_ms = known.map_or(now_ms, |(_, since_ms)| since_ms);
-        self.campaign = Some((notice.id.clone(), since_ms));
+        self.fleet_rollout = Some((notice.id.clone(), since_ms));
         let late = now_ms.saturating_sub(since_ms) >= after_ms;
         late.then_some(Notice { at_ms: since_ms, ..notice })
     }
 }
 
 /// Builds the notification of why a fleet rollout needs an operator. Its id changes with each operator action.
-fn fleet_notice(campaign: &Campaign) -> Option<Notice> {
-    let lacks_package = |it: &CampaignMember| {
+fn fleet_notice(fleet_rollout: &FleetRollout) -> Option<Notice> {
+    let lacks_package = |it: &FleetRolloutMember| {
         it.state == ClusterState::Waiting && it.found.blocked && !it.found.supplied
     };
-    let stands = match campaign.state() {
-        CampaignState::Halted => true,
-        CampaignState::Checking => campaign.members.values().any(lacks_package),
-        CampaignState::Running => false,
-        CampaignState::Paused
-        | CampaignState::Succeeded
-        | CampaignState::Incomplete
-        | CampaignState::Stopped
-        | CampaignState::Other => return None,
+    let stands = match fleet_rollout.state() {
+        FleetRolloutState::Halted => true,
+        FleetRolloutState::Checking => fleet_rollout.members.values().any(lacks_package),
+        FleetRolloutState::Running => false,
+        FleetRolloutState::Paused
+        | FleetRolloutState::Succeeded
+        | FleetRolloutState::Incomplete
+        | FleetRolloutState::Stopped
+        | FleetRolloutState::Other => return None,
     };
     let (code, why, remedy) = if stands {
-        let seen = campaign.against.as_ref().map_or_else(String::new, |against| {
+        let seen = fleet_rollout.against.as_ref().map_or_else(String::new, |against| {
             format!(
                 ": {}: {}",
                 against.cluster,
@@ -123,23 +123,23 @@ fn fleet_notice(campaign: &Campaign) -> Option<Notice> {
             )
         });
         let remedy = "`grayfin fleet status` says why, and which command helps";
-        (Code::CampaignHeld, format!("does not continue and needs you{seen}"), remedy)
+        (Code::FleetRolloutHeld, format!("does not continue and needs you{seen}"), remedy)
     } else {
-        let wave = &campaign.planned_wave(campaign.wave_awaiting_approval()?)?.name;
+        let wave = &fleet_rollout.planned_wave(fleet_rollout.wave_awaiting_approval()?)?.name;
         let why = format!("waits for your approval of wave `{wave}`");
         (Code::ApprovalMissing, why, "`grayfin fleet approve`")
     };
-    let last_ms = campaign.acts.last().map_or(campaign.started_ms, |act| act.at_ms);
+    let last_ms = fleet_rollout.acts.last().map_or(fleet_rollout.started_ms, |act| act.at_ms);
     Some(Notice {
         form: NOTICE_FORM,
-        id: format!("{}-{last_ms}-{code}", campaign.id),
+        id: format!("{}-{last_ms}-{code}", fleet_rollout.id),
         event: NoticeKind::Waiting,
-        text: format!("The fleet rollout to {} {why}", campaign.target),
+        text: format!("The fleet rollout to {} {why}", fleet_rollout.target),
         remedy: remedy.to_owned(),
         cluster: None,
         rollout: None,
         state: None,
-        target: Some(campaign.target.clone()),
+        target: Some(fleet_rollout.target.clone()),
         host: None,
         code: Some(code),
         at_ms: 0,

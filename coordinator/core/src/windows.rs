@@ -8,50 +8,61 @@ use grayfin_types::{
 };
 
 use crate::{
-    state::{Campaign, CampaignMember, Fleet, MarketCalendar, Rollout, State},
+    state::{Fleet, FleetRollout, FleetRolloutMember, MarketCalendar, Rollout, State},
     view::View,
 };
 
 /// Returns why the fleet rollout that a rollout belongs to holds back its next host.
 pub(crate) fn hold_reason(state: &State, rollout: &Rollout) -> Option<Reason> {
-    let campaign = state.fleet.active()?;
-    let member = campaign.members.get(&rollout.cluster)?;
-    if member.rollout.as_ref() == Some(&rollout.id) { fleet_hold_reason(campaign) } else { None }
+    let fleet_rollout = state.fleet.active()?;
+    let member = fleet_rollout.members.get(&rollout.cluster)?;
+    if member.rollout.as_ref() == Some(&rollout.id) {
+        fleet_hold_reason(fleet_rollout)
+    } else {
+        None
+    }
 }
 
 /// Returns why no host of any cluster may begin, including those of rollouts in progress.
-pub(crate) fn fleet_hold_reason(campaign: &Campaign) -> Option<Reason> {
-    if let Some(against) = &campaign.against {
+pub(crate) fn fleet_hold_reason(fleet_rollout: &FleetRollout) -> Option<Reason> {
+    if let Some(against) = &fleet_rollout.against {
         let evidence = format!(
             "{} speaks against {}: {}",
-            against.cluster, campaign.target, against.reason.evidence
+            against.cluster, fleet_rollout.target, against.reason.evidence
         );
         let remedy = format!(
             "{}; then `grayfin fleet resume`, or `grayfin fleet stop`",
             against.reason.remedy
         );
-        return Some(Reason::new(Code::CampaignHeld, &against.reason.subject, evidence, remedy));
+        return Some(Reason::new(
+            Code::FleetRolloutHeld,
+            &against.reason.subject,
+            evidence,
+            remedy,
+        ));
     }
     let text = "the fleet rollout is paused";
-    campaign.paused.then(|| Reason::new(Code::CampaignHeld, "", text, "`grayfin fleet resume`"))
+    fleet_rollout
+        .paused
+        .then(|| Reason::new(Code::FleetRolloutHeld, "", text, "`grayfin fleet resume`"))
 }
 
 /// Reports which clusters failed, if that is more than a wave tolerates.
-pub(crate) fn wave_failure_reason(campaign: &Campaign) -> Option<Reason> {
-    let now = campaign.wave()?;
-    let wave = (0..=now).find(|wave| campaign.has_too_many_failures(*wave))?;
-    let failed: Vec<(&ClusterId, &CampaignMember)> =
-        campaign.wave_members(wave).filter(|(_, member)| member.has_failed()).collect();
+pub(crate) fn wave_failure_reason(fleet_rollout: &FleetRollout) -> Option<Reason> {
+    let now = fleet_rollout.wave()?;
+    let wave = (0..=now).find(|wave| fleet_rollout.has_too_many_failures(*wave))?;
+    let failed: Vec<(&ClusterId, &FleetRolloutMember)> =
+        fleet_rollout.wave_members(wave).filter(|(_, member)| member.has_failed()).collect();
     let (first, member) = failed.first()?;
     let names: Vec<&str> = failed.iter().take(5).map(|(cluster, _)| cluster.as_str()).collect();
-    let tolerated = campaign.planned_wave(wave).map_or(0, |planned| planned.tolerate);
+    let tolerated = fleet_rollout.planned_wave(wave).map_or(0, |planned| planned.tolerate);
     // A cluster with an unfinished rollout cannot be skipped.
     let rollout = member.rollout.as_ref().filter(|_| member.is_in_progress());
     let abort =
         rollout.map_or_else(String::new, |id| format!("`grayfin rollout abort {id}`, then "));
     Some(Reason::new(
-        Code::CampaignHeld,
-        wave_name(campaign, wave),
+        Code::FleetRolloutHeld,
+        wave_name(fleet_rollout, wave),
         format!("{} cannot continue, and the wave tolerates {tolerated}", names.join(", ")),
         format!(
             "fix it and `grayfin fleet retry {first}`, or leave it out: {abort}`grayfin fleet skip {first}`"
@@ -60,8 +71,8 @@ pub(crate) fn wave_failure_reason(campaign: &Campaign) -> Option<Reason> {
 }
 
 /// Returns a wave's display name.
-pub(crate) fn wave_name(campaign: &Campaign, wave: usize) -> String {
-    campaign
+pub(crate) fn wave_name(fleet_rollout: &FleetRollout, wave: usize) -> String {
+    fleet_rollout
         .planned_wave(wave)
         .map_or_else(|| wave.saturating_add(1).to_string(), |planned| planned.name.clone())
 }
@@ -188,7 +199,7 @@ pub(crate) const fn is_postponement(code: Code) -> bool {
     matches!(
         code,
         Code::WindowClosed
-            | Code::CampaignHeld
+            | Code::FleetRolloutHeld
             | Code::PartnerBusy
             | Code::LockBroken
             | Code::OtherTool

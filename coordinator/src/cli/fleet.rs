@@ -8,8 +8,10 @@ use grayfin_proto::{
     v1::{CampaignAction, CampaignControl, CampaignName, CampaignStart},
 };
 use grayfin_types::{
-    CampaignId, ClusterId, Code,
-    fleet::{CampaignState, CampaignStatus, ClusterState, FleetPlan, FleetRequest, Readiness},
+    ClusterId, Code, FleetRolloutId,
+    fleet::{
+        ClusterState, FleetPlan, FleetRequest, FleetRolloutState, FleetRolloutStatus, Readiness,
+    },
     text::millis,
 };
 use jiff::tz::TimeZone;
@@ -84,11 +86,11 @@ pub(crate) enum FleetCommand {
         start_args: StartArgs,
     },
     /// Show how far each wave is, and why it waits
-    Status(CampaignArg),
+    Status(FleetRolloutArg),
     /// Watch until it ends or halts. CTRL-C ends only the view
-    Watch(CampaignArg),
+    Watch(FleetRolloutArg),
     /// Show how long each cluster took, how long was planned, and who did what
-    Report(CampaignArg),
+    Report(FleetRolloutArg),
     /// Finish the hosts that are being upgraded, then pause in every cluster
     Pause(FleetActionArgs),
     /// Continue after a pause, or after a halt when the cause is fixed
@@ -115,9 +117,9 @@ pub(crate) enum FleetCommand {
 
 /// Which fleet rollout is shown.
 #[derive(Debug, Clone, Args)]
-pub(crate) struct CampaignArg {
+pub(crate) struct FleetRolloutArg {
     /// The fleet rollout; the newest if none is named
-    id: Option<CampaignId>,
+    id: Option<FleetRolloutId>,
 }
 
 #[derive(Debug, Clone, Args)]
@@ -226,7 +228,7 @@ async fn start(
     let started = client
         .call(CONTROL_MAX, async |channel| fleet_client(channel).start(start.clone()).await)
         .await?;
-    let Ok(id) = started.campaign.parse::<CampaignId>() else {
+    let Ok(id) = started.campaign.parse::<FleetRolloutId>() else {
         let code = Code::from_text(&started.code).unwrap_or(Code::WrongState);
         return Err(failed(code, started.why));
     };
@@ -239,7 +241,10 @@ async fn start(
 }
 
 /// Fetches the status of a fleet rollout; the newest if none is named.
-async fn fetch_status(client: &Client, id: Option<&CampaignId>) -> Result<CampaignStatus, Error> {
+async fn fetch_status(
+    client: &Client,
+    id: Option<&FleetRolloutId>,
+) -> Result<FleetRolloutStatus, Error> {
     let name = CampaignName { id: id.map(ToString::to_string).unwrap_or_default() };
     client
         .fetch_document("CampaignStatus", READ_MAX, async |channel| {
@@ -249,7 +254,7 @@ async fn fetch_status(client: &Client, id: Option<&CampaignId>) -> Result<Campai
 }
 
 /// `fleet status`.
-async fn status(client: &Client, which: &CampaignArg, output: Output) -> Result<Exit, Error> {
+async fn status(client: &Client, which: &FleetRolloutArg, output: Output) -> Result<Exit, Error> {
     let status = fetch_status(client, which.id.as_ref()).await?;
     output.print_view(&status, |width| {
         let layout = FleetLayout {
@@ -264,7 +269,7 @@ async fn status(client: &Client, which: &CampaignArg, output: Output) -> Result<
 }
 
 /// `fleet report`.
-async fn report(client: &Client, which: &CampaignArg, output: Output) -> Result<Exit, Error> {
+async fn report(client: &Client, which: &FleetRolloutArg, output: Output) -> Result<Exit, Error> {
     let status = fetch_status(client, which.id.as_ref()).await?;
     output.print_view(&status, |width| {
         fleet_view::render_report(&status, &TimeZone::system(), width)
@@ -331,7 +336,11 @@ fn describe_action(action: CampaignAction, cluster: &str) -> (&'static str, Stri
 const AGAIN: Duration = Duration::from_secs(2);
 
 /// Watches until the fleet rollout ends or halts.
-async fn watch(client: &Client, id: Option<&CampaignId>, output: Output) -> Result<Exit, Error> {
+async fn watch(
+    client: &Client,
+    id: Option<&FleetRolloutId>,
+    output: Output,
+) -> Result<Exit, Error> {
     // Pin the one that is newest now: another may start when it has ended.
     let id = match id {
         Some(id) => id.clone(),
@@ -355,14 +364,14 @@ async fn watch(client: &Client, id: Option<&CampaignId>, output: Output) -> Resu
     }
 }
 
-fn detach_message(id: &CampaignId, state: Option<CampaignState>) -> String {
-    let stays = if state == Some(CampaignState::Paused) { "stays paused" } else { "continues" };
+fn detach_message(id: &FleetRolloutId, state: Option<FleetRolloutState>) -> String {
+    let stays = if state == Some(FleetRolloutState::Paused) { "stays paused" } else { "continues" };
     format!(
         "You only stopped watching: fleet rollout {id} {stays}. `grayfin fleet watch` shows it again."
     )
 }
 
-impl WatchTarget for CampaignStatus {
+impl WatchTarget for FleetRolloutStatus {
     const NAME: &'static str = "campaign";
 
     fn draw(&self, size: TerminalSize, silent: Duration) -> Text {
@@ -382,13 +391,13 @@ impl WatchTarget for CampaignStatus {
 
     fn exit_code(&self) -> Option<Exit> {
         match self.state {
-            CampaignState::Succeeded => Some(Exit::Done),
-            CampaignState::Halted => Some(Exit::Halted),
-            CampaignState::Incomplete | CampaignState::Stopped => Some(Exit::Refused),
-            CampaignState::Checking
-            | CampaignState::Running
-            | CampaignState::Paused
-            | CampaignState::Other => None,
+            FleetRolloutState::Succeeded => Some(Exit::Done),
+            FleetRolloutState::Halted => Some(Exit::Halted),
+            FleetRolloutState::Incomplete | FleetRolloutState::Stopped => Some(Exit::Refused),
+            FleetRolloutState::Checking
+            | FleetRolloutState::Running
+            | FleetRolloutState::Paused
+            | FleetRolloutState::Other => None,
         }
     }
 
@@ -410,7 +419,7 @@ impl FleetWatchState {
     async fn follow(
         &mut self,
         client: &Client,
-        id: &CampaignId,
+        id: &FleetRolloutId,
         output: Output,
     ) -> Result<Exit, Error> {
         loop {
@@ -440,7 +449,7 @@ impl FleetWatchState {
     }
 
     /// Renders a line for each change.
-    fn render_changes(&mut self, status: &CampaignStatus, zone: &TimeZone) -> String {
+    fn render_changes(&mut self, status: &FleetRolloutStatus, zone: &TimeZone) -> String {
         let at = format_time(status.at_ms, zone);
         let mut out = String::new();
         for cluster in status.waves.iter().flat_map(|wave| &wave.clusters) {
@@ -512,7 +521,7 @@ mod tests {
         let next = "22:34:20  risk: running, 0 of 3 hosts on 2.00.8.12\n";
         assert_eq!(told.render_changes(&status, &TimeZone::UTC), next);
         assert_eq!(status.exit_code(), None);
-        status.state = CampaignState::Halted;
+        status.state = FleetRolloutState::Halted;
         assert_eq!(status.exit_code(), Some(Exit::Halted));
     }
 }

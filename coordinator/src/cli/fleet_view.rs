@@ -6,7 +6,7 @@ use grayfin_language::translate;
 use grayfin_types::{
     ClusterId, Code,
     fleet::{
-        CampaignState, CampaignStatus, ClusterPlan, ClusterState, ClusterStatus, FleetPlan,
+        ClusterPlan, ClusterState, ClusterStatus, FleetPlan, FleetRolloutState, FleetRolloutStatus,
         Readiness, WavePlan,
     },
     reason::Responsible,
@@ -235,7 +235,7 @@ fn render_freeze_conflicts(out: &mut Text, plan: &FleetPlan, width: usize) {
     }
 }
 
-pub(crate) fn render_report(status: &CampaignStatus, zone: &TimeZone, width: usize) -> Text {
+pub(crate) fn render_report(status: &FleetRolloutStatus, zone: &TimeZone, width: usize) -> Text {
     let mut out = Text::default();
     let title = format!("fleet rollout {} to {}: {}", status.id, status.target, status.text);
     out.paragraph(Tone::Title, "", &title, width);
@@ -302,7 +302,7 @@ fn render_prediction<'a>(
     out.paragraph(Tone::Plain, "", &text, width);
 }
 
-fn render_actions(out: &mut Text, status: &CampaignStatus, zone: &TimeZone, width: usize) {
+fn render_actions(out: &mut Text, status: &FleetRolloutStatus, zone: &TimeZone, width: usize) {
     if status.acts.is_empty() {
         return;
     }
@@ -335,9 +335,14 @@ pub(crate) const ROWS_EACH: usize = 4;
 const SAME: &str = "for the same reason";
 
 /// Renders a fleet rollout: first what is happening or why nothing is, then each wave.
-pub(crate) fn render_status(status: &CampaignStatus, layout: &FleetLayout) -> Text {
+pub(crate) fn render_status(status: &FleetRolloutStatus, layout: &FleetLayout) -> Text {
     let (mut out, width) = (Text::default(), layout.width.min(WIDTH));
-    out.paragraph(campaign_tone(status.state), "", &append_code(&status.text, status.code), width);
+    out.paragraph(
+        fleet_rollout_tone(status.state),
+        "",
+        &append_code(&status.text, status.code),
+        width,
+    );
     if let Some(who) = status.who.filter(|_| !status.remedy.is_empty()) {
         out.paragraph(Tone::Plain, &format!("  {}: ", who.describe()), &status.remedy, width);
     }
@@ -387,7 +392,7 @@ struct StatusRow<'a> {
 }
 
 impl<'a> StatusRow<'a> {
-    fn new(cluster: &'a ClusterStatus, status: &CampaignStatus) -> Self {
+    fn new(cluster: &'a ClusterStatus, status: &FleetRolloutStatus) -> Self {
         let failed = matches!(cluster.state, ClusterState::Halted | ClusterState::Failed);
         // A reason that holds back all clusters is shown once, above.
         let own = failed || cluster.code != status.code;
@@ -448,12 +453,16 @@ fn group_rows(group: &ClusterGroup<'_, StatusRow<'_>>) -> Vec<TableRow> {
     rows
 }
 
-const fn campaign_tone(state: CampaignState) -> Tone {
+const fn fleet_rollout_tone(state: FleetRolloutState) -> Tone {
     match state {
-        CampaignState::Succeeded => Tone::Good,
-        CampaignState::Halted | CampaignState::Incomplete | CampaignState::Stopped => Tone::Bad,
-        CampaignState::Paused => Tone::Wait,
-        CampaignState::Checking | CampaignState::Running | CampaignState::Other => Tone::Title,
+        FleetRolloutState::Succeeded => Tone::Good,
+        FleetRolloutState::Halted | FleetRolloutState::Incomplete | FleetRolloutState::Stopped => {
+            Tone::Bad
+        }
+        FleetRolloutState::Paused => Tone::Wait,
+        FleetRolloutState::Checking | FleetRolloutState::Running | FleetRolloutState::Other => {
+            Tone::Title
+        }
     }
 }
 

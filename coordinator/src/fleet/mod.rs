@@ -15,7 +15,8 @@ use grayfin_coordinator_core::{
     gates::proofs,
     state::{
         fleet::{
-            CampaignAction, CampaignSpec, CheckOutcome, FleetAction, FleetChangeRequest, FleetCmd,
+            CheckOutcome, FleetAction, FleetChangeRequest, FleetCmd, FleetRolloutAction,
+            FleetRolloutSpec,
         },
         rollout::RolloutStart,
     },
@@ -28,7 +29,7 @@ use grayfin_proto::{
     },
 };
 use grayfin_types::{
-    CampaignId, ClusterId, Code, DdbVersion,
+    ClusterId, Code, DdbVersion, FleetRolloutId,
     fleet::{FleetConfig, FleetRequest, Strategy},
     reason::Reason,
 };
@@ -61,9 +62,9 @@ fn parse_cluster(text: &str) -> Result<ClusterId, Status> {
 }
 
 /// Derives the id from the request id, so that starting is idempotent.
-fn campaign_id_for(request_id: &str) -> CampaignId {
+fn fleet_rollout_id_for(request_id: &str) -> FleetRolloutId {
     let hash = sha256_hex(request_id.as_bytes());
-    CampaignId::new(hash.get(..8).unwrap_or(&hash)).expect("hex digits are a valid id")
+    FleetRolloutId::new(hash.get(..8).unwrap_or(&hash)).expect("hex digits are a valid id")
 }
 
 impl FleetService {
@@ -88,11 +89,15 @@ impl FleetService {
     }
 
     /// A repeated request finds its fleet rollout started, and is not judged again.
-    fn unmatched_approval(&self, wanted: &FleetRequest, campaign: &CampaignId) -> Option<String> {
+    fn unmatched_approval(
+        &self,
+        wanted: &FleetRequest,
+        fleet_rollout: &FleetRolloutId,
+    ) -> Option<String> {
         let state = self.ctx.store.state();
         let strategy = fleet::find_strategy(state.fleet.settings(), &wanted.strategy).ok()?;
         fleet::unmatched_approval(&state, &strategy)
-            .filter(|_| !state.fleet.campaigns.contains_key(campaign))
+            .filter(|_| !state.fleet.fleet_rollouts.contains_key(fleet_rollout))
     }
 
     /// Describes a proof that an operator must accept before a fleet rollout starts, so that no cluster stalls on it at
@@ -101,12 +106,12 @@ impl FleetService {
         &self,
         wanted: &FleetRequest,
         target: &DdbVersion,
-        campaign: &CampaignId,
+        fleet_rollout: &FleetRolloutId,
     ) -> Option<String> {
         let state = self.ctx.store.state();
         let terms = &wanted.terms;
         let answered = terms.accept_proof || terms.accept_compat_risk.is_some();
-        if answered || state.fleet.campaigns.contains_key(campaign) {
+        if answered || state.fleet.fleet_rollouts.contains_key(fleet_rollout) {
             return None;
         }
         let strategy = fleet::find_strategy(state.fleet.settings(), &wanted.strategy).ok()?;
@@ -240,23 +245,24 @@ impl Fleet for FleetService {
         let CampaignStart { request_id, request } = request.into_inner();
         let wanted: FleetRequest = parse_document("FleetRequest", request.as_ref())?;
         let target = parse_version(&wanted.target)?;
-        let campaign = campaign_id_for(&request_id);
+        let fleet_rollout = fleet_rollout_id_for(&request_id);
         require_leader(&self.ctx).await?;
-        if let Some(why) = self.unmatched_approval(&wanted, &campaign) {
+        if let Some(why) = self.unmatched_approval(&wanted, &fleet_rollout) {
             let code = Code::BadRequest.to_string();
             return Ok(Response::new(CampaignStarted { campaign: String::new(), code, why }));
         }
-        if let Some(why) = self.unaccepted_proof(&wanted, &target, &campaign) {
+        if let Some(why) = self.unaccepted_proof(&wanted, &target, &fleet_rollout) {
             let code = Code::ProofNew.to_string();
             return Ok(Response::new(CampaignStarted { campaign: String::new(), code, why }));
         }
         let (strategy, terms) = (wanted.strategy, wanted.terms);
-        let launch = CampaignSpec { campaign: campaign.clone(), target, strategy, terms };
+        let launch =
+            FleetRolloutSpec { fleet_rollout: fleet_rollout.clone(), target, strategy, terms };
         let act = FleetAction::Launch(Box::new(launch));
         let answer = self.propose_action(by, request_id, act, String::new()).await?;
-        let campaign = if answer.accepted { campaign.to_string() } else { String::new() };
+        let fleet_rollout = if answer.accepted { fleet_rollout.to_string() } else { String::new() };
         let ControlAnswer { code, why, .. } = answer;
-        Ok(Response::new(CampaignStarted { campaign, code, why }))
+        Ok(Response::new(CampaignStarted { campaign: fleet_rollout, code, why }))
     }
 
     async fn status(&self, request: Request<CampaignName>) -> Result<Response<Document>, Status> {
@@ -264,15 +270,15 @@ impl Fleet for FleetService {
         require_leader(&self.ctx).await?;
         let id = &request.get_ref().id;
         let state = self.ctx.store.state();
-        let campaign = if id.is_empty() {
+        let fleet_rollout = if id.is_empty() {
             state.fleet.newest().ok_or_else(|| {
                 not_found(
                     "there was no fleet rollout yet: `grayfin fleet start --to VERSION` starts one",
                 )
             })?
         } else {
-            let mut all = state.fleet.campaigns.values();
-            all.find(|campaign| campaign.id.as_str() == id).ok_or_else(|| {
+            let mut all = state.fleet.fleet_rollouts.values();
+            all.find(|fleet_rollout| fleet_rollout.id.as_str() == id).ok_or_else(|| {
                 not_found(&format!(
                     "there is no fleet rollout `{}`",
                     grayfin_types::text::truncate_foreign(id)
@@ -280,8 +286,10 @@ impl Fleet for FleetService {
             })?
         };
         let now_ms = monotonic_ms();
-        let status =
-            self.ctx.view.read(|view| fleet::campaign_status(&state, view, campaign, now_ms));
+        let status = self
+            .ctx
+            .view
+            .read(|view| fleet::fleet_rollout_status(&state, view, fleet_rollout, now_ms));
         Ok(Response::new(documents::to_document(&status)))
     }
 
@@ -295,20 +303,20 @@ impl Fleet for FleetService {
             v1::CampaignAction::Unspecified => {
                 return Err(bad_request("the action is missing or unknown"));
             }
-            v1::CampaignAction::Pause => CampaignAction::Pause,
-            v1::CampaignAction::Resume => CampaignAction::Resume,
-            v1::CampaignAction::Approve => CampaignAction::Approve,
+            v1::CampaignAction::Pause => FleetRolloutAction::Pause,
+            v1::CampaignAction::Resume => FleetRolloutAction::Resume,
+            v1::CampaignAction::Approve => FleetRolloutAction::Approve,
             v1::CampaignAction::Skip => {
-                CampaignAction::Skip { cluster: parse_cluster(&message.cluster)? }
+                FleetRolloutAction::Skip { cluster: parse_cluster(&message.cluster)? }
             }
             v1::CampaignAction::Retry => {
-                CampaignAction::Retry { cluster: parse_cluster(&message.cluster)? }
+                FleetRolloutAction::Retry { cluster: parse_cluster(&message.cluster)? }
             }
-            v1::CampaignAction::Stop => CampaignAction::Stop,
+            v1::CampaignAction::Stop => FleetRolloutAction::Stop,
         };
-        let named = Some(message.campaign).filter(|id| !id.is_empty()).map(CampaignId::new);
-        let campaign = named.transpose().map_err(|e| bad_request(&e.to_string()))?;
-        let act = FleetAction::Steer { campaign, steer };
+        let named = Some(message.campaign).filter(|id| !id.is_empty()).map(FleetRolloutId::new);
+        let fleet_rollout = named.transpose().map_err(|e| bad_request(&e.to_string()))?;
+        let act = FleetAction::Steer { fleet_rollout, steer };
         self.propose_action(by, message.request_id, act, message.reason).await.map(Response::new)
     }
 }
@@ -332,7 +340,9 @@ pub(crate) async fn run(ctx: &Arc<CoordinatorContext>) {
             }
         }
         let state = ctx.store.state();
-        let Some(campaign) = state.fleet.active().map(|campaign| campaign.id.clone()) else {
+        let Some(fleet_rollout) =
+            state.fleet.active().map(|fleet_rollout| fleet_rollout.id.clone())
+        else {
             continue;
         };
         if !ctx.is_driving() {
@@ -350,9 +360,10 @@ pub(crate) async fn run(ctx: &Arc<CoordinatorContext>) {
             if plans.len() >= OWN_PLANS_AT_ONCE || planned.values().any(|other| other == &cluster) {
                 continue;
             }
-            let (ctx, campaign, of) = (Arc::clone(ctx), campaign.clone(), cluster.clone());
+            let (ctx, fleet_rollout, of) =
+                (Arc::clone(ctx), fleet_rollout.clone(), cluster.clone());
             let plan = plans.spawn(async move {
-                if let Err(why) = check_and_start(&ctx, campaign, wanted).await {
+                if let Err(why) = check_and_start(&ctx, fleet_rollout, wanted).await {
                     tracing::warn!(cluster = %of, %why, "the fleet rollout cannot continue with this cluster yet; it retries later");
                 }
             });
@@ -364,7 +375,7 @@ pub(crate) async fn run(ctx: &Arc<CoordinatorContext>) {
 /// Checks a cluster, and starts its rollout if it is due and nothing blocks it.
 async fn check_and_start(
     ctx: &Arc<CoordinatorContext>,
-    campaign: CampaignId,
+    fleet_rollout: FleetRolloutId,
     wanted: PendingPlan,
 ) -> Result<(), String> {
     let PendingPlan { request, start } = wanted;
@@ -375,18 +386,22 @@ async fn check_and_start(
     let hosts_ms = found.hosts_ms.clone();
     let may_start = start && answer.ready && !found.done && !found.blocked;
     let plan = answer.plan.filter(|_| may_start);
-    let checked =
-        |found| FleetCmd::Checked { campaign: campaign.clone(), cluster: cluster.clone(), found };
+    let checked = |found| FleetCmd::Checked {
+        fleet_rollout: fleet_rollout.clone(),
+        cluster: cluster.clone(),
+        found,
+    };
     let Some(plan) = plan else { return propose(ctx, checked(found)).await.map(drop) };
     let rollout = auth::new_rollout_id(&ctx.store.state());
     let start = RolloutStart {
-        request_id: format!("{campaign}/{rollout}"),
+        request_id: format!("{fleet_rollout}/{rollout}"),
         rollout,
         plan,
         findings: answer.findings,
         by,
     };
-    let begin = FleetCmd::Begin { campaign: campaign.clone(), start: Box::new(start), hosts_ms };
+    let begin =
+        FleetCmd::Begin { fleet_rollout: fleet_rollout.clone(), start: Box::new(start), hosts_ms };
     // An ignored command came too late. The same cause also keeps the cluster from being requested again.
     if let grayfin_coordinator_core::Response::Refused { code, why } = propose(ctx, begin).await? {
         let remedy = if code == Code::PackageDiffers {

@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use grayfin_coordinator_core::fleet;
 use grayfin_language::translate;
 use grayfin_types::{
-    fleet::{CampaignState, CampaignStatus, ClusterLine, ClusterState, ClusterStatus, WaveState},
+    fleet::{
+        ClusterLine, ClusterState, ClusterStatus, FleetRolloutState, FleetRolloutStatus, WaveState,
+    },
     reason::Responsible,
 };
 use maud::{Markup, html};
@@ -27,8 +29,8 @@ const HOUR_MS: u64 = 3_600_000;
 pub(super) fn fleet_page(page_ctx: &PageContext<'_>, query: &Query) -> Page {
     let shown = fleet::fleet_overview(page_ctx.state, page_ctx.view);
     let newest = page_ctx.state.fleet.newest();
-    let status =
-        newest.map(|it| fleet::campaign_status(page_ctx.state, page_ctx.view, it, page_ctx.now_ms));
+    let status = newest
+        .map(|it| fleet::fleet_rollout_status(page_ctx.state, page_ctx.view, it, page_ctx.now_ms));
     let waves = status.iter().flat_map(|it| &it.waves);
     let members: BTreeMap<_, _> = waves
         .flat_map(|wave| wave.clusters.iter().map(|it| (&it.cluster, (&*wave.name, it))))
@@ -52,10 +54,10 @@ pub(super) fn fleet_page(page_ctx: &PageContext<'_>, query: &Query) -> Page {
         (query.render_list(&lines, "No host has joined yet.", |line| cluster_row(page_ctx, line, members.get(&line.cluster))))
     };
     let none = || html! { p.faint { (LocalizedText("There was no fleet rollout yet: `grayfin help fleets.md`")) } };
-    let campaign = status.as_ref().map_or_else(none, |it| campaign_section(page_ctx, it));
+    let fleet_rollout = status.as_ref().map_or_else(none, |it| fleet_rollout_section(page_ctx, it));
     let page = page_ctx.build_page(
         &translate("Fleet"),
-        [("campaign", campaign), ("freezes", freezes), ("list", list)],
+        [("campaign", fleet_rollout), ("freezes", freezes), ("list", list)],
     );
     Page { find: Some(query.find.clone()), ..page }
 }
@@ -64,21 +66,21 @@ fn remedy_note(remedy: Option<Markup>) -> Markup {
     html! { @if let Some(remedy) = remedy { p.note.wait { (remedy) } } }
 }
 
-fn campaign_section(page_ctx: &PageContext<'_>, status: &CampaignStatus) -> Markup {
+fn fleet_rollout_section(page_ctx: &PageContext<'_>, status: &FleetRolloutStatus) -> Markup {
     let (tone, word) = match status.state {
-        CampaignState::Halted => (Tone::Bad, "halted"),
-        CampaignState::Paused => (Tone::Wait, "paused"),
-        CampaignState::Checking | CampaignState::Running
+        FleetRolloutState::Halted => (Tone::Bad, "halted"),
+        FleetRolloutState::Paused => (Tone::Wait, "paused"),
+        FleetRolloutState::Checking | FleetRolloutState::Running
             if status.who.is_some_and(|who| who != Responsible::Itself) =>
         {
             (Tone::Wait, "needs you")
         }
-        CampaignState::Checking => (Tone::Works, "checking"),
-        CampaignState::Running => (Tone::Works, "running"),
-        CampaignState::Succeeded => (Tone::Good, "succeeded"),
-        CampaignState::Incomplete => (Tone::Wait, "incomplete"),
-        CampaignState::Stopped => (Tone::Wait, "stopped"),
-        CampaignState::Other => (Tone::Plain, "?"),
+        FleetRolloutState::Checking => (Tone::Works, "checking"),
+        FleetRolloutState::Running => (Tone::Works, "running"),
+        FleetRolloutState::Succeeded => (Tone::Good, "succeeded"),
+        FleetRolloutState::Incomplete => (Tone::Wait, "incomplete"),
+        FleetRolloutState::Stopped => (Tone::Wait, "stopped"),
+        FleetRolloutState::Other => (Tone::Plain, "?"),
     };
     let ended = status.ended_ms.map(|ms| format!(", ended on {}", page_ctx.format_date(ms)));
     let ends = status.ends_ms.map(|ms| format!(", done by about {}", page_ctx.format_date(ms)));

@@ -139,8 +139,8 @@ pub(super) fn overview_page(page_ctx: &PageContext<'_>, query: &Query) -> Page {
             (tile(Tone::Plain, hosts.len(), "hosts"))
             (tile(Tone::Wait, hosts.keys().filter(|host| !page_ctx.view.is_connected(host)).count(), "not connected"))
         }
-        @if let Some(campaign) = page_ctx.state.fleet.active() {
-            @let status = fleet::campaign_status(page_ctx.state, page_ctx.view, campaign, page_ctx.now_ms);
+        @if let Some(fleet_rollout) = page_ctx.state.fleet.active() {
+            @let status = fleet::fleet_rollout_status(page_ctx.state, page_ctx.view, fleet_rollout, page_ctx.now_ms);
             p { a href="/fleet" { (translate(&format!("Fleet rollout to {}", status.target))) } ": " (LocalizedText(&status.text)) }
         }
     };

@@ -10,8 +10,8 @@ use grayfin_proto::{
 };
 use grayfin_types::{
     fleet::{
-        CampaignState, CampaignStatus, ClusterState, FleetConfig, FleetOverview, FleetPlan,
-        FleetRequest, Readiness, RolloutOptions,
+        ClusterState, FleetConfig, FleetOverview, FleetPlan, FleetRequest, FleetRolloutState,
+        FleetRolloutStatus, Readiness, RolloutOptions,
     },
     plan::CanarySpec,
 };
@@ -34,13 +34,13 @@ fn request() -> FleetRequest {
     FleetRequest { target: NEW.to_owned(), strategy: String::new(), terms }
 }
 
-async fn status(ann: &FleetClient<Channel>) -> CampaignStatus {
+async fn status(ann: &FleetClient<Channel>) -> FleetRolloutStatus {
     let newest = CampaignName::default();
     read(ann.clone().status(newest).await.unwrap().get_ref())
 }
 
 /// Waits until the fleet rollout's only cluster says this.
-async fn until_it_says(ann: &FleetClient<Channel>, text: &str) -> CampaignStatus {
+async fn until_it_says(ann: &FleetClient<Channel>, text: &str) -> FleetRolloutStatus {
     until_told(text, async || {
         let status = status(ann).await;
         let says = status.waves[0].clusters[0].text.contains(text);
@@ -88,7 +88,7 @@ fn a_campaign_waits_for_the_end_of_a_freeze_and_upgrades_its_clusters() {
         assert!(ann.change_freeze(end).await.unwrap().get_ref().accepted);
         let done = until_told("the fleet rollout to succeed", async || {
             let status = status(&ann).await;
-            (status.state == CampaignState::Succeeded).then_some(status)
+            (status.state == FleetRolloutState::Succeeded).then_some(status)
         })
         .await;
         assert_eq!(done.waves[0].clusters[0].hosts_done, 3, "{done:#?}");

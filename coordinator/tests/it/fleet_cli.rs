@@ -3,7 +3,9 @@
 use std::fs;
 
 use grayfin_types::{
-    fleet::{CampaignState, CampaignStatus, ClusterLine, FleetOverview, FleetPlan, Readiness},
+    fleet::{
+        ClusterLine, FleetOverview, FleetPlan, FleetRolloutState, FleetRolloutStatus, Readiness,
+    },
     windows::Freeze,
 };
 use serde_json::Value;
@@ -76,8 +78,8 @@ fn a_campaign_from_the_command_line() {
         let watched = run("fleet watch").await.expect(0);
         assert!(watched.out.contains("trade: done, "), "{}", watched.out);
         lab.check_upgraded();
-        let status: CampaignStatus = run("fleet status --json").await.expect(0).document();
-        assert_eq!(status.state, CampaignState::Succeeded);
+        let status: FleetRolloutStatus = run("fleet status --json").await.expect(0).document();
+        assert_eq!(status.state, FleetRolloutState::Succeeded);
         let report = run("fleet report").await.expect(0);
         assert!(report.out.contains("WHO") && report.out.contains("ann  start"), "{}", report.out);
         let late = run("fleet pause").await.expect(1);

@@ -69,7 +69,7 @@ pub enum Part {
     /// One event for a thousand watchers: less than a minute.
     Watchers,
     /// A fleet rollout over hundreds of clusters: some 3 minutes.
-    Campaign,
+    FleetRollout,
     /// The page of hundreds of clusters for a thousand viewers: a minute.
     Page,
 }
@@ -85,7 +85,7 @@ impl Part {
         Self::Plans,
         Self::Watchers,
         Self::Hosts,
-        Self::Campaign,
+        Self::FleetRollout,
         Self::Page,
     ];
 
@@ -99,7 +99,7 @@ impl Part {
             Self::Hosts => "one coordinator with many host agents",
             Self::Plans => "plans for a large cluster",
             Self::Watchers => "events for many watchers",
-            Self::Campaign => "a fleet rollout over many clusters",
+            Self::FleetRollout => "a fleet rollout over many clusters",
             Self::Page => "the page for many viewers",
         }
     }
@@ -252,7 +252,7 @@ async fn measure(part: Part, arguments: &Arguments) -> anyhow::Result<Vec<Row>> 
                 Arguments { time_scale, rollouts, metadata_mib: 0, ..arguments.clone() };
             Box::pin(in_own_lab(&documented, folder, measure_downtime)).await
         }
-        Part::Hosts | Part::Plans | Part::Watchers | Part::Campaign | Part::Page => {
+        Part::Hosts | Part::Plans | Part::Watchers | Part::FleetRollout | Part::Page => {
             Box::pin(scale::measure(part, &arguments.scale, folder.path())).await
         }
     }

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    CampaignId, ClusterId, Code, DdbVersion, RolloutId,
+    ClusterId, Code, DdbVersion, FleetRolloutId, RolloutId,
     plan::{CanarySpec, PauseAfter, PlanRequest, RecoveryPolicy, UpgradeMode},
     reason::Responsible,
     windows::{Freeze, MaintenanceWindow, Selector, Span},
@@ -259,7 +259,7 @@ impl From<Selector> for String {
 /// The state of a fleet rollout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum CampaignState {
+pub enum FleetRolloutState {
     /// Every cluster is being checked, and packages are being distributed; nothing is disrupted.
     Checking,
     /// Clusters are upgraded, or wait for their turn.
@@ -279,7 +279,7 @@ pub enum CampaignState {
     Other,
 }
 
-impl CampaignState {
+impl FleetRolloutState {
     pub const fn is_final(self) -> bool {
         matches!(self, Self::Succeeded | Self::Incomplete | Self::Stopped)
     }
@@ -328,8 +328,8 @@ pub enum WaveState {
 
 /// What `fleet status` and `fleet report` print.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CampaignStatus {
-    pub id: CampaignId,
+pub struct FleetRolloutStatus {
+    pub id: FleetRolloutId,
     pub target: DdbVersion,
     /// The strategy's name; empty for the default one.
     pub strategy: String,
@@ -342,7 +342,7 @@ pub struct CampaignStatus {
     pub ended_ms: Option<u64>,
     /// The time of this snapshot, by the coordinator's clock.
     pub at_ms: u64,
-    pub state: CampaignState,
+    pub state: FleetRolloutState,
     /// What happens now, or why nothing does, in one line.
     pub text: String,
     /// The code of the blocker.

@@ -105,7 +105,7 @@ text_id!(
 );
 text_id!(
     /// A fleet rollout: one run over many clusters.
-    CampaignId,
+    FleetRolloutId,
     "fleet rollout id"
 );
 text_id!(

@@ -30,7 +30,7 @@ pub mod vouch;
 pub mod windows;
 
 pub use ids::{
-    CampaignId, ClusterId, Generation, HostId, Incarnation, LedgerId, NodeAlias, OrderNumber,
+    ClusterId, FleetRolloutId, Generation, HostId, Incarnation, LedgerId, NodeAlias, OrderNumber,
     RolloutId, Seq, Term, Token,
 };
 pub use reason::Code;

@@ -222,7 +222,7 @@ codes! {
     RestoreRefused = "GF0803", You, "a restore in place is not allowed now";
     RestoreUnfinished = "GF0804", You, "a restore in place was interrupted";
     PartnerBusy = "GF0811", Itself, "a cluster that is never upgraded at the same time is being upgraded";
-    CampaignHeld = "GF0812", You, "the fleet rollout is paused, or has a problem";
+    FleetRolloutHeld = "GF0812", You, "the fleet rollout is paused, or has a problem";
     TurnToCome = "GF0813", Itself, "the cluster's turn in the fleet rollout has not come";
     ApprovalMissing = "GF0814", You, "a wave waits for a person's approval";
     CanaryLoss = "GF0901", You, "an acknowledged row of the canary is missing";

@@ -1,7 +1,7 @@
 //! Changes to the fleet's state: operators' commands, and the progress of fleet rollouts.
 
 use grayfin_types::{
-    CampaignId, ClusterId, Code, RolloutId,
+    ClusterId, Code, FleetRolloutId, RolloutId,
     events::EventBody,
     fleet::{ActionRecord, ClusterState, FleetConfig},
     reason::{Observed, Reason},
@@ -15,11 +15,12 @@ use crate::{
     gates::software,
     operator_actions::may_have_started_new,
     state::{
-        AppliedSettings, CAMPAIGNS_KEPT, Campaign, CampaignMember, CampaignStage, FREEZES_MAX,
-        HostRun, MarketCalendar, VersionFailure,
+        AppliedSettings, FLEET_ROLLOUTS_KEPT, FREEZES_MAX, FleetRollout, FleetRolloutMember,
+        FleetRolloutStage, HostRun, MarketCalendar, VersionFailure,
         commands::{Control, ControlAction, Response, wrong_state},
         fleet::{
-            CampaignAction, CampaignSpec, CheckOutcome, FleetAction, FleetChangeRequest, FleetCmd,
+            CheckOutcome, FleetAction, FleetChangeRequest, FleetCmd, FleetRolloutAction,
+            FleetRolloutSpec,
         },
         rollout::RolloutStart,
     },
@@ -38,9 +39,9 @@ impl Applier<'_> {
                 ("freeze add".to_owned(), self.freeze((*from_ms, *until_ms), select, request))
             }
             FleetAction::Unfreeze { id } => (format!("freeze end {id}"), self.unfreeze(*id)),
-            FleetAction::Launch(launch) => return self.launch_campaign(launch, request),
-            FleetAction::Steer { campaign, steer } => {
-                return self.control_campaign(campaign.as_ref(), steer, request);
+            FleetAction::Launch(launch) => return self.launch_fleet_rollout(launch, request),
+            FleetAction::Steer { fleet_rollout, steer } => {
+                return self.control_fleet_rollout(fleet_rollout.as_ref(), steer, request);
             }
         };
         if done == Response::Done {
@@ -53,12 +54,13 @@ impl Applier<'_> {
 
     /// Records an operator's action in the active fleet rollout.
     fn record_action(&mut self, what: &str, request: &FleetChangeRequest) {
-        let id = self.state.fleet.active().map(|campaign| campaign.id.clone());
+        let id = self.state.fleet.active().map(|fleet_rollout| fleet_rollout.id.clone());
         let act = self.action_record(what, request);
-        if let Some(campaign) = id.and_then(|id| self.state.fleet.campaigns.get_mut(&id)) {
-            campaign.acts.push(act);
-            let surplus = campaign.acts.len().saturating_sub(ACTS_KEPT);
-            campaign.acts.drain(..surplus);
+        if let Some(fleet_rollout) = id.and_then(|id| self.state.fleet.fleet_rollouts.get_mut(&id))
+        {
+            fleet_rollout.acts.push(act);
+            let surplus = fleet_rollout.acts.len().saturating_sub(ACTS_KEPT);
+            fleet_rollout.acts.drain(..surplus);
         }
     }
 
@@ -157,7 +159,11 @@ impl Applier<'_> {
         Response::Done
     }
 
-    fn launch_campaign(&mut self, launch: &CampaignSpec, request: &FleetChangeRequest) -> Response {
+    fn launch_fleet_rollout(
+        &mut self,
+        launch: &FleetRolloutSpec,
+        request: &FleetChangeRequest,
+    ) -> Response {
         let fleet = &self.state.fleet;
         if let Some(active) = fleet.active() {
             return wrong_state(format!(
@@ -165,7 +171,7 @@ impl Applier<'_> {
                 active.id, active.target
             ));
         }
-        if fleet.campaigns.contains_key(&launch.campaign) {
+        if fleet.fleet_rollouts.contains_key(&launch.fleet_rollout) {
             return Response::refused(Code::BadRequest, "there is a fleet rollout with this id");
         }
         let strategy = match fleet::find_strategy(fleet.settings(), &launch.strategy) {
@@ -180,9 +186,9 @@ impl Applier<'_> {
         let added = software::added_packages(self.state, &launch.target);
         let packages = added.map(|(file, added)| (file.clone(), added.sha256.clone())).collect();
         let members =
-            waves.of.into_iter().map(|(cluster, wave)| (cluster, CampaignMember::new(wave)));
-        let campaign = Campaign {
-            id: launch.campaign.clone(),
+            waves.of.into_iter().map(|(cluster, wave)| (cluster, FleetRolloutMember::new(wave)));
+        let fleet_rollout = FleetRollout {
+            id: launch.fleet_rollout.clone(),
             target: launch.target.clone(),
             strategy_name: launch.strategy.clone(),
             strategy,
@@ -191,7 +197,7 @@ impl Applier<'_> {
             by: request.by.clone(),
             started_ms: self.at_ms,
             ended_ms: None,
-            stage: CampaignStage::Checking,
+            stage: FleetRolloutStage::Checking,
             stage_ms: self.at_ms,
             paused: false,
             stopped: false,
@@ -200,46 +206,50 @@ impl Applier<'_> {
             members: members.collect(),
             acts: vec![self.action_record("start", request)],
         };
-        self.state.fleet.campaigns.insert(launch.campaign.clone(), campaign);
-        self.evict_old_campaigns();
+        self.state.fleet.fleet_rollouts.insert(launch.fleet_rollout.clone(), fleet_rollout);
+        self.evict_old_fleet_rollouts();
         Response::Done
     }
 
-    fn evict_old_campaigns(&mut self) {
-        let campaigns = &mut self.state.fleet.campaigns;
-        let ended = campaigns.values().filter(|campaign| campaign.ended_ms.is_some());
-        let mut ended: Vec<(u64, CampaignId)> =
-            ended.map(|campaign| (campaign.started_ms, campaign.id.clone())).collect();
+    fn evict_old_fleet_rollouts(&mut self) {
+        let fleet_rollouts = &mut self.state.fleet.fleet_rollouts;
+        let ended =
+            fleet_rollouts.values().filter(|fleet_rollout| fleet_rollout.ended_ms.is_some());
+        let mut ended: Vec<(u64, FleetRolloutId)> = ended
+            .map(|fleet_rollout| (fleet_rollout.started_ms, fleet_rollout.id.clone()))
+            .collect();
         ended.sort();
-        let surplus = ended.len().saturating_sub(CAMPAIGNS_KEPT);
+        let surplus = ended.len().saturating_sub(FLEET_ROLLOUTS_KEPT);
         for (_, id) in ended.into_iter().take(surplus) {
-            campaigns.remove(&id);
+            fleet_rollouts.remove(&id);
         }
     }
 
-    fn control_campaign(
+    fn control_fleet_rollout(
         &mut self,
-        named: Option<&CampaignId>,
-        steer: &CampaignAction,
+        named: Option<&FleetRolloutId>,
+        steer: &FleetRolloutAction,
         request: &FleetChangeRequest,
     ) -> Response {
         let active = self.state.fleet.active();
-        let Some(id) = active.map(|campaign| campaign.id.clone()) else {
+        let Some(id) = active.map(|fleet_rollout| fleet_rollout.id.clone()) else {
             return wrong_state("no fleet rollout is under way".to_owned());
         };
         if named.is_some_and(|named| named != &id) {
             return wrong_state(format!("the fleet rollout that is under way is `{id}`"));
         }
         let done = match steer {
-            CampaignAction::Pause => self.update_campaign(&id, |campaign| campaign.paused = true),
-            CampaignAction::Resume => self.resume_campaign(&id),
-            CampaignAction::Approve => self.approve_wave(&id),
-            CampaignAction::Skip { cluster } => self.skip_cluster(&id, cluster, request),
-            CampaignAction::Retry { cluster } => self.retry_cluster(&id, cluster, request),
-            CampaignAction::Stop => {
+            FleetRolloutAction::Pause => {
+                self.update_fleet_rollout(&id, |fleet_rollout| fleet_rollout.paused = true)
+            }
+            FleetRolloutAction::Resume => self.resume_fleet_rollout(&id),
+            FleetRolloutAction::Approve => self.approve_wave(&id),
+            FleetRolloutAction::Skip { cluster } => self.skip_cluster(&id, cluster, request),
+            FleetRolloutAction::Retry { cluster } => self.retry_cluster(&id, cluster, request),
+            FleetRolloutAction::Stop => {
                 // Recorded first: nothing is written to a fleet rollout that has ended.
                 self.record_action(&steer.describe(), request);
-                return self.stop_campaign(&id, request);
+                return self.stop_fleet_rollout(&id, request);
             }
         };
         if done == Response::Done {
@@ -248,46 +258,52 @@ impl Applier<'_> {
         done
     }
 
-    fn update_campaign(&mut self, id: &CampaignId, change: impl FnOnce(&mut Campaign)) -> Response {
-        if let Some(campaign) = self.state.fleet.campaigns.get_mut(id) {
-            change(campaign);
+    fn update_fleet_rollout(
+        &mut self,
+        id: &FleetRolloutId,
+        change: impl FnOnce(&mut FleetRollout),
+    ) -> Response {
+        if let Some(fleet_rollout) = self.state.fleet.fleet_rollouts.get_mut(id) {
+            change(fleet_rollout);
         }
         Response::Done
     }
 
-    fn resume_campaign(&mut self, id: &CampaignId) -> Response {
-        let stands = |campaign: &Campaign| campaign.paused || campaign.against.is_some();
-        if !self.state.fleet.campaigns.get(id).is_some_and(stands) {
+    fn resume_fleet_rollout(&mut self, id: &FleetRolloutId) -> Response {
+        let stands =
+            |fleet_rollout: &FleetRollout| fleet_rollout.paused || fleet_rollout.against.is_some();
+        if !self.state.fleet.fleet_rollouts.get(id).is_some_and(stands) {
             return wrong_state(
                 "the fleet rollout is not paused, and nothing speaks against the new version; `grayfin fleet status` says what it waits for"
                     .to_owned(),
             );
         }
         let at_ms = self.at_ms;
-        self.update_campaign(id, |campaign| {
-            campaign.paused = false;
-            campaign.against = None;
+        self.update_fleet_rollout(id, |fleet_rollout| {
+            fleet_rollout.paused = false;
+            fleet_rollout.against = None;
             // Any soak restarts from the beginning.
-            campaign.stage_ms = at_ms;
+            fleet_rollout.stage_ms = at_ms;
         })
     }
 
-    fn approve_wave(&mut self, id: &CampaignId) -> Response {
-        let wave = self.state.fleet.campaigns.get(id).and_then(Campaign::wave_awaiting_approval);
+    fn approve_wave(&mut self, id: &FleetRolloutId) -> Response {
+        let wave =
+            self.state.fleet.fleet_rollouts.get(id).and_then(FleetRollout::wave_awaiting_approval);
         let Some(wave) = wave else {
             return wrong_state(
                 "no wave waits for an approval now; `grayfin fleet status` shows the waves"
                     .to_owned(),
             );
         };
-        self.update_campaign(id, |campaign| {
-            campaign.approved.insert(wave);
+        self.update_fleet_rollout(id, |fleet_rollout| {
+            fleet_rollout.approved.insert(wave);
         })
     }
 
     fn skip_cluster(
         &mut self,
-        id: &CampaignId,
+        id: &FleetRolloutId,
         cluster: &ClusterId,
         request: &FleetChangeRequest,
     ) -> Response {
@@ -315,7 +331,7 @@ impl Applier<'_> {
 
     fn retry_cluster(
         &mut self,
-        id: &CampaignId,
+        id: &FleetRolloutId,
         cluster: &ClusterId,
         request: &FleetChangeRequest,
     ) -> Response {
@@ -333,7 +349,7 @@ impl Applier<'_> {
             (ClusterState::Waiting | ClusterState::Failed | ClusterState::Skipped, _) => {
                 let found = std::mem::take(&mut member.found);
                 let found = CheckOutcome { reason: None, blocked: false, ..found };
-                *member = CampaignMember { found, ..CampaignMember::new(member.wave) };
+                *member = FleetRolloutMember { found, ..FleetRolloutMember::new(member.wave) };
                 Response::Done
             }
             (
@@ -349,26 +365,32 @@ impl Applier<'_> {
 
     fn member_mut(
         &mut self,
-        id: &CampaignId,
+        id: &FleetRolloutId,
         cluster: &ClusterId,
-    ) -> Result<&mut CampaignMember, Response> {
-        let campaign = self.state.fleet.campaigns.get_mut(id);
-        campaign.and_then(|campaign| campaign.members.get_mut(cluster)).ok_or_else(|| {
-            let why = format!("`{cluster}` is not part of the fleet rollout");
-            Response::refused(Code::NoSuchObject, why)
-        })
+    ) -> Result<&mut FleetRolloutMember, Response> {
+        let fleet_rollout = self.state.fleet.fleet_rollouts.get_mut(id);
+        fleet_rollout.and_then(|fleet_rollout| fleet_rollout.members.get_mut(cluster)).ok_or_else(
+            || {
+                let why = format!("`{cluster}` is not part of the fleet rollout");
+                Response::refused(Code::NoSuchObject, why)
+            },
+        )
     }
 
     /// Ends a fleet rollout. The rollouts that it has begun are left to operators.
-    fn stop_campaign(&mut self, id: &CampaignId, request: &FleetChangeRequest) -> Response {
+    fn stop_fleet_rollout(
+        &mut self,
+        id: &FleetRolloutId,
+        request: &FleetChangeRequest,
+    ) -> Response {
         let at_ms = self.at_ms;
-        self.update_campaign(id, |campaign| {
-            campaign.stopped = true;
-            campaign.ended_ms = Some(at_ms);
-            campaign.stage = CampaignStage::Over;
+        self.update_fleet_rollout(id, |fleet_rollout| {
+            fleet_rollout.stopped = true;
+            fleet_rollout.ended_ms = Some(at_ms);
+            fleet_rollout.stage = FleetRolloutStage::Over;
         });
-        let campaign = self.state.fleet.campaigns.get(id);
-        let under_way = campaign.into_iter().flat_map(|it| it.members.values());
+        let fleet_rollout = self.state.fleet.fleet_rollouts.get(id);
+        let under_way = fleet_rollout.into_iter().flat_map(|it| it.members.values());
         let rollouts: Vec<_> = under_way
             .filter(|it| it.is_in_progress())
             .filter_map(|it| it.rollout.clone())
@@ -420,37 +442,44 @@ impl Applier<'_> {
             FleetCmd::Wish(request) => self.run_idempotent(&request.request_id, |applier| {
                 applier.apply_fleet_request(request)
             }),
-            FleetCmd::Checked { campaign, cluster, found } => {
-                self.record_check(campaign, cluster, found)
+            FleetCmd::Checked { fleet_rollout, cluster, found } => {
+                self.record_check(fleet_rollout, cluster, found)
             }
-            FleetCmd::Begin { campaign, start, hosts_ms } => {
-                self.begin_cluster(campaign, start, hosts_ms)
+            FleetCmd::Begin { fleet_rollout, start, hosts_ms } => {
+                self.begin_cluster(fleet_rollout, start, hosts_ms)
             }
-            FleetCmd::Against { campaign, cluster, reason } => {
-                let Some(campaign) = self.active_campaign_mut(campaign) else {
-                    return no_such_campaign();
+            FleetCmd::Against { fleet_rollout, cluster, reason } => {
+                let Some(fleet_rollout) = self.active_fleet_rollout_mut(fleet_rollout) else {
+                    return no_such_fleet_rollout();
                 };
-                record_version_failure(campaign, cluster, reason);
+                record_version_failure(fleet_rollout, cluster, reason);
                 Response::Done
             }
-            FleetCmd::Advance { campaign, from, to } => self.advance_campaign(campaign, *from, *to),
+            FleetCmd::Advance { fleet_rollout, from, to } => {
+                self.advance_fleet_rollout(fleet_rollout, *from, *to)
+            }
             FleetCmd::Calendar(said) => self.update_calendar(said),
         }
     }
 
-    fn active_campaign_mut(&mut self, id: &CampaignId) -> Option<&mut Campaign> {
-        self.state.fleet.campaigns.get_mut(id).filter(|campaign| campaign.ended_ms.is_none())
+    fn active_fleet_rollout_mut(&mut self, id: &FleetRolloutId) -> Option<&mut FleetRollout> {
+        self.state
+            .fleet
+            .fleet_rollouts
+            .get_mut(id)
+            .filter(|fleet_rollout| fleet_rollout.ended_ms.is_none())
     }
 
     fn record_check(
         &mut self,
-        id: &CampaignId,
+        id: &FleetRolloutId,
         cluster: &ClusterId,
         found: &CheckOutcome,
     ) -> Response {
         let at_ms = self.at_ms;
-        let member =
-            self.active_campaign_mut(id).and_then(|campaign| campaign.members.get_mut(cluster));
+        let member = self
+            .active_fleet_rollout_mut(id)
+            .and_then(|fleet_rollout| fleet_rollout.members.get_mut(cluster));
         let Some(member) = member.filter(|it| it.state == ClusterState::Waiting) else {
             return Response::ignored("the cluster does not wait any more");
         };
@@ -476,20 +505,20 @@ impl Applier<'_> {
     /// Starts a cluster's rollout, if the fleet rollout still allows it.
     fn begin_cluster(
         &mut self,
-        id: &CampaignId,
+        id: &FleetRolloutId,
         start: &RolloutStart,
         hosts_ms: &[u64],
     ) -> Response {
         let cluster = &start.plan.cluster;
-        let campaign = self.state.fleet.campaigns.get(id);
-        let Some(campaign) = campaign.filter(|it| it.ended_ms.is_none()) else {
-            return no_such_campaign();
+        let fleet_rollout = self.state.fleet.fleet_rollouts.get(id);
+        let Some(fleet_rollout) = fleet_rollout.filter(|it| it.ended_ms.is_none()) else {
+            return no_such_fleet_rollout();
         };
-        if let Err(why) = ensure_can_start(campaign, self.state, cluster) {
+        if let Err(why) = ensure_can_start(fleet_rollout, self.state, cluster) {
             return Response::ignored(why);
         }
         let package = start.plan.package.clone();
-        if let Some(other) = campaign.packages.get(&package.file)
+        if let Some(other) = fleet_rollout.packages.get(&package.file)
             && other != &package.sha256
         {
             let why = format!(
@@ -501,53 +530,60 @@ impl Applier<'_> {
         let answer = self.start_rollout(start);
         if let Response::Started { rollout } = &answer {
             let at_ms = self.at_ms;
-            let Some(campaign) = self.active_campaign_mut(id) else { return no_such_campaign() };
-            campaign.packages.insert(package.file, package.sha256);
-            if let Some(member) = campaign.members.get_mut(cluster) {
+            let Some(fleet_rollout) = self.active_fleet_rollout_mut(id) else {
+                return no_such_fleet_rollout();
+            };
+            fleet_rollout.packages.insert(package.file, package.sha256);
+            if let Some(member) = fleet_rollout.members.get_mut(cluster) {
                 let hosts_ms = hosts_ms.to_vec();
-                *member = CampaignMember {
+                *member = FleetRolloutMember {
                     state: ClusterState::Running,
                     found: CheckOutcome { supplied: true, hosts_ms, ..CheckOutcome::default() },
                     rollout: Some(rollout.clone()),
                     started_ms: Some(at_ms),
-                    ..CampaignMember::new(member.wave)
+                    ..FleetRolloutMember::new(member.wave)
                 };
             }
         }
         answer
     }
 
-    fn advance_campaign(
+    fn advance_fleet_rollout(
         &mut self,
-        id: &CampaignId,
-        from: CampaignStage,
-        to: CampaignStage,
+        id: &FleetRolloutId,
+        from: FleetRolloutStage,
+        to: FleetRolloutStage,
     ) -> Response {
         let at_ms = self.at_ms;
-        let Some(campaign) = self.active_campaign_mut(id) else { return no_such_campaign() };
-        if campaign.stage != from || campaign.paused || campaign.against.is_some() {
+        let Some(fleet_rollout) = self.active_fleet_rollout_mut(id) else {
+            return no_such_fleet_rollout();
+        };
+        if fleet_rollout.stage != from || fleet_rollout.paused || fleet_rollout.against.is_some() {
             return Response::ignored("the fleet rollout is not there any more");
         }
         // A cluster that was upgraded after its own wave was over soaks until the end.
-        let let_go = |it: &&mut CampaignMember| {
+        let let_go = |it: &&mut FleetRolloutMember| {
             it.state == ClusterState::Soaking
-                && (to == CampaignStage::Over || from == CampaignStage::Soaking { wave: it.wave })
+                && (to == FleetRolloutStage::Over
+                    || from == FleetRolloutStage::Soaking { wave: it.wave })
         };
-        campaign
+        fleet_rollout
             .members
             .values_mut()
             .filter(let_go)
             .for_each(|it| it.state = ClusterState::Succeeded);
-        campaign.stage = to;
-        campaign.stage_ms = at_ms;
-        campaign.ended_ms = (to == CampaignStage::Over).then_some(at_ms);
+        fleet_rollout.stage = to;
+        fleet_rollout.stage_ms = at_ms;
+        fleet_rollout.ended_ms = (to == FleetRolloutStage::Over).then_some(at_ms);
         Response::Done
     }
 
     /// Propagates a rollout's state change to its fleet rollout.
-    pub(crate) fn update_campaign_member(&mut self, id: &RolloutId, to: RolloutState) {
+    pub(crate) fn update_fleet_rollout_member(&mut self, id: &RolloutId, to: RolloutState) {
         let Some(rollout) = self.state.rollouts.get(id) else { return };
-        let Some(campaign) = self.state.fleet.active().map(|campaign| campaign.id.clone()) else {
+        let Some(fleet_rollout) =
+            self.state.fleet.active().map(|fleet_rollout| fleet_rollout.id.clone())
+        else {
             return;
         };
         let cluster = rollout.cluster.clone();
@@ -556,8 +592,8 @@ impl Applier<'_> {
         let took = |run: &HostRun| Some(run.ended_ms?.saturating_sub(run.started_ms?));
         let took_ms = rollout.hosts.iter().filter_map(took).fold(0, u64::saturating_add);
         let at_ms = self.at_ms;
-        let Some(campaign) = self.active_campaign_mut(&campaign) else { return };
-        let member = campaign.members.get_mut(&cluster);
+        let Some(fleet_rollout) = self.active_fleet_rollout_mut(&fleet_rollout) else { return };
+        let member = fleet_rollout.members.get_mut(&cluster);
         let Some(member) = member.filter(|member| member.rollout.as_ref() == Some(id)) else {
             return;
         };
@@ -574,7 +610,7 @@ impl Applier<'_> {
             | RolloutState::Verifying => ClusterState::Running,
             RolloutState::Halted => ClusterState::Halted,
             RolloutState::Succeeded => {
-                let planned = campaign.strategy.waves.get(member.wave);
+                let planned = fleet_rollout.strategy.waves.get(member.wave);
                 if planned.is_some_and(|wave| wave.soak_ms > 0) {
                     ClusterState::Soaking
                 } else {
@@ -589,17 +625,17 @@ impl Applier<'_> {
         if let Some(reason) = reason.filter(|_| failed)
             && assign_blame(reason.code, started) == FailureBlame::AgainstVersion
         {
-            record_version_failure(campaign, &cluster, &reason);
+            record_version_failure(fleet_rollout, &cluster, &reason);
         }
     }
 }
 
 /// The first failure wins: later ones are often the same.
-fn record_version_failure(campaign: &mut Campaign, cluster: &ClusterId, reason: &Reason) {
+fn record_version_failure(fleet_rollout: &mut FleetRollout, cluster: &ClusterId, reason: &Reason) {
     let against = || VersionFailure { cluster: cluster.clone(), reason: reason.clone() };
-    campaign.against.get_or_insert_with(against);
+    fleet_rollout.against.get_or_insert_with(against);
 }
 
-fn no_such_campaign() -> Response {
+fn no_such_fleet_rollout() -> Response {
     Response::ignored("there is no such fleet rollout any more")
 }

@@ -13,7 +13,9 @@ use grayfin_types::{
 use crate::{
     fleet::Waves,
     gates::{Gate, proofs},
-    state::{Campaign, CampaignMember, CampaignStage, HostRun, State, fleet::CheckOutcome},
+    state::{
+        FleetRollout, FleetRolloutMember, FleetRolloutStage, HostRun, State, fleet::CheckOutcome,
+    },
     view::View,
     windows::{
         self, WindowFit, closed_reason, first_fit, fleet_hold_reason, next_opening,
@@ -36,7 +38,7 @@ pub(super) enum Reachability {
     Away,
 }
 
-/// Why a cluster of a fleet rollout cannot start yet. [`CampaignView::describe`] renders it on demand: decisions need
+/// Why a cluster of a fleet rollout cannot start yet. [`FleetRolloutView::describe`] renders it on demand: decisions need
 /// no text, and there are hundreds of clusters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Blocker<'a> {
@@ -61,10 +63,10 @@ pub(crate) enum Blocker<'a> {
 }
 
 /// A fleet rollout, with the state and view that decide which clusters are eligible.
-pub(crate) struct CampaignView<'a> {
+pub(crate) struct FleetRolloutView<'a> {
     pub(super) state: &'a State,
     pub(super) view: &'a View,
-    pub(super) campaign: &'a Campaign,
+    pub(super) fleet_rollout: &'a FleetRollout,
     pub(super) now_ms: u64,
     /// Clusters with an unfinished rollout.
     pub(super) busy: BTreeSet<&'a ClusterId>,
@@ -74,17 +76,18 @@ pub(crate) struct CampaignView<'a> {
     against_all: Option<Reason>,
 }
 
-impl<'a> CampaignView<'a> {
+impl<'a> FleetRolloutView<'a> {
     pub(crate) fn new(
         state: &'a State,
         view: &'a View,
-        campaign: &'a Campaign,
+        fleet_rollout: &'a FleetRollout,
         now_ms: u64,
     ) -> Self {
         let busy = state.unfinished_rollouts().map(|rollout| &rollout.cluster).collect();
         let missing = disconnected_clusters(state, view, now_ms);
-        let against_all = fleet_hold_reason(campaign).or_else(|| wave_failure_reason(campaign));
-        Self { state, view, campaign, now_ms, busy, missing, against_all }
+        let against_all =
+            fleet_hold_reason(fleet_rollout).or_else(|| wave_failure_reason(fleet_rollout));
+        Self { state, view, fleet_rollout, now_ms, busy, missing, against_all }
     }
 
     pub(crate) const fn wall_ms(&self) -> u64 {
@@ -104,7 +107,7 @@ impl<'a> CampaignView<'a> {
     /// Whether a cluster went offline between two of its hosts. Its rollout resumes automatically when the host agents
     /// reconnect, and is not waited for until then. The state of a host that is in turn is unknown, so such a cluster
     /// counts as in progress.
-    pub(super) fn is_cut_off(&self, cluster: &ClusterId, member: &CampaignMember) -> bool {
+    pub(super) fn is_cut_off(&self, cluster: &ClusterId, member: &FleetRolloutMember) -> bool {
         let rollout = member.rollout.as_ref().and_then(|id| self.state.rollouts.get(id));
         let Some(rollout) = rollout.filter(|_| member.state == ClusterState::Running) else {
             return false;
@@ -127,8 +130,8 @@ impl<'a> CampaignView<'a> {
 
     /// How many more clusters of a wave may begin now.
     pub(super) fn free_slots(&self, wave: usize) -> usize {
-        let at_once = self.campaign.planned_wave(wave).map_or(1, |planned| planned.at_once);
-        let under_way = self.campaign.wave_members(wave).filter(|(cluster, it)| {
+        let at_once = self.fleet_rollout.planned_wave(wave).map_or(1, |planned| planned.at_once);
+        let under_way = self.fleet_rollout.wave_members(wave).filter(|(cluster, it)| {
             it.state == ClusterState::Running && !self.is_cut_off(cluster, it)
         });
         usize::try_from(at_once).unwrap_or(usize::MAX).saturating_sub(under_way.count())
@@ -136,12 +139,12 @@ impl<'a> CampaignView<'a> {
 
     /// Returns when a wave's soak began, and how long it must last. A late cluster soaks as long as the others.
     pub(super) fn soak_period(&self, wave: usize) -> (u64, u64) {
-        let campaign = self.campaign;
+        let fleet_rollout = self.fleet_rollout;
         let soaking =
-            campaign.wave_members(wave).filter(|(_, it)| it.state == ClusterState::Soaking);
+            fleet_rollout.wave_members(wave).filter(|(_, it)| it.state == ClusterState::Soaking);
         let ended = soaking.filter_map(|(_, it)| it.ended_ms);
-        let soak_ms = campaign.planned_wave(wave).map_or(0, |planned| planned.soak_ms);
-        (ended.fold(campaign.stage_ms, u64::max), soak_ms)
+        let soak_ms = fleet_rollout.planned_wave(wave).map_or(0, |planned| planned.soak_ms);
+        (ended.fold(fleet_rollout.stage_ms, u64::max), soak_ms)
     }
 
     /// The reason that blocks every cluster of the fleet rollout.
@@ -153,7 +156,7 @@ impl<'a> CampaignView<'a> {
     pub(crate) fn blocker<'s>(
         &'s self,
         cluster: &ClusterId,
-        member: &'s CampaignMember,
+        member: &'s FleetRolloutMember,
     ) -> Option<Blocker<'s>> {
         if self.reachability(cluster) != Reachability::There {
             return Some(Blocker::Away);
@@ -165,16 +168,18 @@ impl<'a> CampaignView<'a> {
         if let Some(why) = self.global_blocker() {
             return Some(Blocker::All(why));
         }
-        match self.campaign.stage {
-            CampaignStage::Checking => return Some(Blocker::Checks),
-            CampaignStage::Wave { wave } | CampaignStage::Soaking { wave }
+        match self.fleet_rollout.stage {
+            FleetRolloutStage::Checking => return Some(Blocker::Checks),
+            FleetRolloutStage::Wave { wave } | FleetRolloutStage::Soaking { wave }
                 if wave < member.wave =>
             {
                 return Some(Blocker::Wave(wave));
             }
-            CampaignStage::Wave { .. } | CampaignStage::Soaking { .. } | CampaignStage::Over => {}
+            FleetRolloutStage::Wave { .. }
+            | FleetRolloutStage::Soaking { .. }
+            | FleetRolloutStage::Over => {}
         }
-        if !self.campaign.is_approved(member.wave) {
+        if !self.fleet_rollout.is_approved(member.wave) {
             return Some(Blocker::Approval);
         }
         if self.busy.contains(cluster) {
@@ -183,7 +188,7 @@ impl<'a> CampaignView<'a> {
         if let Some(partner) = self.busy_partner(cluster) {
             return Some(Blocker::Partner(partner));
         }
-        if ignores_windows(&self.campaign.terms) {
+        if ignores_windows(&self.fleet_rollout.terms) {
             return None;
         }
         let opens = next_opening(self.state, self.view, cluster, next_host_ms(member));
@@ -194,7 +199,7 @@ impl<'a> CampaignView<'a> {
     pub(super) fn describe(
         &self,
         cluster: &ClusterId,
-        member: &CampaignMember,
+        member: &FleetRolloutMember,
         hindrance: Blocker<'_>,
     ) -> Option<(Reason, Option<u64>)> {
         let name = cluster.as_str();
@@ -217,10 +222,10 @@ impl<'a> CampaignView<'a> {
             Blocker::All(why) => why.clone(),
             Blocker::Checks => to_come("every cluster is checked before the first wave begins"),
             Blocker::Wave(first) => {
-                to_come(&format!("wave `{}` comes before it", wave_name(self.campaign, first)))
+                to_come(&format!("wave `{}` comes before it", wave_name(self.fleet_rollout, first)))
             }
             Blocker::Approval => {
-                let wave = wave_name(self.campaign, member.wave);
+                let wave = wave_name(self.fleet_rollout, member.wave);
                 let text = format!("wave `{wave}` begins when a person has approved it");
                 Reason::new(Code::ApprovalMissing, wave, text, "`grayfin fleet approve`")
             }
@@ -245,7 +250,7 @@ fn ignores_windows(terms: &RolloutOptions) -> bool {
 }
 
 /// Returns how long a cluster's next host is predicted to take.
-fn next_host_ms(member: &CampaignMember) -> u64 {
+fn next_host_ms(member: &FleetRolloutMember) -> u64 {
     member.found.hosts_ms.first().copied().unwrap_or_default()
 }
 

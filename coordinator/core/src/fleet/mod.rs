@@ -22,11 +22,11 @@ use grayfin_types::{
     status_view::{CheckResult, PreflightOutcome},
 };
 
-use self::eligibility::{CampaignView, Reachability};
+use self::eligibility::{FleetRolloutView, Reachability};
 use crate::{
     gates::{Gate, GateInput, GatePhase, allows_start, unaccepted_down_nodes},
     state::{
-        Campaign, CampaignMember, CampaignStage, HostRun, State,
+        FleetRollout, FleetRolloutMember, FleetRolloutStage, HostRun, State,
         commands::Cmd,
         fleet::{CheckOutcome, FleetCmd},
     },
@@ -34,7 +34,7 @@ use crate::{
 };
 
 pub use eligibility::{Candidate, plan};
-pub use status::{campaign_status, fleet_overview};
+pub use status::{fleet_overview, fleet_rollout_status};
 
 /// Clusters by wave.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -172,17 +172,17 @@ pub struct PendingPlan {
 
 /// Computes the next decision. Only the leader calls it, after [`View::track_down_nodes`].
 pub fn decide(state: &State, view: &View, now_ms: u64) -> FleetDecision {
-    let Some(campaign) = state.fleet.active() else { return FleetDecision::default() };
-    let look = CampaignView::new(state, view, campaign, now_ms);
-    let id = || campaign.id.clone();
-    if campaign.against.is_none()
+    let Some(fleet_rollout) = state.fleet.active() else { return FleetDecision::default() };
+    let look = FleetRolloutView::new(state, view, fleet_rollout, now_ms);
+    let id = || fleet_rollout.id.clone();
+    if fleet_rollout.against.is_none()
         && let Some((cluster, reason)) = look.find_failed_node()
     {
-        let against = FleetCmd::Against { campaign: id(), cluster, reason };
+        let against = FleetCmd::Against { fleet_rollout: id(), cluster, reason };
         return FleetDecision { commands: vec![Cmd::Fleet(against)], wanted: Vec::new() };
     }
     if let Some(to) = look.next_stage() {
-        let advance = FleetCmd::Advance { campaign: id(), from: campaign.stage, to };
+        let advance = FleetCmd::Advance { fleet_rollout: id(), from: fleet_rollout.stage, to };
         return FleetDecision { commands: vec![Cmd::Fleet(advance)], wanted: Vec::new() };
     }
     FleetDecision { commands: Vec::new(), wanted: look.pending_plans() }
@@ -240,7 +240,8 @@ impl View {
     /// Tracks which nodes went down after their upgrade.
     pub fn track_down_nodes(&mut self, state: &State, now_ms: u64) {
         self.fleet.since_ms.get_or_insert(now_ms);
-        let members = state.fleet.active().into_iter().flat_map(|campaign| &campaign.members);
+        let members =
+            state.fleet.active().into_iter().flat_map(|fleet_rollout| &fleet_rollout.members);
         let down: BTreeMap<ClusterId, (NodeAlias, u64)> = members
             .filter_map(|(cluster, member)| {
                 let nodes = self.down_since_upgrade(state, cluster, member, now_ms);
@@ -266,7 +267,7 @@ impl View {
         &self,
         state: &State,
         cluster: &ClusterId,
-        member: &CampaignMember,
+        member: &FleetRolloutMember,
         now_ms: u64,
     ) -> Vec<NodeAlias> {
         if member.state == ClusterState::Soaking {
@@ -317,7 +318,7 @@ impl View {
     }
 }
 
-impl CampaignView<'_> {
+impl FleetRolloutView<'_> {
     /// Finds a node that was upgraded, and has gone down since.
     fn find_failed_node(&self) -> Option<(ClusterId, Reason)> {
         let gone = |cluster: &ClusterId, node: &NodeAlias| {
@@ -328,15 +329,18 @@ impl CampaignView<'_> {
             let said = ended.map(|it| format!("; {}", it.last_words)).unwrap_or_default();
             let text = format!(
                 "`{node}` was upgraded to {} and has gone down since{said}",
-                self.campaign.target
+                self.fleet_rollout.target
             );
             let remedy = format!("find out why (its log says more), and start `{node}`");
             (cluster.clone(), Reason::new(Code::NodeDown, node.as_str(), text, remedy))
         };
         // Another rollout of the cluster takes its nodes down on purpose.
         let again = |cluster: &ClusterId| {
-            let own =
-                self.campaign.members.get(cluster).is_some_and(CampaignMember::is_in_progress);
+            let own = self
+                .fleet_rollout
+                .members
+                .get(cluster)
+                .is_some_and(FleetRolloutMember::is_in_progress);
             self.busy.contains(cluster) && !own
         };
         let mut down = self.view.fleet.down.iter();
@@ -347,53 +351,53 @@ impl CampaignView<'_> {
     }
 
     /// The stage that the fleet rollout should advance to, if any.
-    fn next_stage(&self) -> Option<CampaignStage> {
-        let campaign = self.campaign;
-        if campaign.against.is_some() || campaign.paused {
+    fn next_stage(&self) -> Option<FleetRolloutStage> {
+        let fleet_rollout = self.fleet_rollout;
+        if fleet_rollout.against.is_some() || fleet_rollout.paused {
             return None;
         }
         let after = |wave: usize| {
             let next = wave.saturating_add(1);
-            if next < campaign.strategy.waves.len() {
-                return Some(CampaignStage::Wave { wave: next });
+            if next < fleet_rollout.strategy.waves.len() {
+                return Some(FleetRolloutStage::Wave { wave: next });
             }
-            let open = |(cluster, it): (&ClusterId, &CampaignMember)| {
+            let open = |(cluster, it): (&ClusterId, &FleetRolloutMember)| {
                 it.state == ClusterState::Waiting
                     || it.is_in_progress()
                     || it.state == ClusterState::Soaking && !self.has_soaked(cluster, it)
             };
-            (!campaign.members.iter().any(open)).then_some(CampaignStage::Over)
+            (!fleet_rollout.members.iter().any(open)).then_some(FleetRolloutStage::Over)
         };
-        let soaks = |it: &CampaignMember| it.state == ClusterState::Soaking;
-        match campaign.stage {
-            CampaignStage::Checking => {
-                self.are_all_checked().then_some(CampaignStage::Wave { wave: 0 })
+        let soaks = |it: &FleetRolloutMember| it.state == ClusterState::Soaking;
+        match fleet_rollout.stage {
+            FleetRolloutStage::Checking => {
+                self.are_all_checked().then_some(FleetRolloutStage::Wave { wave: 0 })
             }
-            CampaignStage::Wave { wave } if !self.is_wave_done(wave) => None,
-            CampaignStage::Wave { wave } => {
-                if campaign.wave_members(wave).any(|(_, member)| soaks(member)) {
-                    Some(CampaignStage::Soaking { wave })
+            FleetRolloutStage::Wave { wave } if !self.is_wave_done(wave) => None,
+            FleetRolloutStage::Wave { wave } => {
+                if fleet_rollout.wave_members(wave).any(|(_, member)| soaks(member)) {
+                    Some(FleetRolloutStage::Soaking { wave })
                 } else {
                     after(wave)
                 }
             }
-            CampaignStage::Soaking { wave } => {
+            FleetRolloutStage::Soaking { wave } => {
                 let (since_ms, soak_ms) = self.soak_period(wave);
                 let over = self.wall_ms() >= since_ms.saturating_add(soak_ms);
-                let watched = |it: &ClusterId| campaign.members.get(it).is_some_and(soaks);
+                let watched = |it: &ClusterId| fleet_rollout.members.get(it).is_some_and(soaks);
                 let well = !self.view.fleet.down.keys().any(watched) && self.is_wave_done(wave);
                 // Clusters of the last wave finish their soak, although others may still be offline.
-                let next = || after(wave).unwrap_or(CampaignStage::Wave { wave });
+                let next = || after(wave).unwrap_or(FleetRolloutStage::Wave { wave });
                 (over && well && self.is_reachability_known(wave)).then(next)
             }
-            CampaignStage::Over => None,
+            FleetRolloutStage::Over => None,
         }
     }
 
     /// Whether every reachable cluster was checked and has its package. Offline and skipped clusters are not waited
     /// for.
     fn are_all_checked(&self) -> bool {
-        self.campaign.members.iter().all(|(cluster, member)| {
+        self.fleet_rollout.members.iter().all(|(cluster, member)| {
             member.state != ClusterState::Waiting
                 || member.found.supplied
                 || self.reachability(cluster) == Reachability::Away
@@ -404,23 +408,24 @@ impl CampaignView<'_> {
     /// tolerance. No cluster is passed over before the wave is approved, or the next wave would begin without that
     /// approval.
     fn is_wave_done(&self, wave: usize) -> bool {
-        let passed_over = |cluster: &ClusterId, member: &CampaignMember| {
+        let passed_over = |cluster: &ClusterId, member: &FleetRolloutMember| {
             member.has_failed()
                 || member.state == ClusterState::Waiting
                     && self.reachability(cluster) == Reachability::Away
                 || self.is_cut_off(cluster, member)
         };
-        let is_approved = self.campaign.is_approved(wave);
-        let done = |(cluster, member): (&ClusterId, &CampaignMember)| {
+        let is_approved = self.fleet_rollout.is_approved(wave);
+        let done = |(cluster, member): (&ClusterId, &FleetRolloutMember)| {
             member.is_settled() || is_approved && passed_over(cluster, member)
         };
-        (0..=wave).all(|wave| !self.campaign.has_too_many_failures(wave))
-            && self.campaign.wave_members(wave).all(done)
+        (0..=wave).all(|wave| !self.fleet_rollout.has_too_many_failures(wave))
+            && self.fleet_rollout.wave_members(wave).all(done)
     }
 
     /// Whether a cluster that was upgraded after its wave was over has soaked as long as the rest of the wave.
-    fn has_soaked(&self, cluster: &ClusterId, member: &CampaignMember) -> bool {
-        let soak_ms = self.campaign.planned_wave(member.wave).map_or(0, |planned| planned.soak_ms);
+    fn has_soaked(&self, cluster: &ClusterId, member: &FleetRolloutMember) -> bool {
+        let soak_ms =
+            self.fleet_rollout.planned_wave(member.wave).map_or(0, |planned| planned.soak_ms);
         let until_ms = member.ended_ms.unwrap_or_default().saturating_add(soak_ms);
         self.wall_ms() >= until_ms
             && !self.view.fleet.down.contains_key(cluster)
@@ -429,24 +434,26 @@ impl CampaignView<'_> {
 
     /// A coordinator that has just become the leader does not know yet whether the soaking clusters are healthy.
     fn is_reachability_known(&self, wave: usize) -> bool {
-        let soaking = |it: &CampaignMember| it.state == ClusterState::Soaking;
-        let mut clusters = self.campaign.wave_members(wave).filter(|(_, member)| soaking(member));
+        let soaking = |it: &FleetRolloutMember| it.state == ClusterState::Soaking;
+        let mut clusters =
+            self.fleet_rollout.wave_members(wave).filter(|(_, member)| soaking(member));
         clusters.all(|(cluster, _)| self.reachability(cluster) != Reachability::Unsure)
     }
 
     /// Lists the clusters to be planned now.
     fn pending_plans(&self) -> Vec<PendingPlan> {
-        let campaign = self.campaign;
-        let waiting = campaign.members.iter().filter(|(_, it)| it.state == ClusterState::Waiting);
-        let mut waiting: Vec<(&ClusterId, &CampaignMember)> = waiting.collect();
+        let fleet_rollout = self.fleet_rollout;
+        let waiting =
+            fleet_rollout.members.iter().filter(|(_, it)| it.state == ClusterState::Waiting);
+        let mut waiting: Vec<(&ClusterId, &FleetRolloutMember)> = waiting.collect();
         // Within a wave, clusters that are refused repeatedly must not starve the others.
         waiting.sort_by_key(|(cluster, member)| (member.wave, member.again_ms, *cluster));
-        let waves = 0..campaign.strategy.waves.len();
+        let waves = 0..fleet_rollout.strategy.waves.len();
         let mut room: Vec<usize> = waves.map(|wave| self.free_slots(wave)).collect();
         let mut chosen: BTreeSet<&ClusterId> = BTreeSet::new();
         let mut wanted = Vec::new();
         for (cluster, member) in waiting {
-            let start = campaign.stage != CampaignStage::Checking && !member.found.blocked;
+            let start = fleet_rollout.stage != FleetRolloutStage::Checking && !member.found.blocked;
             if start {
                 let left = room.get_mut(member.wave).filter(|left| **left > 0);
                 let partner = || self.state.fleet.partners(cluster).any(|it| chosen.contains(it));
@@ -459,7 +466,8 @@ impl CampaignView<'_> {
             } else if !self.is_check_due(cluster, member) {
                 continue;
             }
-            let request = campaign.terms.plan_request(cluster, &campaign.target, &campaign.by);
+            let request =
+                fleet_rollout.terms.plan_request(cluster, &fleet_rollout.target, &fleet_rollout.by);
             wanted.push(PendingPlan { request, start });
         }
         wanted
@@ -467,31 +475,36 @@ impl CampaignView<'_> {
 
     /// Before the first wave every cluster is checked. Later only those that an operator had to fix are: a cluster that
     /// blocks all others must be able to clear.
-    fn is_check_due(&self, cluster: &ClusterId, member: &CampaignMember) -> bool {
-        let unknown = self.campaign.stage == CampaignStage::Checking && !member.found.supplied;
+    fn is_check_due(&self, cluster: &ClusterId, member: &FleetRolloutMember) -> bool {
+        let unknown =
+            self.fleet_rollout.stage == FleetRolloutStage::Checking && !member.found.supplied;
         (unknown || member.found.blocked)
             && self.wall_ms() >= member.again_ms
-            && !self.campaign.paused
+            && !self.fleet_rollout.paused
             && self.reachability(cluster) == Reachability::There
     }
 }
 
 /// Checks, from the state alone, that a fleet rollout still allows a cluster's rollout to start.
-fn ensure_can_start(campaign: &Campaign, state: &State, cluster: &ClusterId) -> Result<(), String> {
-    let Some(member) = campaign.members.get(cluster) else {
+fn ensure_can_start(
+    fleet_rollout: &FleetRollout,
+    state: &State,
+    cluster: &ClusterId,
+) -> Result<(), String> {
+    let Some(member) = fleet_rollout.members.get(cluster) else {
         return Err(format!("`{cluster}` is not part of the fleet rollout"));
     };
     // Conditions that need a view were checked earlier; an empty view passes them all.
     let view = View::default();
-    let look = CampaignView::new(state, &view, campaign, 0);
-    let open = matches!(campaign.stage, CampaignStage::Wave { wave } | CampaignStage::Soaking { wave } if member.wave <= wave);
+    let look = FleetRolloutView::new(state, &view, fleet_rollout, 0);
+    let open = matches!(fleet_rollout.stage, FleetRolloutStage::Wave { wave } | FleetRolloutStage::Soaking { wave } if member.wave <= wave);
     if member.state != ClusterState::Waiting {
         return Err("the cluster does not wait any more".to_owned());
     }
     if let Some(why) = look.global_blocker() {
         return Err(why.evidence.clone());
     }
-    if !open || !campaign.is_approved(member.wave) || look.free_slots(member.wave) == 0 {
+    if !open || !fleet_rollout.is_approved(member.wave) || look.free_slots(member.wave) == 0 {
         return Err("its turn in the fleet rollout is not now".to_owned());
     }
     Ok(())

@@ -3,8 +3,8 @@
 use grayfin_types::{
     ClusterId, Code,
     fleet::{
-        CampaignState, CampaignStatus, ClusterLine, ClusterState, ClusterStatus, FleetOverview,
-        WaveState, WaveStatus, WindowStatus,
+        ClusterLine, ClusterState, ClusterStatus, FleetOverview, FleetRolloutState,
+        FleetRolloutStatus, WaveState, WaveStatus, WindowStatus,
     },
     reason::{Reason, Responsible},
     rollout::HostPhase,
@@ -12,8 +12,8 @@ use grayfin_types::{
 };
 
 use crate::{
-    fleet::eligibility::{CampaignView, Reachability, ScheduleForecast},
-    state::{Campaign, CampaignMember, CampaignStage, State},
+    fleet::eligibility::{FleetRolloutView, Reachability, ScheduleForecast},
+    state::{FleetRollout, FleetRolloutMember, FleetRolloutStage, State},
     view::View,
     windows::{self, closed_reason, wave_name},
 };
@@ -59,63 +59,63 @@ pub fn fleet_overview(state: &State, view: &View) -> FleetOverview {
     }
 }
 
-pub fn campaign_status(
+pub fn fleet_rollout_status(
     state: &State,
     view: &View,
-    campaign: &Campaign,
+    fleet_rollout: &FleetRollout,
     now_ms: u64,
-) -> CampaignStatus {
-    let look = CampaignView::new(state, view, campaign, now_ms);
-    let count = campaign.strategy.waves.len();
+) -> FleetRolloutStatus {
+    let look = FleetRolloutView::new(state, view, fleet_rollout, now_ms);
+    let count = fleet_rollout.strategy.waves.len();
     let waves: Vec<WaveStatus> = (0..count).map(|wave| look.wave_status(wave)).collect();
     let stands = look.stall_reason();
-    CampaignStatus {
-        id: campaign.id.clone(),
-        target: campaign.target.clone(),
-        strategy: campaign.strategy_name.clone(),
-        by: campaign.by.clone(),
-        started_ms: campaign.started_ms,
-        ended_ms: campaign.ended_ms,
+    FleetRolloutStatus {
+        id: fleet_rollout.id.clone(),
+        target: fleet_rollout.target.clone(),
+        strategy: fleet_rollout.strategy_name.clone(),
+        by: fleet_rollout.by.clone(),
+        started_ms: fleet_rollout.started_ms,
+        ended_ms: fleet_rollout.ended_ms,
         at_ms: view.fleet.wall_ms,
-        state: campaign.state(),
+        state: fleet_rollout.state(),
         code: stands.as_ref().map(|why| why.code),
         who: stands.as_ref().map(|why| why.code.responsible()),
         remedy: stands.as_ref().map(|why| why.remedy.clone()).unwrap_or_default(),
         text: stands.map_or_else(|| look.headline(), |why| why.evidence),
         ends_ms: look.predicted_end_ms(),
         waves,
-        acts: campaign.acts.clone(),
+        acts: fleet_rollout.acts.clone(),
     }
 }
 
-impl CampaignView<'_> {
+impl FleetRolloutView<'_> {
     /// What an operator has to do before the fleet rollout can continue.
     fn stall_reason(&self) -> Option<Reason> {
-        let campaign = self.campaign;
-        if campaign.ended_ms.is_some() {
+        let fleet_rollout = self.fleet_rollout;
+        if fleet_rollout.ended_ms.is_some() {
             return None;
         }
         if let Some(why) = self.global_blocker() {
             return Some(why.clone());
         }
-        if campaign.stage == CampaignStage::Checking {
+        if fleet_rollout.stage == FleetRolloutStage::Checking {
             return self.missing_package_reason();
         }
-        let name = wave_name(campaign, campaign.wave_awaiting_approval()?);
+        let name = wave_name(fleet_rollout, fleet_rollout.wave_awaiting_approval()?);
         let text = format!("wave `{name}` waits for a person's approval");
         Some(Reason::new(Code::ApprovalMissing, name, text, "`grayfin fleet approve`"))
     }
 
     /// Names a cluster that delays the first wave because its package cannot be supplied automatically.
     fn missing_package_reason(&self) -> Option<Reason> {
-        let waits = |(cluster, member): &(&ClusterId, &CampaignMember)| {
+        let waits = |(cluster, member): &(&ClusterId, &FleetRolloutMember)| {
             let (state, found) = (member.state, &member.found);
             state == ClusterState::Waiting
                 && found.blocked
                 && !found.supplied
                 && self.reachability(cluster) != Reachability::Away
         };
-        let (cluster, member) = self.campaign.members.iter().find(waits)?;
+        let (cluster, member) = self.fleet_rollout.members.iter().find(waits)?;
         let why = member.found.reason.as_ref()?;
         let text = format!("the first wave waits for {cluster}: {}", why.evidence);
         let remedy = format!("{}; or `grayfin fleet skip {cluster}` leaves it out", why.remedy);
@@ -124,50 +124,50 @@ impl CampaignView<'_> {
 
     /// One line on the current activity.
     fn headline(&self) -> String {
-        let campaign = self.campaign;
-        let all = || campaign.members.values();
+        let fleet_rollout = self.fleet_rollout;
+        let all = || fleet_rollout.members.values();
         let many = |state| all().filter(|it| it.state == state).count();
         let watched = many(ClusterState::Soaking);
         let done = many(ClusterState::Succeeded).saturating_add(watched);
         let of = pluralize(all().count(), "cluster");
-        match (campaign.state(), campaign.stage) {
-            (CampaignState::Succeeded, _) => format!("done: {of} on {}", campaign.target),
-            (CampaignState::Incomplete, _) => {
+        match (fleet_rollout.state(), fleet_rollout.stage) {
+            (FleetRolloutState::Succeeded, _) => format!("done: {of} on {}", fleet_rollout.target),
+            (FleetRolloutState::Incomplete, _) => {
                 format!(
                     "ended: {done} of {of} on {}, the others were left out or failed",
-                    campaign.target
+                    fleet_rollout.target
                 )
             }
-            (CampaignState::Stopped, _) => {
+            (FleetRolloutState::Stopped, _) => {
                 format!(
                     "stopped: {done} of {of} on {}; rollouts that had begun are paused",
-                    campaign.target
+                    fleet_rollout.target
                 )
             }
-            (_, CampaignStage::Checking) => {
+            (_, FleetRolloutStage::Checking) => {
                 let checked = all().filter(|it| it.found.supplied).count();
                 format!("every cluster is checked before the first wave: {checked} of {of}")
             }
-            (_, CampaignStage::Soaking { wave }) => {
+            (_, FleetRolloutStage::Soaking { wave }) => {
                 let (since_ms, soak_ms) = self.soak_period(wave);
                 let passed_ms = self.wall_ms().saturating_sub(since_ms);
-                let name = wave_name(campaign, wave);
+                let name = wave_name(fleet_rollout, wave);
                 let passed = format_time_progress(passed_ms, soak_ms);
                 format!("wave `{name}` is done and watched: {passed}{}", self.node_down_suffix())
             }
-            (_, CampaignStage::Wave { .. }) if watched > 0 && done == all().count() => {
+            (_, FleetRolloutStage::Wave { .. }) if watched > 0 && done == all().count() => {
                 let down = self.node_down_suffix();
-                format!("{of} on {}; {watched} still watched{down}", campaign.target)
+                format!("{of} on {}; {watched} still watched{down}", fleet_rollout.target)
             }
-            (_, CampaignStage::Wave { wave }) => {
-                let name = wave_name(campaign, wave);
+            (_, FleetRolloutStage::Wave { wave }) => {
+                let name = wave_name(fleet_rollout, wave);
                 let under_way = many(ClusterState::Running);
                 format!(
                     "wave `{name}`: {under_way} under way; {done} of {of} on {}",
-                    campaign.target
+                    fleet_rollout.target
                 )
             }
-            (_, CampaignStage::Over) => "ended".to_owned(),
+            (_, FleetRolloutStage::Over) => "ended".to_owned(),
         }
     }
 
@@ -179,23 +179,25 @@ impl CampaignView<'_> {
     }
 
     fn predicted_end_ms(&self) -> Option<u64> {
-        if self.campaign.ended_ms.is_some() || self.global_blocker().is_some() {
+        if self.fleet_rollout.ended_ms.is_some() || self.global_blocker().is_some() {
             return None;
         }
-        let left = self.campaign.members.iter().filter(|(_, it)| !it.is_settled());
+        let left = self.fleet_rollout.members.iter().filter(|(_, it)| !it.is_settled());
         let left = left.map(|(cluster, member)| {
             let hosts_ms = &member.found.hosts_ms;
             let done = self.host_counts(member).0.min(hosts_ms.len());
             (cluster, member.wave, hosts_ms.get(done..).unwrap_or_default())
         });
-        let soaked_ms = match self.campaign.stage {
-            CampaignStage::Soaking { wave } => {
+        let soaked_ms = match self.fleet_rollout.stage {
+            FleetRolloutStage::Soaking { wave } => {
                 let (since_ms, soak_ms) = self.soak_period(wave);
                 since_ms.saturating_add(soak_ms)
             }
-            CampaignStage::Checking | CampaignStage::Wave { .. } | CampaignStage::Over => 0,
+            FleetRolloutStage::Checking
+            | FleetRolloutStage::Wave { .. }
+            | FleetRolloutStage::Over => 0,
         };
-        let Campaign { strategy, terms, .. } = self.campaign;
+        let FleetRollout { strategy, terms, .. } = self.fleet_rollout;
         let from_ms = self.wall_ms().max(soaked_ms);
         let outlook =
             ScheduleForecast::new(self.state, self.view, (strategy, terms), left, from_ms);
@@ -204,7 +206,7 @@ impl CampaignView<'_> {
     }
 
     /// Returns how many hosts run the target, and how many there are.
-    fn host_counts(&self, member: &CampaignMember) -> (usize, usize) {
+    fn host_counts(&self, member: &FleetRolloutMember) -> (usize, usize) {
         let rollout = member.rollout.as_ref().and_then(|id| self.state.rollouts.get(id));
         match rollout {
             Some(rollout) => {
@@ -222,48 +224,51 @@ impl CampaignView<'_> {
     }
 
     fn wave_status(&self, wave: usize) -> WaveStatus {
-        let campaign = self.campaign;
+        let fleet_rollout = self.fleet_rollout;
         let next = if self.free_slots(wave) > 0 {
             "its turn is next"
         } else {
             "others of its wave come first"
         };
-        let clusters: Vec<ClusterStatus> = campaign
+        let clusters: Vec<ClusterStatus> = fleet_rollout
             .wave_members(wave)
             .map(|(cluster, it)| self.cluster_status(cluster, it, next))
             .collect();
-        let done = campaign.wave_members(wave).filter(|(_, it)| it.is_settled()).count();
-        let state = match campaign.stage {
-            CampaignStage::Checking => WaveState::ToCome,
-            CampaignStage::Wave { wave: now } if now == wave && !campaign.is_approved(wave) => {
+        let done = fleet_rollout.wave_members(wave).filter(|(_, it)| it.is_settled()).count();
+        let state = match fleet_rollout.stage {
+            FleetRolloutStage::Checking => WaveState::ToCome,
+            FleetRolloutStage::Wave { wave: now }
+                if now == wave && !fleet_rollout.is_approved(wave) =>
+            {
                 WaveState::Approval
             }
-            CampaignStage::Wave { wave: now } if now == wave => WaveState::Running,
-            CampaignStage::Soaking { wave: now } if now == wave => WaveState::Soaking,
-            CampaignStage::Wave { wave: now } | CampaignStage::Soaking { wave: now }
+            FleetRolloutStage::Wave { wave: now } if now == wave => WaveState::Running,
+            FleetRolloutStage::Soaking { wave: now } if now == wave => WaveState::Soaking,
+            FleetRolloutStage::Wave { wave: now } | FleetRolloutStage::Soaking { wave: now }
                 if now < wave =>
             {
                 WaveState::ToCome
             }
-            CampaignStage::Wave { .. } | CampaignStage::Soaking { .. } | CampaignStage::Over => {
-                WaveState::Over
-            }
+            FleetRolloutStage::Wave { .. }
+            | FleetRolloutStage::Soaking { .. }
+            | FleetRolloutStage::Over => WaveState::Over,
         };
         let text = format!("{done} of {} done", pluralize(clusters.len(), "cluster"));
-        WaveStatus { name: wave_name(campaign, wave), state, text, clusters }
+        WaveStatus { name: wave_name(fleet_rollout, wave), state, text, clusters }
     }
 
     /// `next` is the text for a cluster that only waits for others of its wave.
     fn cluster_status(
         &self,
         cluster: &ClusterId,
-        member: &CampaignMember,
+        member: &FleetRolloutMember,
         next: &str,
     ) -> ClusterStatus {
         let (hosts_done, hosts) = self.host_counts(member);
-        let target = &self.campaign.target;
+        let target = &self.fleet_rollout.target;
         let progress = || format!("{hosts_done} of {} on {target}", pluralize(hosts, "host"));
-        let waiting = member.state == ClusterState::Waiting && self.campaign.ended_ms.is_none();
+        let waiting =
+            member.state == ClusterState::Waiting && self.fleet_rollout.ended_ms.is_none();
         let hindrance = if waiting { self.blocker(cluster, member) } else { None };
         let hindrance = hindrance.and_then(|it| self.describe(cluster, member, it));
         let until_ms = hindrance.as_ref().and_then(|(_, until_ms)| *until_ms);
@@ -281,7 +286,7 @@ impl CampaignView<'_> {
         // An abort leaves no other reason.
         let aborted = || {
             let text = format!("its rollout was aborted; {}", progress());
-            let remedy = if self.campaign.ended_ms.is_some() {
+            let remedy = if self.fleet_rollout.ended_ms.is_some() {
                 format!("`grayfin rollout start {cluster} --to {target}`")
             } else {
                 format!("`grayfin fleet retry {cluster}`, or `grayfin fleet skip {cluster}`")

@@ -119,7 +119,7 @@ fn colocated_cluster_findings(cluster: &ClusterId, input: &GateInput<'_>) -> Vec
     let mut overrides = input.overrides.to_vec();
     overrides.retain(|it| it.gate != Gate::NodesUp.name());
     // These concern the lock, which covers all of the host's clusters.
-    let of_the_lock = [Gate::LocksClosed, Gate::Campaign];
+    let of_the_lock = [Gate::LocksClosed, Gate::FleetRollout];
     let gates = Gate::for_phase(input.moment)
         .filter(|gate| !gate.spec().for_upgrades && !of_the_lock.contains(gate));
     let mut findings =
@@ -473,8 +473,8 @@ gates! {
     Window: "a maintenance window is open"
         => row("window", "S9", &[Grant, FirstPermit], start_options::window).overridable(),
     /// The fleet rollout that this rollout belongs to may continue.
-    Campaign: "no paused fleet rollout stops it"
-        => row("campaign", "S9", &[Grant, FirstPermit], start_options::campaign),
+    FleetRollout: "no paused fleet rollout stops it"
+        => row("campaign", "S9", &[Grant, FirstPermit], start_options::fleet_rollout),
     /// The canary writes, and not on the host that is to go down.
     Canary: "the canary can write"
         => row("canary", "S11", &[Start, Grant], start_options::canary).overridable().for_upgrades(),

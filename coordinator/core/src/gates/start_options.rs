@@ -449,6 +449,6 @@ fn partner_lock_conflict(
 }
 
 /// The fleet rollout that this rollout belongs to may continue.
-pub(super) fn campaign(input: &GateInput<'_>) -> GateResult {
+pub(super) fn fleet_rollout(input: &GateInput<'_>) -> GateResult {
     pass_unless(input.rollout.and_then(|rollout| hold_reason(input.state, rollout)))
 }

@@ -6,9 +6,9 @@ use std::{
 };
 
 use grayfin_types::{
-    CampaignId, ClusterId, DdbVersion, RolloutId,
+    ClusterId, DdbVersion, FleetRolloutId, RolloutId,
     fleet::{
-        ActionRecord, CampaignState, ClusterState, FleetConfig, RolloutOptions, Strategy, Wave,
+        ActionRecord, ClusterState, FleetConfig, FleetRolloutState, RolloutOptions, Strategy, Wave,
     },
     reason::Reason,
     windows::{CalendarFacts, Freeze, Selector},
@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use crate::state::{SharedMap, rollout::RolloutStart};
 
 /// How many finished fleet rollouts are retained.
-pub const CAMPAIGNS_KEPT: usize = 20;
+pub const FLEET_ROLLOUTS_KEPT: usize = 20;
 
 /// The maximum number of freezes at a time; a year has a handful.
 pub const FREEZES_MAX: usize = 100;
@@ -46,7 +46,8 @@ pub struct Fleet {
     pub calendars: SharedMap<ClusterId, MarketCalendar>,
     /// Fleet rollouts by id; at most one is unfinished.
     #[serde(default, skip_serializing_if = "SharedMap::is_empty")]
-    pub campaigns: SharedMap<CampaignId, Campaign>,
+    #[serde(rename = "campaigns")]
+    pub fleet_rollouts: SharedMap<FleetRolloutId, FleetRollout>,
 }
 
 /// The fleet's configuration, and who applied it.
@@ -85,7 +86,7 @@ impl MarketCalendar {
 /// How far a fleet rollout is: checking, in a wave, soaking after one, or over.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "stage")]
-pub enum CampaignStage {
+pub enum FleetRolloutStage {
     /// Every cluster is checked, and packages are being distributed.
     Checking,
     /// Clusters up to this wave may be upgraded.
@@ -104,8 +105,8 @@ pub enum CampaignStage {
 
 /// A fleet rollout: one upgrade across many clusters.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Campaign {
-    pub id: CampaignId,
+pub struct FleetRollout {
+    pub id: FleetRolloutId,
     pub target: DdbVersion,
     /// The strategy's name; empty for the default.
     pub strategy_name: String,
@@ -121,7 +122,7 @@ pub struct Campaign {
     /// When it ended.
     pub ended_ms: Option<u64>,
     /// The current stage.
-    pub stage: CampaignStage,
+    pub stage: FleetRolloutStage,
     /// When that stage began.
     pub stage_ms: u64,
     /// An operator paused it.
@@ -136,7 +137,7 @@ pub struct Campaign {
     /// Waves that were approved.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub approved: BTreeSet<usize>,
-    pub members: BTreeMap<ClusterId, CampaignMember>,
+    pub members: BTreeMap<ClusterId, FleetRolloutMember>,
     /// What operators did, oldest first.
     pub acts: Vec<ActionRecord>,
 }
@@ -152,7 +153,7 @@ pub struct VersionFailure {
 
 /// One cluster's state within a fleet rollout.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CampaignMember {
+pub struct FleetRolloutMember {
     /// The number of its wave; the first is 0.
     pub wave: usize,
     /// The cluster's state.
@@ -180,7 +181,7 @@ pub struct CampaignMember {
     pub skipped: Option<String>,
 }
 
-impl CampaignMember {
+impl FleetRolloutMember {
     /// Creates a member that is waiting for its upgrade.
     pub(crate) fn new(wave: usize) -> Self {
         Self {
@@ -227,12 +228,14 @@ impl Fleet {
     }
 
     /// Returns the unfinished fleet rollout.
-    pub fn active(&self) -> Option<&Campaign> {
-        self.campaigns.values().find(|campaign| campaign.ended_ms.is_none())
+    pub fn active(&self) -> Option<&FleetRollout> {
+        self.fleet_rollouts.values().find(|fleet_rollout| fleet_rollout.ended_ms.is_none())
     }
 
-    pub fn newest(&self) -> Option<&Campaign> {
-        self.campaigns.values().max_by_key(|campaign| (campaign.started_ms, &campaign.id))
+    pub fn newest(&self) -> Option<&FleetRollout> {
+        self.fleet_rollouts
+            .values()
+            .max_by_key(|fleet_rollout| (fleet_rollout.started_ms, &fleet_rollout.id))
     }
 
     /// Returns the labels of a cluster.
@@ -300,13 +303,13 @@ impl Fleet {
     }
 }
 
-impl Campaign {
+impl FleetRollout {
     /// Returns the number of the wave in progress, or of the last one.
     pub fn wave(&self) -> Option<usize> {
         match self.stage {
-            CampaignStage::Checking => None,
-            CampaignStage::Wave { wave } | CampaignStage::Soaking { wave } => Some(wave),
-            CampaignStage::Over => Some(self.strategy.waves.len().saturating_sub(1)),
+            FleetRolloutStage::Checking => None,
+            FleetRolloutStage::Wave { wave } | FleetRolloutStage::Soaking { wave } => Some(wave),
+            FleetRolloutStage::Over => Some(self.strategy.waves.len().saturating_sub(1)),
         }
     }
 
@@ -315,7 +318,10 @@ impl Campaign {
     }
 
     /// Returns the clusters of a wave.
-    pub fn wave_members(&self, wave: usize) -> impl Iterator<Item = (&ClusterId, &CampaignMember)> {
+    pub fn wave_members(
+        &self,
+        wave: usize,
+    ) -> impl Iterator<Item = (&ClusterId, &FleetRolloutMember)> {
         self.members.iter().filter(move |(_, member)| member.wave == wave)
     }
 
@@ -336,32 +342,32 @@ impl Campaign {
     /// can be retried.
     pub(crate) fn wave_awaiting_approval(&self) -> Option<usize> {
         let waits =
-            |(_, member): (&ClusterId, &CampaignMember)| member.state == ClusterState::Waiting;
+            |(_, member): (&ClusterId, &FleetRolloutMember)| member.state == ClusterState::Waiting;
         let is_meant =
             |wave: &usize| !self.is_approved(*wave) && self.wave_members(*wave).any(waits);
         (0..=self.wave()?).find(is_meant)
     }
 
     /// Derives the overall state.
-    pub fn state(&self) -> CampaignState {
+    pub fn state(&self) -> FleetRolloutState {
         let all = || self.members.values().all(|it| it.state == ClusterState::Succeeded);
         if self.stopped {
-            CampaignState::Stopped
+            FleetRolloutState::Stopped
         } else if self.ended_ms.is_some() {
-            if all() { CampaignState::Succeeded } else { CampaignState::Incomplete }
+            if all() { FleetRolloutState::Succeeded } else { FleetRolloutState::Incomplete }
         } else if self.against.is_some() {
-            CampaignState::Halted
+            FleetRolloutState::Halted
         } else if self.paused {
-            CampaignState::Paused
-        } else if self.stage == CampaignStage::Checking {
-            CampaignState::Checking
+            FleetRolloutState::Paused
+        } else if self.stage == FleetRolloutStage::Checking {
+            FleetRolloutState::Checking
         } else if self
             .wave()
             .is_some_and(|now| (0..=now).any(|wave| self.has_too_many_failures(wave)))
         {
-            CampaignState::Halted
+            FleetRolloutState::Halted
         } else {
-            CampaignState::Running
+            FleetRolloutState::Running
         }
     }
 }
@@ -374,21 +380,24 @@ pub enum FleetCmd {
     Wish(FleetChangeRequest),
     /// A cluster was checked, and no rollout was started.
     Checked {
-        campaign: CampaignId,
+        #[serde(rename = "campaign")]
+        fleet_rollout: FleetRolloutId,
         cluster: ClusterId,
         /// The result of the check.
         found: CheckOutcome,
     },
     /// A cluster is next: its rollout is to start.
     Begin {
-        campaign: CampaignId,
+        #[serde(rename = "campaign")]
+        fleet_rollout: FleetRolloutId,
         start: Box<RolloutStart>,
         /// Predicted times of its hosts, in milliseconds.
         hosts_ms: Vec<u64>,
     },
     /// Something was observed on an upgraded host that counts against the new version.
     Against {
-        campaign: CampaignId,
+        #[serde(rename = "campaign")]
+        fleet_rollout: FleetRolloutId,
         /// The cluster of that host.
         cluster: ClusterId,
         /// What was seen.
@@ -396,11 +405,12 @@ pub enum FleetCmd {
     },
     /// A fleet rollout advances to another stage.
     Advance {
-        campaign: CampaignId,
+        #[serde(rename = "campaign")]
+        fleet_rollout: FleetRolloutId,
         /// The previous stage.
-        from: CampaignStage,
+        from: FleetRolloutStage,
         /// The new stage.
-        to: CampaignStage,
+        to: FleetRolloutStage,
     },
     /// A cluster's DolphinDB was queried for its market's calendar.
     Calendar(CalendarFacts),
@@ -464,21 +474,23 @@ pub enum FleetAction {
         id: u64,
     },
     /// A fleet rollout starts.
-    Launch(Box<CampaignSpec>),
+    Launch(Box<FleetRolloutSpec>),
     /// An action on a fleet rollout.
     Steer {
         /// Its id; `None` for the unfinished one.
-        campaign: Option<CampaignId>,
+        #[serde(rename = "campaign")]
+        fleet_rollout: Option<FleetRolloutId>,
         /// The action.
-        steer: CampaignAction,
+        steer: FleetRolloutAction,
     },
 }
 
 /// The parameters of a new fleet rollout.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CampaignSpec {
+pub struct FleetRolloutSpec {
     /// The id of the new fleet rollout.
-    pub campaign: CampaignId,
+    #[serde(rename = "campaign")]
+    pub fleet_rollout: FleetRolloutId,
     pub target: DdbVersion,
     /// The strategy's name; empty for the default.
     pub strategy: String,
@@ -489,7 +501,7 @@ pub struct CampaignSpec {
 /// An operator's action on a running fleet rollout.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum CampaignAction {
+pub enum FleetRolloutAction {
     /// No host of any cluster begins.
     Pause,
     /// The fleet rollout resumes, even after a failure that counts against the new version.
@@ -504,7 +516,7 @@ pub enum CampaignAction {
     Stop,
 }
 
-impl CampaignAction {
+impl FleetRolloutAction {
     /// Describes the action for the audit trail.
     pub fn describe(&self) -> String {
         match self {

@@ -26,8 +26,8 @@ use self::commands::Response;
 
 pub use self::shared_map::SharedMap;
 pub use fleet::{
-    AppliedSettings, CAMPAIGNS_KEPT, Campaign, CampaignMember, CampaignStage, FREEZES_MAX, Fleet,
-    MarketCalendar, VersionFailure,
+    AppliedSettings, FLEET_ROLLOUTS_KEPT, FREEZES_MAX, Fleet, FleetRollout, FleetRolloutMember,
+    FleetRolloutStage, MarketCalendar, VersionFailure,
 };
 pub use host_agents::{
     DeadHostRecord, Enrolment, Hosts, OrderBody, OrderEntry, OrderKind, Outbox, Readmission,

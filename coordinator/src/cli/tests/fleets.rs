@@ -3,8 +3,8 @@
 use grayfin_types::{
     Code,
     fleet::{
-        ActionRecord, CampaignState, CampaignStatus, ClusterPlan, ClusterState, ClusterStatus,
-        FleetPlan, Readiness, WavePlan, WaveState, WaveStatus,
+        ActionRecord, ClusterPlan, ClusterState, ClusterStatus, FleetPlan, FleetRolloutState,
+        FleetRolloutStatus, Readiness, WavePlan, WaveState, WaveStatus,
     },
     reason::Responsible,
 };
@@ -19,7 +19,7 @@ fn frame(width: usize) -> FleetLayout {
     FleetLayout { width, rows_each: ROWS_EACH, later_ms: 0, zone: TimeZone::UTC }
 }
 
-fn drawn(status: &CampaignStatus, width: usize) -> String {
+fn drawn(status: &FleetRolloutStatus, width: usize) -> String {
     render_status(status, &frame(width)).render(false)
 }
 
@@ -51,7 +51,7 @@ fn wave(name: &str, state: WaveState, text: &str, clusters: Vec<ClusterStatus>) 
 }
 
 /// The second of three clusters waits for its window.
-pub(crate) fn fleet() -> CampaignStatus {
+pub(crate) fn fleet() -> FleetRolloutStatus {
     let first = ClusterStatus {
         started_ms: Some(START_MS + MINUTE_MS),
         ended_ms: Some(START_MS + 14 * MINUTE_MS),
@@ -65,7 +65,7 @@ pub(crate) fn fleet() -> CampaignStatus {
         cluster("risk", ClusterState::Waiting, waits),
     );
     let third = cluster("research", ClusterState::Waiting, "others of its wave come first");
-    CampaignStatus {
+    FleetRolloutStatus {
         id: "7a01".parse().unwrap(),
         target: "2.00.8.12".parse().unwrap(),
         strategy: String::new(),
@@ -73,7 +73,7 @@ pub(crate) fn fleet() -> CampaignStatus {
         started_ms: START_MS,
         ended_ms: None,
         at_ms: START_MS + 20 * MINUTE_MS,
-        state: CampaignState::Running,
+        state: FleetRolloutState::Running,
         text: "wave `others`: 0 under way; 1 of 3 clusters on 2.00.8.12".to_owned(),
         code: None,
         who: None,
@@ -103,7 +103,7 @@ pub(crate) fn fleet() -> CampaignStatus {
 }
 
 /// The new version does not join in the first wave.
-pub(crate) fn halted() -> CampaignStatus {
+pub(crate) fn halted() -> FleetRolloutStatus {
     let fix = "fix the cause, then `grayfin rollout retry 4f1c`";
     let text = "`node43` has ended after its start: <ERROR> :The license has expired.";
     let halted = stands(
@@ -114,15 +114,15 @@ pub(crate) fn halted() -> CampaignStatus {
     let held = format!("trade speaks against 2.00.8.12: {text}");
     let others = ["risk", "research"].map(|name| {
         stands(
-            (Code::CampaignHeld, Responsible::You),
+            (Code::FleetRolloutHeld, Responsible::You),
             "x",
             cluster(name, ClusterState::Waiting, &held),
         )
     });
-    CampaignStatus {
-        state: CampaignState::Halted,
+    FleetRolloutStatus {
+        state: FleetRolloutState::Halted,
         text: held,
-        code: Some(Code::CampaignHeld),
+        code: Some(Code::FleetRolloutHeld),
         who: Some(Responsible::You),
         remedy: format!("{fix}; then `grayfin fleet resume`, or `grayfin fleet stop`"),
         ends_ms: None,
@@ -135,7 +135,7 @@ pub(crate) fn halted() -> CampaignStatus {
 }
 
 /// Five hundred clusters, of which some need somebody.
-pub(crate) fn large() -> CampaignStatus {
+pub(crate) fn large() -> FleetRolloutStatus {
     let one = |number: usize| {
         let name = format!("c{number:03}");
         match number {
@@ -176,7 +176,7 @@ pub(crate) fn large() -> CampaignStatus {
     };
     let clusters: Vec<ClusterStatus> = (1..=500).map(one).collect();
     let (first, others) = clusters.split_at(20);
-    CampaignStatus {
+    FleetRolloutStatus {
         text: "wave `others`: 4 under way; 179 of 500 clusters on 2.00.8.12".to_owned(),
         waves: vec![
             wave("first", WaveState::Over, "20 of 20 clusters done", first.to_vec()),

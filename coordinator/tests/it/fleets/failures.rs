@@ -7,13 +7,13 @@ use grayfin_coordinator_core::{
 };
 use grayfin_types::{
     Code, RolloutId,
-    fleet::{CampaignState, ClusterStatus},
+    fleet::{ClusterStatus, FleetRolloutState},
     host::ProcessState,
     plan::{HostPlan, Plan},
 };
 
 use super::{
-    campaigns::WAVES,
+    fleet_rollouts::WAVES,
     watching,
     world::{MINUTE, World, cluster, target},
 };
@@ -61,7 +61,7 @@ fn a_node_that_goes_down_after_the_upgrade_is_named_with_the_end_of_its_log() {
         world.pass(MINUTE);
     }
     let status = world.status();
-    assert_eq!(status.state, CampaignState::Halted);
+    assert_eq!(status.state, FleetRolloutState::Halted);
     assert!(status.text.ends_with("down since; `/ddb/log/n2.log` says: <ERROR> :Bad alloc"));
 }
 
@@ -123,7 +123,7 @@ fn a_bad_version_halts_the_fleet_rollout_however_many_failures_are_tolerated() {
             world.pass(MINUTE);
         }
         let begins = world.begun.iter().any(|(_, it)| *it == cluster("c"));
-        assert_eq!(world.status().state == CampaignState::Halted, !begins, "{code}");
+        assert_eq!(world.status().state == FleetRolloutState::Halted, !begins, "{code}");
         begins
     };
     assert!(next_begins(Code::DiskTooSmall), "a fault of the site is tolerated");

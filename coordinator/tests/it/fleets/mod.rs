@@ -2,9 +2,9 @@
 //! single rollouts are safe is tested elsewhere.
 
 mod calendars;
-mod campaigns;
 mod failures;
 mod file;
+mod fleet_rollouts;
 mod openings;
 mod operator_commands;
 mod review;

@@ -4,12 +4,12 @@ use grayfin_coordinator_core::{
     Cmd, Response,
     state::{
         commands::{Control, ControlAction},
-        fleet::{CampaignAction, FleetAction, FleetChangeRequest, FleetCmd},
+        fleet::{FleetAction, FleetChangeRequest, FleetCmd, FleetRolloutAction},
     },
 };
 use grayfin_types::{
     Code,
-    fleet::{CampaignState, ClusterState},
+    fleet::{ClusterState, FleetRolloutState},
     rollout::RolloutState,
     windows::Selector,
 };
@@ -25,18 +25,18 @@ fn refused(answer: &Response) -> Option<Code> {
 #[test]
 fn a_pause_acts_between_two_hosts_of_every_cluster() {
     let mut world = World::new(NOW, &[("a", 3), ("b", 3)]);
-    assert_eq!(refused(&world.steer(CampaignAction::Pause)), Some(Code::WrongState));
+    assert_eq!(refused(&world.steer(FleetRolloutAction::Pause)), Some(Code::WrongState));
     world.launch("");
     assert_eq!(refused(&world.launch("")), Some(Code::WrongState));
-    assert_eq!(refused(&world.steer(CampaignAction::Resume)), Some(Code::WrongState));
-    assert_eq!(refused(&world.steer(CampaignAction::Approve)), Some(Code::WrongState));
+    assert_eq!(refused(&world.steer(FleetRolloutAction::Resume)), Some(Code::WrongState));
+    assert_eq!(refused(&world.steer(FleetRolloutAction::Approve)), Some(Code::WrongState));
     world.until("the first host", |it| it.begun.len() == 1);
-    assert_eq!(world.steer(CampaignAction::Pause), Response::Done);
+    assert_eq!(world.steer(FleetRolloutAction::Pause), Response::Done);
     world.pass(10 * HOUR);
     world.pass(MINUTE);
-    assert_eq!((world.begun.len(), world.status().state), (1, CampaignState::Paused));
-    assert_eq!(world.steer(CampaignAction::Resume), Response::Done);
-    world.until("the end", |it| it.status().state == CampaignState::Succeeded);
+    assert_eq!((world.begun.len(), world.status().state), (1, FleetRolloutState::Paused));
+    assert_eq!(world.steer(FleetRolloutAction::Resume), Response::Done);
+    world.until("the end", |it| it.status().state == FleetRolloutState::Succeeded);
     let acts: Vec<String> = world.status().acts.into_iter().map(|act| act.what).collect();
     assert_eq!(acts, ["start", "pause", "resume"]);
 }
@@ -46,22 +46,22 @@ fn a_cluster_that_is_skipped_makes_the_campaign_incomplete() {
     let mut world = World::new(NOW, &[("a", 3), ("b", 3), ("c", 3)]);
     world.launch("");
     world.until("the first host", |it| it.begun.len() == 1);
-    let skip = |name| CampaignAction::Skip { cluster: cluster(name) };
+    let skip = |name| FleetRolloutAction::Skip { cluster: cluster(name) };
     assert_eq!(refused(&world.steer(skip("a"))), Some(Code::WrongState));
     assert_eq!(refused(&world.steer(skip("z"))), Some(Code::NoSuchObject));
     assert_eq!(world.steer(skip("b")), Response::Done);
     assert_eq!(world.status().waves[1].clusters[0].text, "left out by lab: «because»");
-    assert_eq!(world.steer(CampaignAction::Retry { cluster: cluster("b") }), Response::Done);
+    assert_eq!(world.steer(FleetRolloutAction::Retry { cluster: cluster("b") }), Response::Done);
     assert_eq!(world.of("b"), ClusterState::Waiting);
     let request = FleetChangeRequest {
         request_id: "without a reason".to_owned(),
-        act: FleetAction::Steer { campaign: None, steer: skip("b") },
+        act: FleetAction::Steer { fleet_rollout: None, steer: skip("b") },
         reason: String::new(),
         by: "ann".to_owned(),
     };
     assert_eq!(world.apply(Cmd::Fleet(FleetCmd::Wish(request))), Response::Done);
     assert_eq!(world.status().waves[1].clusters[0].text, "left out by ann");
-    world.until("the end", |it| it.status().state == CampaignState::Incomplete);
+    world.until("the end", |it| it.status().state == FleetRolloutState::Incomplete);
     assert_eq!(world.of("c"), ClusterState::Succeeded);
 }
 
@@ -83,7 +83,7 @@ fn a_cluster_whose_rollout_was_aborted_says_so_and_can_be_left_out() {
     let a = &world.status().waves[0].clusters[0];
     let text = "its rollout was aborted; 0 of 3 hosts on 2.00.16.2";
     assert_eq!((a.state, a.text.as_str()), (ClusterState::Failed, text));
-    assert_eq!(world.steer(CampaignAction::Skip { cluster: cluster("a") }), Response::Done);
+    assert_eq!(world.steer(FleetRolloutAction::Skip { cluster: cluster("a") }), Response::Done);
     world.until("the other one", |it| it.of("b") == ClusterState::Succeeded);
 }
 
@@ -92,11 +92,11 @@ fn a_stop_leaves_the_rollouts_paused_in_peoples_hands() {
     let mut world = World::new(NOW, &[("a", 3), ("b", 3)]);
     world.launch("");
     world.until("the first host", |it| it.begun.len() == 1);
-    assert_eq!(world.steer(CampaignAction::Stop), Response::Done);
+    assert_eq!(world.steer(FleetRolloutAction::Stop), Response::Done);
     let states: Vec<RolloutState> = world.state.rollouts.values().map(|it| it.state).collect();
     assert_eq!(
         (states, world.status().state),
-        (vec![RolloutState::Paused], CampaignState::Stopped)
+        (vec![RolloutState::Paused], FleetRolloutState::Stopped)
     );
     world.pass(10 * HOUR);
     world.pass(MINUTE);

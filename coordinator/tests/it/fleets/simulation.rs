@@ -6,10 +6,10 @@ use std::{
     fmt::Write,
 };
 
-use grayfin_coordinator_core::state::fleet::{CampaignAction, FleetAction};
+use grayfin_coordinator_core::state::fleet::{FleetAction, FleetRolloutAction};
 use grayfin_types::{
     ClusterId, Code,
-    fleet::{CampaignState, ClusterState},
+    fleet::{ClusterState, FleetRolloutState},
     windows::Selector,
 };
 use jiff::{Timestamp, ToSpan, tz::TimeZone};
@@ -150,16 +150,17 @@ impl Simulation {
 
     /// A person looks at what has halted every few hours.
     fn operator(&mut self) {
-        let campaign = self.world.state.fleet.active().unwrap();
-        let halted = campaign.members.iter().filter(|(_, it)| it.state == ClusterState::Halted);
+        let fleet_rollout = self.world.state.fleet.active().unwrap();
+        let halted =
+            fleet_rollout.members.iter().filter(|(_, it)| it.state == ClusterState::Halted);
         let halted: Vec<ClusterId> = halted.map(|(cluster, _)| cluster.clone()).collect();
-        let resume = campaign.against.is_some();
+        let resume = fleet_rollout.against.is_some();
         for cluster in halted {
             self.halts += 1;
-            self.world.steer(CampaignAction::Retry { cluster });
+            self.world.steer(FleetRolloutAction::Retry { cluster });
         }
         if resume {
-            self.world.steer(CampaignAction::Resume);
+            self.world.steer(FleetRolloutAction::Resume);
         }
     }
 
@@ -208,7 +209,7 @@ fn five_hundred_clusters_are_upgraded_within_their_windows_whatever_happens() {
             simulation.operator();
         }
     }
-    assert_eq!(simulation.world.status().state, CampaignState::Succeeded);
+    assert_eq!(simulation.world.status().state, FleetRolloutState::Succeeded);
     // Hosts that failed began once more.
     assert!(simulation.world.begun.len() >= hosts);
     assert!(

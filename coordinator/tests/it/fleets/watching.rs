@@ -1,14 +1,14 @@
 //! Clusters after their upgrade: they are watched, and a node that goes down there stops all others.
 
-use grayfin_coordinator_core::state::fleet::CampaignAction;
+use grayfin_coordinator_core::state::fleet::FleetRolloutAction;
 use grayfin_types::{
     Code, HostId, NodeAlias,
-    fleet::{CampaignState, ClusterState},
+    fleet::{ClusterState, FleetRolloutState},
     host::{HostFacts, NodeFacts, ProcessState},
 };
 
 use super::{
-    campaigns::WAVES,
+    fleet_rollouts::WAVES,
     world::{HOUR, MINUTE, World, cluster},
 };
 
@@ -48,10 +48,13 @@ fn a_node_that_goes_down_after_the_upgrade_speaks_against_the_version() {
     see(&mut world, "a", Some("n2"));
     world.pass(30 * SECOND);
     world.pass(30 * SECOND);
-    assert_ne!(world.status().state, CampaignState::Halted, "it may only have been restarted");
+    assert_ne!(world.status().state, FleetRolloutState::Halted, "it may only have been restarted");
     world.pass(30 * SECOND);
     let status = world.status();
-    assert_eq!((status.state, status.code), (CampaignState::Halted, Some(Code::CampaignHeld)));
+    assert_eq!(
+        (status.state, status.code),
+        (FleetRolloutState::Halted, Some(Code::FleetRolloutHeld))
+    );
     let text = "a speaks against 2.00.16.2: `n2` was upgraded to 2.00.16.2 and has gone down since";
     assert_eq!(status.text, text);
 }
@@ -64,7 +67,7 @@ fn a_node_of_an_upgraded_host_counts_while_other_hosts_wait() {
     see(&mut world, "a", Some("n1"));
     world.pass(MINUTE);
     world.pass(MINUTE);
-    assert_eq!(world.status().state, CampaignState::Halted);
+    assert_eq!(world.status().state, FleetRolloutState::Halted);
     world.pass(HOUR);
     assert_eq!(world.begun.len(), 2, "no other host begins");
 }
@@ -76,7 +79,7 @@ fn nodes_that_are_restarted_one_after_the_other_speak_against_nothing() {
         see(&mut world, "a", down);
         world.pass(40 * SECOND);
     }
-    assert_ne!(world.status().state, CampaignState::Halted);
+    assert_ne!(world.status().state, FleetRolloutState::Halted);
 }
 
 #[test]
@@ -92,7 +95,7 @@ fn nodes_that_nobody_has_started_since_a_reboot_hold_the_watch_and_speak_against
         world.pass(HOUR);
     }
     let status = world.status();
-    assert_ne!(status.state, CampaignState::Halted);
+    assert_ne!(status.state, FleetRolloutState::Halted);
     assert!(status.text.ends_with("; `n2` of `a` does not run"), "{}", status.text);
     see(&mut world, "a", None);
     world.until("the approval", |it| it.status().code == Some(Code::ApprovalMissing));
@@ -105,13 +108,13 @@ fn a_cluster_that_comes_after_its_wave_is_watched_before_the_campaign_ends() {
     world.disconnect(&cluster("b"));
     world.launch("careful");
     world.until("the approval", |it| it.status().code == Some(Code::ApprovalMissing));
-    world.steer(CampaignAction::Approve);
+    world.steer(FleetRolloutAction::Approve);
     world.until("the next wave", |it| it.of("c") == ClusterState::Running);
     world.connect(&cluster("b"));
     world.until("the late one", |it| it.of("b") == ClusterState::Soaking);
     let began_ms = world.now_ms;
     world.pass(HOUR);
     assert_eq!(world.status().text, "3 clusters on 2.00.16.2; 1 still watched");
-    world.until("the end", |it| it.status().state == CampaignState::Succeeded);
+    world.until("the end", |it| it.status().state == FleetRolloutState::Succeeded);
     assert!(world.now_ms - began_ms >= 2 * HOUR);
 }

@@ -5,21 +5,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use grayfin_coordinator::windows::all_open_windows;
 use grayfin_coordinator_core::{
     Cmd, Response, StampedCmd, State, View, apply,
-    fleet::{FleetDecision, PendingPlan, campaign_status, decide},
+    fleet::{FleetDecision, PendingPlan, decide, fleet_rollout_status},
     gates::{Gate, GateInput, GatePhase, evaluate_gates, failures},
     state::{
         CloseAs, Rollout, StagingProgress,
         commands::Enrol,
         fleet::{
-            CampaignAction, CampaignSpec, CheckOutcome, FleetAction, FleetChangeRequest, FleetCmd,
+            CheckOutcome, FleetAction, FleetChangeRequest, FleetCmd, FleetRolloutAction,
+            FleetRolloutSpec,
         },
         rollout::RolloutStart,
     },
     view::AgentConnection,
 };
 use grayfin_types::{
-    CampaignId, ClusterId, Code, DdbVersion, Generation, HostId, LedgerId, RolloutId,
-    fleet::{CampaignStatus, ClusterState, FleetConfig, RolloutOptions},
+    ClusterId, Code, DdbVersion, FleetRolloutId, Generation, HostId, LedgerId, RolloutId,
+    fleet::{ClusterState, FleetConfig, FleetRolloutStatus, RolloutOptions},
     host::{BackupClass, BackupPart},
     plan::{HostPlan, Plan},
     reason::{Observed, Reason},
@@ -170,8 +171,8 @@ impl World {
         self.apply(Cmd::Fleet(FleetCmd::Wish(wish)))
     }
 
-    pub(crate) fn steer(&mut self, steer: CampaignAction) -> Response {
-        self.wish(FleetAction::Steer { campaign: None, steer })
+    pub(crate) fn steer(&mut self, steer: FleetRolloutAction) -> Response {
+        self.wish(FleetAction::Steer { fleet_rollout: None, steer })
     }
 
     /// Applies settings as somebody writes them.
@@ -183,16 +184,21 @@ impl World {
     }
 
     pub(crate) fn launch(&mut self, strategy: &str) -> Response {
-        self.wish(FleetAction::Launch(Box::new(CampaignSpec {
-            campaign: CampaignId::new(format!("c{}", self.wishes)).unwrap(),
+        self.wish(FleetAction::Launch(Box::new(FleetRolloutSpec {
+            fleet_rollout: FleetRolloutId::new(format!("c{}", self.wishes)).unwrap(),
             target: target(),
             strategy: strategy.to_owned(),
             terms: RolloutOptions::default(),
         })))
     }
 
-    pub(crate) fn status(&self) -> CampaignStatus {
-        campaign_status(&self.state, &self.view, self.state.fleet.newest().unwrap(), self.now_ms)
+    pub(crate) fn status(&self) -> FleetRolloutStatus {
+        fleet_rollout_status(
+            &self.state,
+            &self.view,
+            self.state.fleet.newest().unwrap(),
+            self.now_ms,
+        )
     }
 
     pub(crate) fn of(&self, name: &str) -> ClusterState {
@@ -237,14 +243,14 @@ impl World {
 
     /// What the driver does: a plan, and then a rollout or a note of what stands against it.
     fn attend(&mut self, wanted: PendingPlan) {
-        let campaign = self.state.fleet.active().unwrap().id.clone();
+        let fleet_rollout = self.state.fleet.active().unwrap().id.clone();
         let cluster = wanted.request.cluster.clone();
         let site = &self.sites[&cluster];
         let (reason, blocked) = site.against.clone().map_or((None, false), |(it, b)| (Some(it), b));
         let hosts_ms = vec![21 * MINUTE; site.hosts.len()];
         let found = CheckOutcome { done: false, reason, blocked, supplied: true, hosts_ms };
         if !wanted.start || found.reason.is_some() {
-            self.apply(Cmd::Fleet(FleetCmd::Checked { campaign, cluster, found }));
+            self.apply(Cmd::Fleet(FleetCmd::Checked { fleet_rollout, cluster, found }));
             return;
         }
         self.wishes += 1;
@@ -265,7 +271,7 @@ impl World {
             findings: Vec::new(),
             by: "lab".to_owned(),
         });
-        let begin = FleetCmd::Begin { campaign, start, hosts_ms: found.hosts_ms };
+        let begin = FleetCmd::Begin { fleet_rollout, start, hosts_ms: found.hosts_ms };
         let answer = self.apply(Cmd::Fleet(begin));
         assert!(matches!(answer, Response::Started { .. }), "{cluster}: {answer:?}");
     }
@@ -363,7 +369,7 @@ impl World {
         let (state, view) = (&self.state, &self.view);
         let input =
             GateInput::for_rollout(state, view, rollout, GatePhase::Grant, host, self.now_ms);
-        let gates = [Gate::Window, Gate::Partners, Gate::Campaign];
+        let gates = [Gate::Window, Gate::Partners, Gate::FleetRollout];
         failures(&evaluate_gates(gates, &input)).is_empty()
     }
 }

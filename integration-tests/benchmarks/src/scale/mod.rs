@@ -6,9 +6,9 @@
 //! with those for three host agents, a hundred placements or one watcher, from the same run.
 
 mod agents;
-mod campaign;
 mod coordinator;
 mod facts;
+mod fleet_rollout;
 mod hosts;
 mod page;
 mod plans;
@@ -104,7 +104,8 @@ impl Arguments {
 }
 
 /// What needs one coordinator and nothing else.
-pub const PARTS: [Part; 5] = [Part::Plans, Part::Watchers, Part::Hosts, Part::Campaign, Part::Page];
+pub const PARTS: [Part; 5] =
+    [Part::Plans, Part::Watchers, Part::Hosts, Part::FleetRollout, Part::Page];
 
 /// Measures and prints.
 ///
@@ -134,7 +135,7 @@ pub async fn measure(part: Part, arguments: &Arguments, folder: &Path) -> anyhow
         Part::Hosts => arguments.hosts,
         Part::Plans => arguments.planned + plans::OTHERS,
         Part::Watchers => watchers::HOSTS,
-        Part::Campaign | Part::Page => arguments.clusters * campaign::HOSTS,
+        Part::FleetRollout | Part::Page => arguments.clusters * fleet_rollout::HOSTS,
         Part::SmallFiles
         | Part::LargeFiles
         | Part::Down
@@ -148,7 +149,7 @@ pub async fn measure(part: Part, arguments: &Arguments, folder: &Path) -> anyhow
         Part::Hosts => Box::pin(hosts::measure(arguments, &mut site)).await,
         Part::Plans => Box::pin(plans::measure(arguments, &site)).await,
         Part::Watchers => Box::pin(watchers::measure(arguments, &site)).await,
-        Part::Campaign => Box::pin(campaign::measure(arguments, &site)).await,
+        Part::FleetRollout => Box::pin(fleet_rollout::measure(arguments, &site)).await,
         Part::Page => Box::pin(page::measure(arguments, &site)).await,
         Part::SmallFiles
         | Part::LargeFiles

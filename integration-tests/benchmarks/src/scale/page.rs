@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 
 use super::agents::Fleet;
 use super::coordinator::CoordinatorProcess;
-use super::{ANSWER_MAX, Arguments, campaign, idle, record_row, watchers};
+use super::{ANSWER_MAX, Arguments, fleet_rollout, idle, record_row, watchers};
 use crate::table::{Goal, Row, Samples, kib, ms};
 use integration_tests::browser::send;
 
@@ -28,8 +28,8 @@ pub(super) async fn measure(
 ) -> anyhow::Result<Vec<Row>> {
     let (clusters, viewers) = (arguments.clusters, arguments.watchers);
     let fleet = Fleet::start(site);
-    fleet.spawn_clusters(site, ("f", clusters * campaign::HOSTS), false)?;
-    fleet.wait_connected(clusters * campaign::HOSTS).await?;
+    fleet.spawn_clusters(site, ("f", clusters * fleet_rollout::HOSTS), false)?;
+    fleet.wait_connected(clusters * fleet_rollout::HOSTS).await?;
     fleet.wait_probed().await?;
     let rollout = watchers::start(site, "f0").await?;
     let time = Duration::from_secs(arguments.idle_seconds);

@@ -4,20 +4,21 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_coordinator_core::{
     Cmd, Response,
-    fleet::{campaign_status, decide, preflight_outcome},
+    fleet::{decide, fleet_rollout_status, preflight_outcome},
     gates::Gate,
     state::{
-        CampaignStage, CloseAs, HostLock, LockStage, Rollout,
+        CloseAs, FleetRolloutStage, HostLock, LockStage, Rollout,
         commands::{ControlAction, Enrol},
         fleet::{
-            CampaignAction, CampaignSpec, CheckOutcome, FleetAction, FleetChangeRequest, FleetCmd,
+            CheckOutcome, FleetAction, FleetChangeRequest, FleetCmd, FleetRolloutAction,
+            FleetRolloutSpec,
         },
         rollout::RolloutStart,
     },
     status_view::lists,
 };
 use grayfin_types::{
-    CampaignId, ClusterId, Code, Token,
+    ClusterId, Code, FleetRolloutId, Token,
     fleet::{ClusterSettings, FleetConfig, RolloutOptions, Strategy, Wave},
     plan::{CanarySpec, Plan, PlanResponse, RecoveryPolicy},
     reason::{Decision, Finding, Reason},
@@ -57,8 +58,8 @@ pub(crate) fn apart(one: ClusterId, other: ClusterId) -> FleetAction {
 
 /// A fleet rollout starts.
 fn launch(world: &mut World, strategy: &str) {
-    let launch = CampaignSpec {
-        campaign: CampaignId::new("c1").unwrap(),
+    let launch = FleetRolloutSpec {
+        fleet_rollout: FleetRolloutId::new("c1").unwrap(),
         target: version(NEW),
         strategy: strategy.to_owned(),
         terms: RolloutOptions::default(),
@@ -74,7 +75,7 @@ fn launched() -> World {
 }
 
 /// Asks as the driver does how far the fleet rollout is now, if that has changed.
-fn next_stage(world: &mut World) -> Option<CampaignStage> {
+fn next_stage(world: &mut World) -> Option<FleetRolloutStage> {
     let now_ms = world.now_ms;
     world.view.fleet.wall_ms = 1_700_000_000_000 + now_ms;
     world.view.track_down_nodes(&world.state, now_ms);
@@ -107,18 +108,18 @@ fn no_wave_begins_before_every_cluster_has_the_package_or_is_left_out() {
         preflight: Some(lists::preflight_summary(&answer)),
         ..answer
     });
-    let campaign = CampaignId::new("c1").unwrap();
-    world.apply(Cmd::Fleet(FleetCmd::Checked { campaign, cluster: cluster(), found }));
+    let fleet_rollout = FleetRolloutId::new("c1").unwrap();
+    world.apply(Cmd::Fleet(FleetCmd::Checked { fleet_rollout, cluster: cluster(), found }));
     assert_eq!(next_stage(&mut world), None);
-    let campaign = world.state.fleet.active().unwrap();
-    let told = campaign_status(&world.state, &world.view, campaign, world.now_ms);
+    let fleet_rollout = world.state.fleet.active().unwrap();
+    let told = fleet_rollout_status(&world.state, &world.view, fleet_rollout, world.now_ms);
     assert_eq!(told.code, Some(Code::PackageMissing), "{told:?}");
     for way in ["grayfin package add FILE", "grayfin fleet skip trade"] {
         assert!(told.remedy.contains(way), "{way}: {told:?}");
     }
-    let steer = CampaignAction::Skip { cluster: cluster() };
-    wish(&mut world, FleetAction::Steer { campaign: None, steer });
-    assert_eq!(next_stage(&mut world), Some(CampaignStage::Wave { wave: 0 }));
+    let steer = FleetRolloutAction::Skip { cluster: cluster() };
+    wish(&mut world, FleetAction::Steer { fleet_rollout: None, steer });
+    assert_eq!(next_stage(&mut world), Some(FleetRolloutStage::Wave { wave: 0 }));
 }
 
 #[test]
@@ -127,16 +128,16 @@ fn a_campaign_begins_without_the_clusters_that_are_away() {
     world.disconnect(&host(1));
     assert_eq!(next_stage(&mut world), None, "it may be on its rollback");
     world.now_ms += 300_000;
-    assert_eq!(next_stage(&mut world), Some(CampaignStage::Wave { wave: 0 }));
+    assert_eq!(next_stage(&mut world), Some(FleetRolloutStage::Wave { wave: 0 }));
 }
 
 /// Takes the fleet rollout as far as it goes by itself.
-fn go_on(world: &mut World) -> CampaignStage {
+fn go_on(world: &mut World) -> FleetRolloutStage {
     loop {
         let from = world.state.fleet.active().unwrap().stage;
         let Some(to) = next_stage(world) else { return from };
-        let campaign = CampaignId::new("c1").unwrap();
-        let advance = FleetCmd::Advance { campaign, from, to };
+        let fleet_rollout = FleetRolloutId::new("c1").unwrap();
+        let advance = FleetCmd::Advance { fleet_rollout, from, to };
         assert_eq!(world.apply(Cmd::Fleet(advance)), Response::Done);
     }
 }
@@ -159,10 +160,10 @@ fn to_be_approved() -> World {
     let settings = Box::new(FleetConfig { strategies, ..FleetConfig::default() });
     wish(&mut world, FleetAction::Declare { settings });
     launch(&mut world, "careful");
-    let campaign = CampaignId::new("c1").unwrap();
+    let fleet_rollout = FleetRolloutId::new("c1").unwrap();
     let found = CheckOutcome { supplied: true, ..CheckOutcome::default() };
-    world.apply(Cmd::Fleet(FleetCmd::Checked { campaign, cluster: cluster(), found }));
-    assert_eq!(go_on(&mut world), CampaignStage::Checking, "it may be on its rollback");
+    world.apply(Cmd::Fleet(FleetCmd::Checked { fleet_rollout, cluster: cluster(), found }));
+    assert_eq!(go_on(&mut world), FleetRolloutStage::Checking, "it may be on its rollback");
     world.now_ms += 300_000;
     world
 }
@@ -170,9 +171,12 @@ fn to_be_approved() -> World {
 #[test]
 fn nothing_follows_a_wave_that_nobody_has_approved() {
     let mut world = to_be_approved();
-    assert_eq!(go_on(&mut world), CampaignStage::Wave { wave: 0 });
-    wish(&mut world, FleetAction::Steer { campaign: None, steer: CampaignAction::Approve });
-    assert_eq!(go_on(&mut world), CampaignStage::Wave { wave: 1 });
+    assert_eq!(go_on(&mut world), FleetRolloutStage::Wave { wave: 0 });
+    wish(
+        &mut world,
+        FleetAction::Steer { fleet_rollout: None, steer: FleetRolloutAction::Approve },
+    );
+    assert_eq!(go_on(&mut world), FleetRolloutStage::Wave { wave: 1 });
 }
 
 #[test]
@@ -180,17 +184,26 @@ fn a_cluster_that_is_taken_up_again_after_its_wave_can_be_approved() {
     let mut world = to_be_approved();
     wish(
         &mut world,
-        FleetAction::Steer { campaign: None, steer: CampaignAction::Skip { cluster: far() } },
+        FleetAction::Steer {
+            fleet_rollout: None,
+            steer: FleetRolloutAction::Skip { cluster: far() },
+        },
     );
-    assert_eq!(go_on(&mut world), CampaignStage::Wave { wave: 1 });
+    assert_eq!(go_on(&mut world), FleetRolloutStage::Wave { wave: 1 });
     wish(
         &mut world,
-        FleetAction::Steer { campaign: None, steer: CampaignAction::Retry { cluster: far() } },
+        FleetAction::Steer {
+            fleet_rollout: None,
+            steer: FleetRolloutAction::Retry { cluster: far() },
+        },
     );
-    let campaign = world.state.fleet.active().unwrap();
-    let told = campaign_status(&world.state, &world.view, campaign, world.now_ms);
+    let fleet_rollout = world.state.fleet.active().unwrap();
+    let told = fleet_rollout_status(&world.state, &world.view, fleet_rollout, world.now_ms);
     assert_eq!(told.code, Some(Code::ApprovalMissing), "{told:?}");
-    wish(&mut world, FleetAction::Steer { campaign: None, steer: CampaignAction::Approve });
+    wish(
+        &mut world,
+        FleetAction::Steer { fleet_rollout: None, steer: FleetRolloutAction::Approve },
+    );
     assert!(world.state.fleet.active().unwrap().is_approved(0));
 }
 

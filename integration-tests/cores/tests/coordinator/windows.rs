@@ -134,7 +134,7 @@ fn a_host_that_was_late_and_may_go_after_all_is_not_tried_again_when_it_fails() 
     world.agents.get_mut(&host(2)).unwrap().fault = Some(Fault::Undo(Step::Backup));
     world.until("db2 is held", |w| w.held() == Some(host(2)));
     let why = Reason::new(
-        Code::CampaignHeld,
+        Code::FleetRolloutHeld,
         String::new(),
         "the fleet rollout is paused",
         "`grayfin fleet resume`",

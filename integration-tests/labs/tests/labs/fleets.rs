@@ -6,7 +6,7 @@ use std::time::Instant;
 use anyhow::{Context, ensure};
 use grayfin_types::Code;
 use grayfin_types::fleet::{
-    CampaignState, CampaignStatus, ClusterLine, ClusterState, ClusterStatus,
+    ClusterLine, ClusterState, ClusterStatus, FleetRolloutState, FleetRolloutStatus,
 };
 use integration_tests::observer::{Observer, Report, Span};
 use integration_tests::suite::{self, FROM, NOTICE_LIMIT, ROLLOUT_LIMIT, TO};
@@ -27,20 +27,20 @@ fn names(lab: &Lab) -> anyhow::Result<[&str; 2]> {
 }
 
 /// Where a cluster of the fleet rollout stands.
-fn of<'a>(status: &'a CampaignStatus, cluster: &str) -> anyhow::Result<&'a ClusterStatus> {
+fn of<'a>(status: &'a FleetRolloutStatus, cluster: &str) -> anyhow::Result<&'a ClusterStatus> {
     let mut all = status.waves.iter().flat_map(|wave| &wave.clusters);
     let found = all.find(|it| it.cluster.as_str() == cluster);
     found.with_context(|| format!("`{cluster}` is not in the fleet rollout"))
 }
 
 /// Waits until the fleet rollout is as wanted.
-async fn wait_campaign(
+async fn wait_fleet_rollout(
     lab: &Lab,
     what: &str,
-    wanted: impl Fn(&CampaignStatus) -> bool,
-) -> anyhow::Result<CampaignStatus> {
+    wanted: impl Fn(&FleetRolloutStatus) -> bool,
+) -> anyhow::Result<FleetRolloutStatus> {
     wait::until(&format!("the fleet rollout {what}"), ROLLOUT_LIMIT, || async {
-        let status: CampaignStatus =
+        let status: FleetRolloutStatus =
             lab.cli_json(&["fleet", "status", "--json"]).await.map_err(|e| format!("{e:#}"))?;
         if wanted(&status) { Ok(status) } else { Err(format!("{status:?}")) }
     })
@@ -73,8 +73,8 @@ async fn shown(lab: &Lab, verb: &str) -> anyhow::Result<String> {
 /// Waits for the end of the fleet rollout: every node of every cluster answers with the target, and never was more than
 /// one host down.
 async fn ensure_succeeded(lab: &Lab, observer: Observer) -> anyhow::Result<Report> {
-    let ended = wait_campaign(lab, "to end", |status| status.state.is_final()).await?;
-    ensure!(ended.state == CampaignState::Succeeded, "{ended:?}");
+    let ended = wait_fleet_rollout(lab, "to end", |status| status.state.is_final()).await?;
+    ensure!(ended.state == FleetRolloutState::Succeeded, "{ended:?}");
     for node in lab.topology().nodes() {
         let answer = lab.version_of(node).await?;
         ensure!(answer == TO, "`{}` answers {answer}, not {TO}", node.alias());
@@ -143,11 +143,11 @@ async fn a_window_that_closes_in_the_middle_lets_the_host_end_and_the_next_wait(
         })
         .await?;
         lab.resume_agent(host).await?;
-        let waits = |status: &CampaignStatus| {
+        let waits = |status: &FleetRolloutStatus| {
             of(status, first)
                 .is_ok_and(|it| it.hosts_done == 1 && it.code == Some(Code::WindowClosed))
         };
-        wait_campaign(lab, "to wait for the next window after one host", waits).await?;
+        wait_fleet_rollout(lab, "to wait for the next window after one host", waits).await?;
         let said = shown(lab, "status").await?;
         ensure!(said.contains("no maintenance window is open"), "{said}");
         if Timestamp::now() >= opens {
@@ -191,7 +191,8 @@ async fn a_new_version_that_does_not_start_in_the_first_wave_reaches_no_other_cl
         let (observer, began) = (lab.observer()?, Instant::now());
         start(lab).await?;
         let halted =
-            wait_campaign(lab, "to halt", |status| status.state == CampaignState::Halted).await?;
+            wait_fleet_rollout(lab, "to halt", |status| status.state == FleetRolloutState::Halted)
+                .await?;
         ensure!(of(&halted, first)?.state == ClusterState::Halted, "{halted:?}");
         ensure!(of(&halted, second)?.state == ClusterState::Waiting, "{halted:?}");
 

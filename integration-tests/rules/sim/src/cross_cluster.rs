@@ -8,7 +8,7 @@
 
 use grayfin_coordinator_core::{
     Cmd, Decision, Response,
-    state::{CampaignStage, LockStage, Rollout, commands::ControlAction, fleet::FleetCmd},
+    state::{FleetRolloutStage, LockStage, Rollout, commands::ControlAction, fleet::FleetCmd},
 };
 use grayfin_types::{
     ClusterId, Code, HostId, RolloutId, Seq, Token, ids::NodeRole, rollout::RolloutState,
@@ -148,7 +148,7 @@ impl World {
         self.truth.expect("S1", now == before || is_broadcast(cmd), || {
             format!("{cmd:?} is about one cluster and changed another: {before:?}, now {now:?}")
         });
-        if let Cmd::Fleet(FleetCmd::Advance { to: CampaignStage::Over, .. }) = cmd
+        if let Cmd::Fleet(FleetCmd::Advance { to: FleetRolloutStage::Over, .. }) = cmd
             && *answer == Response::Done
         {
             self.tally.record("fleet rollout ended on its own");

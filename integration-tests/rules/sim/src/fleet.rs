@@ -14,9 +14,9 @@ use std::mem::take;
 use grayfin_types::{ClusterId, HostId};
 
 use crate::{
-    campaign::CampaignRequests,
     cluster::Cluster,
     crash_points::CrashPlan,
+    fleet_rollout::FleetRolloutRequests,
     rng::Rng,
     run::{LIVENESS_MS, Outcome, describe_stall},
     tally::Tally,
@@ -47,7 +47,7 @@ pub struct FleetMembership {
     /// How many hosts they have together.
     pub hosts: usize,
     /// What operators do with the fleet as a whole.
-    pub wishes: CampaignRequests,
+    pub wishes: FleetRolloutRequests,
     /// Since when a fleet rollout has wanted to know whether the cluster is ready.
     pub asked_ms: Option<u64>,
     /// Group and number of each coordinator that has just ended its sessions: the others' end, too.
@@ -91,7 +91,7 @@ impl Fleet {
         }
         let clusters: Vec<ClusterId> = worlds.iter().map(|it| it.cluster.id.clone()).collect();
         let hosts: usize = worlds.iter().map(|it| it.agents.len()).sum();
-        let wishes = CampaignRequests::new(&mut dice, &clusters);
+        let wishes = FleetRolloutRequests::new(&mut dice, &clusters);
         let last_ms = worlds.iter().map(|it| it.chaos.until_ms).max().unwrap_or(0);
         let until_ms = if undisturbed { 0 } else { last_ms };
         for (number, world) in worlds.iter_mut().enumerate() {
@@ -100,7 +100,7 @@ impl Fleet {
             if number > 0 {
                 world.groups.clear();
             }
-            if wishes.campaign {
+            if wishes.fleet_rollout {
                 world.settings.use_default_recovery(world.site.crowded);
             }
             world.fleet = Some(FleetMembership {
@@ -171,12 +171,12 @@ impl Fleet {
 
     fn is_finished(&mut self) -> bool {
         let over = self.worlds.iter().all(|world| world.chaos.over);
-        over && !self.has_campaign()
+        over && !self.has_fleet_rollout()
             && (0..self.worlds.len()).all(|number| self.switch_to(number).is_finished())
     }
 
     /// Tells whether a fleet rollout has not ended.
-    fn has_campaign(&self) -> bool {
+    fn has_fleet_rollout(&self) -> bool {
         self.worlds[self.acts].groups[0].state.fleet.active().is_some()
     }
 
@@ -186,7 +186,7 @@ impl Fleet {
         let limit_ms = self.worlds[0].chaos.until_ms + 2 * LIVENESS_MS;
         while self.worlds.iter().all(|it| it.truth.broken.is_empty()) && !self.is_finished() {
             if self.worlds[self.acts].now_ms > limit_ms {
-                let ended = !self.has_campaign();
+                let ended = !self.has_fleet_rollout();
                 let what = || "a fleet rollout has not ended".to_owned();
                 self.switch_to(0).truth.expect("Liveness", ended, what);
                 for number in 0..self.worlds.len() {

@@ -10,7 +10,7 @@
 //! [`world`] messages and time, [`faults`], [`losses`], [`copies`], [`late`], [`service`] and [`site`] what goes
 //! wrong, [`operator`] and [`repair`] the people, [`tools`] others that take turns.
 //! A [`fleet`] is several such worlds with the same coordinators;
-//! [`campaign`] plays what is done with it as a whole, and [`cross_cluster`] judges that.
+//! [`fleet_rollout`] plays what is done with it as a whole, and [`cross_cluster`] judges that.
 //!
 //! The model of DolphinDB is a compact one of its own. The stand-in's pure cluster logic models
 //! messages between nodes, elections by votes and row contents; what the rules need (who leads, who is
@@ -21,7 +21,6 @@
 //! in the simulation can read: what was really down, promised, closed, written, lost.
 
 pub mod agent;
-pub mod campaign;
 pub mod canary;
 pub mod check;
 pub mod chunk_baseline;
@@ -37,6 +36,7 @@ pub mod facts;
 pub mod faults;
 pub mod fixed_seeds;
 pub mod fleet;
+pub mod fleet_rollout;
 pub mod group;
 pub mod injected_faults;
 pub mod late;

@@ -119,7 +119,7 @@ impl World {
             self.repair_coordinators();
         }
         match active {
-            None if self.is_left_to_campaign() => {}
+            None if self.is_left_to_fleet_rollout() => {}
             None if self.tools.go_first() => {}
             None => self.start_rollout(),
             Some((id, _)) if left_alone => {

@@ -211,7 +211,7 @@ impl World {
                         self.schedule_decision(group, replica);
                     }
                 }
-                self.drive_campaign();
+                self.drive_fleet_rollout();
                 self.schedule(COORDINATOR_TICK_MS, SimEvent::CoordinatorTick);
             }
             SimEvent::Decide { group, replica } => self.decide(group, replica),

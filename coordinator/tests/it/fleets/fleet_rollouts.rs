@@ -6,14 +6,14 @@ use grayfin_coordinator_core::{
     gates::Gate,
     notices::WaitTracker,
     state::{
-        fleet::{CampaignAction, CampaignSpec, CheckOutcome, FleetAction, FleetCmd},
+        fleet::{CheckOutcome, FleetAction, FleetCmd, FleetRolloutAction, FleetRolloutSpec},
         rollout::RolloutStart,
     },
     status_view::lists,
 };
 use grayfin_types::{
-    CampaignId, Code, RolloutId,
-    fleet::{CampaignState, ClusterState, RolloutOptions, WaveState},
+    Code, FleetRolloutId, RolloutId,
+    fleet::{ClusterState, FleetRolloutState, RolloutOptions, WaveState},
     plan::{Plan, PlanResponse},
     reason::{Decision, Finding},
     windows::Selector,
@@ -35,17 +35,17 @@ fn running(world: &World) -> Vec<&str> {
 fn without_a_strategy_the_smallest_cluster_goes_first_and_then_one_at_a_time() {
     let mut world = World::new(NOW, &[("a", 4), ("b", 3), ("c", 5)]);
     world.launch("");
-    assert_eq!(world.status().state, CampaignState::Checking);
+    assert_eq!(world.status().state, FleetRolloutState::Checking);
     world.pass(MINUTE);
     world.pass(MINUTE);
     assert_eq!(running(&world), ["b"]);
     world.until("the first one", |it| it.of("b") == ClusterState::Succeeded);
     let mut most = 0;
-    while world.status().state == CampaignState::Running {
+    while world.status().state == FleetRolloutState::Running {
         world.pass(MINUTE);
         most = most.max(running(&world).len());
     }
-    assert_eq!((world.status().state, most), (CampaignState::Succeeded, 1));
+    assert_eq!((world.status().state, most), (FleetRolloutState::Succeeded, 1));
     let status = world.status();
     assert_eq!(status.text, "done: 3 clusters on 2.00.16.2");
     let b = &status.waves[0].clusters[0];
@@ -82,9 +82,9 @@ fn the_next_wave_waits_for_the_soak_and_for_a_person() {
     let status = world.status();
     assert_eq!((status.code, running(&world).len()), (Some(Code::ApprovalMissing), 0));
     assert_eq!(status.waves[1].state, WaveState::Approval);
-    world.steer(CampaignAction::Approve);
+    world.steer(FleetRolloutAction::Approve);
     world.until("the next wave", |it| running(it) == ["c", "d"]);
-    world.until("the end", |it| it.status().state == CampaignState::Succeeded);
+    world.until("the end", |it| it.status().state == FleetRolloutState::Succeeded);
 }
 
 #[test]
@@ -104,14 +104,14 @@ fn a_campaign_that_needs_a_person_is_told_and_every_leader_gives_it_the_same_id(
     assert_eq!(late(&mut next, &world), None);
     world.pass(15 * MINUTE);
     assert_eq!(late(&mut next, &world).map(|it| it.id), Some(notice.id));
-    world.steer(CampaignAction::Approve);
+    world.steer(FleetRolloutAction::Approve);
     assert_eq!(late(&mut first, &world), None);
     world.until("the next wave", |it| running(it) == ["c"]);
     world.sites.get_mut(&cluster("c")).unwrap().halts = Some(Code::JoinFailed);
-    world.until("the halt", |it| it.status().state == CampaignState::Halted);
+    world.until("the halt", |it| it.status().state == FleetRolloutState::Halted);
     assert_eq!(late(&mut first, &world), None);
     world.pass(15 * MINUTE);
-    assert_eq!(late(&mut first, &world).unwrap().code, Some(Code::CampaignHeld));
+    assert_eq!(late(&mut first, &world).unwrap().code, Some(Code::FleetRolloutHeld));
 }
 
 #[test]
@@ -136,7 +136,7 @@ fn what_speaks_against_the_version_stops_every_cluster_between_two_hosts() {
     world.launch("careful");
     world.until("both at once", |it| running(it) == ["a", "b"]);
     world.sites.get_mut(&cluster("a")).unwrap().halts = Some(Code::JoinFailed);
-    world.until("the halt", |it| it.status().state == CampaignState::Halted);
+    world.until("the halt", |it| it.status().state == FleetRolloutState::Halted);
     let begun = world.begun.len();
     for _ in 0..500 {
         world.pass(MINUTE);
@@ -146,10 +146,10 @@ fn what_speaks_against_the_version_stops_every_cluster_between_two_hosts() {
     let status = world.status();
     assert!(status.text.starts_with("a speaks against 2.00.16.2: it is GF0506"), "{status:?}");
     // A person has looked into it.
-    world.steer(CampaignAction::Retry { cluster: cluster("a") });
+    world.steer(FleetRolloutAction::Retry { cluster: cluster("a") });
     world.pass(HOUR);
     assert_eq!(world.begun.len(), begun);
-    world.steer(CampaignAction::Resume);
+    world.steer(FleetRolloutAction::Resume);
     world.until("the first wave", |it| it.of("b") == ClusterState::Succeeded);
 }
 
@@ -159,7 +159,7 @@ fn a_fault_of_a_site_counts_against_its_wave() {
     world.declare(WAVES);
     world.launch("careful");
     world.until("the approval", |it| it.status().code == Some(Code::ApprovalMissing));
-    world.steer(CampaignAction::Approve);
+    world.steer(FleetRolloutAction::Approve);
     for name in ["c", "d"] {
         world.sites.get_mut(&cluster(name)).unwrap().halts = Some(Code::DiskTooSmall);
     }
@@ -168,13 +168,13 @@ fn a_fault_of_a_site_counts_against_its_wave() {
     world.pass(HOUR);
     assert_eq!(
         (world.of("e"), world.status().state),
-        (ClusterState::Waiting, CampaignState::Halted)
+        (ClusterState::Waiting, FleetRolloutState::Halted)
     );
-    world.steer(CampaignAction::Retry { cluster: cluster("c") });
+    world.steer(FleetRolloutAction::Retry { cluster: cluster("c") });
     world.until("the last one", |it| it.of("e") == ClusterState::Succeeded);
     assert_eq!(world.of("d"), ClusterState::Halted);
-    world.steer(CampaignAction::Retry { cluster: cluster("d") });
-    world.until("the end", |it| it.status().state == CampaignState::Succeeded);
+    world.steer(FleetRolloutAction::Retry { cluster: cluster("d") });
+    world.until("the end", |it| it.status().state == FleetRolloutState::Succeeded);
 }
 
 #[test]
@@ -192,7 +192,7 @@ fn a_cluster_that_is_away_blocks_nobody_and_follows_when_it_is_back() {
     let a = &world.status().waves[0].clusters[0];
     assert_eq!((a.state, a.code), (ClusterState::Waiting, Some(Code::AgentMissing)));
     world.connect(&cluster("a"));
-    world.until("the end", |it| it.status().state == CampaignState::Succeeded);
+    world.until("the end", |it| it.status().state == FleetRolloutState::Succeeded);
 }
 
 #[test]
@@ -206,8 +206,8 @@ fn a_cluster_without_hosts_blocks_nobody_and_can_be_left_out() {
     world.until("the others", |it| it.of("c") == ClusterState::Succeeded);
     let b = &world.status().waves[1].clusters[0];
     assert_eq!(b.remedy, "`grayfin fleet skip b` leaves it out");
-    assert_eq!(world.steer(CampaignAction::Skip { cluster: cluster("b") }), Response::Done);
-    world.until("the end", |it| it.status().state == CampaignState::Incomplete);
+    assert_eq!(world.steer(FleetRolloutAction::Skip { cluster: cluster("b") }), Response::Done);
+    world.until("the end", |it| it.status().state == FleetRolloutState::Incomplete);
 }
 
 #[test]
@@ -222,7 +222,7 @@ fn a_cluster_that_goes_offline_between_two_hosts_blocks_nobody() {
     assert_eq!((world.of("a"), world.begun[0].1.as_str()), (ClusterState::Running, "a"));
     assert!(world.begun[1..].iter().all(|(_, of)| of.as_str() == "b"));
     world.connect(&cluster("a"));
-    world.until("the end", |it| it.status().state == CampaignState::Succeeded);
+    world.until("the end", |it| it.status().state == FleetRolloutState::Succeeded);
 }
 
 #[test]
@@ -248,9 +248,9 @@ fn what_a_person_has_to_mend_is_looked_at_again_by_itself() {
     world.pass(MINUTE);
     let a = &world.status().waves[0].clusters[0];
     assert_eq!((a.code, a.until_ms.is_some()), (Some(Code::DiskTooSmall), true));
-    assert_eq!((world.status().state, world.begun.len()), (CampaignState::Halted, 0));
+    assert_eq!((world.status().state, world.begun.len()), (FleetRolloutState::Halted, 0));
     site(&mut world, None);
-    world.until("the end", |it| it.status().state == CampaignState::Succeeded);
+    world.until("the end", |it| it.status().state == FleetRolloutState::Succeeded);
 }
 
 const WINDOWS: &str = r#"
@@ -263,7 +263,7 @@ fn a_host_begins_only_if_it_fits_and_the_next_window_goes_on() {
     let mut world = World::new(NOW, &[("a", 3)]);
     world.declare(WINDOWS);
     world.launch("");
-    world.until("the end", |it| it.status().state == CampaignState::Succeeded);
+    world.until("the end", |it| it.status().state == FleetRolloutState::Succeeded);
     let at = |hours: u64, minutes: u64| {
         let began = world.begun[0].0;
         began + hours * HOUR + minutes * MINUTE
@@ -301,8 +301,8 @@ fn a_campaign_that_sets_windows_aside_does_not_wait_for_them() {
     let mut world = World::new(NOW, &[("a", 3)]);
     world.declare(WINDOWS);
     let overrides = vec![(Gate::Window.name().to_owned(), "an urgent fix".to_owned())];
-    let launch = CampaignSpec {
-        campaign: CampaignId::new("urgent").unwrap(),
+    let launch = FleetRolloutSpec {
+        fleet_rollout: FleetRolloutId::new("urgent").unwrap(),
         target: target(),
         strategy: String::new(),
         terms: RolloutOptions { overrides, ..RolloutOptions::default() },
@@ -369,7 +369,7 @@ fn a_freeze_keeps_hosts_from_their_turn_and_says_so() {
     assert_eq!(world.begun.len(), 1, "the host under way was finished, and no other one began");
     let b = &world.status().waves[1].clusters[0];
     assert_eq!(b.code, Some(Code::TurnToCome));
-    world.until("the end", |it| it.status().state == CampaignState::Succeeded);
+    world.until("the end", |it| it.status().state == FleetRolloutState::Succeeded);
     assert!(world.begun[1].0 >= until_ms);
 }
 
@@ -389,7 +389,7 @@ waves = [{ at_once = 3 }]
     assert_eq!(running(&world), ["a", "c"]);
     let b = &world.status().waves[0].clusters[1];
     assert_eq!((b.state, b.code), (ClusterState::Waiting, Some(Code::PartnerBusy)));
-    world.until("the end", |it| it.status().state == CampaignState::Succeeded);
+    world.until("the end", |it| it.status().state == FleetRolloutState::Succeeded);
 }
 
 #[test]
@@ -412,12 +412,12 @@ fn every_cluster_gets_the_same_package() {
         findings: Vec::new(),
         by: "lab".to_owned(),
     });
-    let campaign = world.status().id;
-    let begin = FleetCmd::Begin { campaign, start, hosts_ms: Vec::new() };
+    let fleet_rollout = world.status().id;
+    let begin = FleetCmd::Begin { fleet_rollout, start, hosts_ms: Vec::new() };
     let answer = world.apply(Cmd::Fleet(begin));
     assert!(matches!(answer, Response::Refused { code: Code::PackageDiffers, .. }), "{answer:?}");
     site(&mut world, None);
-    world.until("the end", |it| it.status().state == CampaignState::Succeeded);
+    world.until("the end", |it| it.status().state == FleetRolloutState::Succeeded);
 }
 
 #[test]

@@ -9,7 +9,7 @@ use grayfin_proto::{
 };
 use grayfin_types::Code;
 use grayfin_types::fleet::{
-    CampaignStatus, FleetConfig, FleetRequest, RolloutOptions, Strategy, Wave,
+    FleetConfig, FleetRequest, FleetRolloutStatus, RolloutOptions, Strategy, Wave,
 };
 use grayfin_types::plan::CanarySpec;
 
@@ -90,7 +90,7 @@ async fn start(site: &CoordinatorProcess) -> anyhow::Result<()> {
     wait::until("every cluster to be checked", CHECKED_MAX, || async {
         let answer = client.clone().status(CampaignName::default()).await;
         let answer = answer.map_err(|status| status.to_string())?;
-        let status: CampaignStatus = documents::read("CampaignStatus", Some(answer.get_ref()))
+        let status: FleetRolloutStatus = documents::read("CampaignStatus", Some(answer.get_ref()))
             .map_err(|error| error.to_string())?;
         if status.code == Some(Code::ApprovalMissing) { Ok(()) } else { Err(status.text) }
     })

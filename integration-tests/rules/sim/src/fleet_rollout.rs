@@ -11,13 +11,13 @@ use grayfin_coordinator_core::{
     plan,
     state::{
         Fleet,
-        fleet::{CampaignAction, CampaignSpec, FleetAction, FleetChangeRequest, FleetCmd},
+        fleet::{FleetAction, FleetChangeRequest, FleetCmd, FleetRolloutAction, FleetRolloutSpec},
         rollout::RolloutStart,
     },
     view::OpenWindow,
 };
 use grayfin_types::{
-    CampaignId, ClusterId,
+    ClusterId, FleetRolloutId,
     fleet::{ClusterSettings, ClusterState, FleetConfig, RolloutOptions, Strategy, Wave},
     windows::{Selector, Span},
 };
@@ -40,13 +40,13 @@ const LAUNCHED_MS: u64 = 4_000;
 const LOOK_MS: u64 = 1_500;
 
 /// A fleet rollout that has not ended so long after the last fault is stopped.
-const CAMPAIGN_MS: u64 = 60_000;
+const FLEET_ROLLOUT_MS: u64 = 60_000;
 
 /// What operators do with a fleet as a whole.
 #[derive(Debug, Clone)]
-pub struct CampaignRequests {
+pub struct FleetRolloutRequests {
     /// A fleet rollout upgrades it, two clusters at a time. Without one each cluster has an operator who does.
-    pub campaign: bool,
+    pub fleet_rollout: bool,
     /// When the first two clusters are declared to be partners.
     partners_ms: Option<u64>,
     freeze: Option<Freeze>,
@@ -61,10 +61,10 @@ struct Freeze {
     cluster: Option<ClusterId>,
 }
 
-impl CampaignRequests {
+impl FleetRolloutRequests {
     /// Draws them.
     pub fn new(dice: &mut Rng, clusters: &[ClusterId]) -> Self {
-        let campaign = dice.percent(45);
+        let fleet_rollout = dice.percent(45);
         let (partners, early) = (dice.percent(50), dice.percent(20));
         let later_ms = dice.between(1_200, 3_000);
         let freeze = Freeze {
@@ -73,8 +73,8 @@ impl CampaignRequests {
             cluster: clusters.get(dice.index(clusters.len() + 1)).cloned(),
         };
         Self {
-            campaign,
-            partners_ms: partners.then_some(if campaign || early { 0 } else { later_ms }),
+            fleet_rollout,
+            partners_ms: partners.then_some(if fleet_rollout || early { 0 } else { later_ms }),
             freeze: dice.percent(60).then_some(freeze),
         }
     }
@@ -119,7 +119,7 @@ impl World {
         if among.clusters.first() == Some(&self.cluster.id) {
             self.manage_fleet();
         }
-        self.unblock_campaign();
+        self.unblock_fleet_rollout();
     }
 
     /// Declares the fleet, starts its fleet rollout, and has its windows close.
@@ -130,13 +130,15 @@ impl World {
         let settings = fleet_config(&among.clusters, partners);
         let state = &self.groups[0].state;
         let all_there = state.hosts.len() >= among.hosts;
-        let to_launch = wishes.campaign && state.fleet.newest().is_none() && now_ms < LAUNCHED_MS;
+        let to_launch =
+            wishes.fleet_rollout && state.fleet.newest().is_none() && now_ms < LAUNCHED_MS;
         if state.fleet.settings() != Some(&settings) {
             let what = if partners { "clusters declared to be partners" } else { "fleet declared" };
             self.request_fleet_action(FleetAction::Declare { settings: Box::new(settings) }, what);
         } else if to_launch && all_there {
-            let launch = CampaignSpec {
-                campaign: CampaignId::new(format!("c{now_ms}")).expect("a short plain name"),
+            let launch = FleetRolloutSpec {
+                fleet_rollout: FleetRolloutId::new(format!("c{now_ms}"))
+                    .expect("a short plain name"),
                 target: parse_version(NEW),
                 strategy: STRATEGY.to_owned(),
                 terms: RolloutOptions::default(),
@@ -175,15 +177,15 @@ impl World {
     }
 
     /// Operators attend to a stalled fleet rollout. While faults are active they do so only occasionally.
-    fn unblock_campaign(&mut self) {
-        let Some(campaign) = self.groups[0].state.fleet.active() else { return };
-        let held = campaign.paused || campaign.against.is_some();
-        let stands = campaign.members.get(&self.cluster.id).is_some_and(|it| {
+    fn unblock_fleet_rollout(&mut self) {
+        let Some(fleet_rollout) = self.groups[0].state.fleet.active() else { return };
+        let held = fleet_rollout.paused || fleet_rollout.against.is_some();
+        let stands = fleet_rollout.members.get(&self.cluster.id).is_some_and(|it| {
             let refused = it.state == ClusterState::Waiting && it.found.reason.is_some();
             refused || it.state == ClusterState::Failed
         });
         let over = self.chaos.over;
-        let long = over && self.now_ms > self.chaos.until_ms + CAMPAIGN_MS;
+        let long = over && self.now_ms > self.chaos.until_ms + FLEET_ROLLOUT_MS;
         if !held && !stands && !long {
             return;
         }
@@ -192,21 +194,21 @@ impl World {
         }
         let cluster = self.cluster.id.clone();
         let (steer, what) = if long {
-            (CampaignAction::Stop, "fleet rollout stopped")
+            (FleetRolloutAction::Stop, "fleet rollout stopped")
         } else if held {
-            (CampaignAction::Resume, "fleet rollout resumed")
+            (FleetRolloutAction::Resume, "fleet rollout resumed")
         } else if over {
             // Its own operator upgrades it.
-            (CampaignAction::Skip { cluster }, "cluster left out of its fleet rollout")
+            (FleetRolloutAction::Skip { cluster }, "cluster left out of its fleet rollout")
         } else {
-            (CampaignAction::Retry { cluster }, "cluster taken up again by its fleet rollout")
+            (FleetRolloutAction::Retry { cluster }, "cluster taken up again by its fleet rollout")
         };
-        self.request_fleet_action(FleetAction::Steer { campaign: None, steer }, what);
+        self.request_fleet_action(FleetAction::Steer { fleet_rollout: None, steer }, what);
     }
 
     /// Tells whether a fleet rollout upgrades this cluster, or is about to.
-    pub(crate) fn is_left_to_campaign(&self) -> bool {
-        if !self.fleet.as_ref().is_some_and(|among| among.wishes.campaign) {
+    pub(crate) fn is_left_to_fleet_rollout(&self) -> bool {
+        if !self.fleet.as_ref().is_some_and(|among| among.wishes.fleet_rollout) {
             return false;
         }
         let fleet = &self.groups[0].state.fleet;
@@ -232,11 +234,13 @@ impl World {
 
     /// Takes the fleet rollout on, as the driver of the coordinator that leads does: to its next stage, and with this
     /// cluster if its turn has come.
-    pub(crate) fn drive_campaign(&mut self) {
+    pub(crate) fn drive_fleet_rollout(&mut self) {
         let Some(r) = self.groups[0].leader.filter(|_| self.fleet.is_some()) else { return };
         self.send_windows(0, r);
         let group = &mut self.groups[0];
-        let Some(campaign) = group.state.fleet.active().map(|it| it.id.clone()) else { return };
+        let Some(fleet_rollout) = group.state.fleet.active().map(|it| it.id.clone()) else {
+            return;
+        };
         let view = &mut group.replicas[r].view;
         view.track_down_nodes(&group.state, self.now_ms);
         let decision = decide(&group.state, view, self.now_ms);
@@ -247,7 +251,7 @@ impl World {
         }
         let mut wanted = decision.wanted.into_iter();
         if let Some(own) = wanted.find(|it| it.request.cluster == self.cluster.id) {
-            self.plan_and_start(campaign, own);
+            self.plan_and_start(fleet_rollout, own);
         } else if let Some(among) = &mut self.fleet {
             among.asked_ms = None;
         }
@@ -256,7 +260,7 @@ impl World {
     /// Plans for this cluster, and starts its rollout if nothing blocks it.
     fn plan_and_start(
         &mut self,
-        campaign: CampaignId,
+        fleet_rollout: FleetRolloutId,
         PendingPlan { request, start }: PendingPlan,
     ) {
         let Some(r) = self.groups[0].leader else { return };
@@ -283,9 +287,9 @@ impl World {
                 findings: answer.findings,
                 by: request.by,
             };
-            FleetCmd::Begin { campaign, start: Box::new(start), hosts_ms: found.hosts_ms }
+            FleetCmd::Begin { fleet_rollout, start: Box::new(start), hosts_ms: found.hosts_ms }
         } else {
-            FleetCmd::Checked { campaign, cluster: self.cluster.id.clone(), found }
+            FleetCmd::Checked { fleet_rollout, cluster: self.cluster.id.clone(), found }
         };
         if matches!(self.propose(0, Cmd::Fleet(cmd)), Some(Response::Started { .. })) {
             self.tally.record("rollout started");
