@@ -698,7 +698,10 @@ impl StopPermit {
         }
         let (age, max) =
             (format_duration(millis(self.age())), format_duration(millis(PERMIT_FRESH_MAX)));
-        Err(StepError::new(Code::NoGo, format!("the permit is {age} old, more than {max}: {why}")))
+        Err(StepError::new(
+            Code::NoPermit,
+            format!("the permit is {age} old, more than {max}: {why}"),
+        ))
     }
 }
 
@@ -720,6 +723,6 @@ impl From<PermitDenied> for StepError {
                 reason.code, reason.subject, reason.evidence, reason.remedy
             ));
         }
-        Self { code: Code::NoGo, message }
+        Self { code: Code::NoPermit, message }
     }
 }

@@ -69,7 +69,7 @@ pub(crate) fn control_answer(applied: CmdResponse) -> ControlAnswer {
         | CmdResponse::Started { .. }
         | CmdResponse::Allotted { .. }
         | CmdResponse::Committed { .. }
-        | CmdResponse::Go { .. } => refused(Code::BadRequest, ID_REUSED.to_owned()),
+        | CmdResponse::Permit { .. } => refused(Code::BadRequest, ID_REUSED.to_owned()),
     }
 }
 

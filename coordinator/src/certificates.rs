@@ -141,14 +141,15 @@ fn renewal_help(config: &Config, ca: &Path, error: &RenewalError) -> String {
         {
             config::write_access_hint(config.tls.cert.parent().unwrap_or_else(|| Path::new("/")))
         }
-        RenewalError::Misfit(CertMismatch::Files(certificate_files::Error::Read {
-            file, ..
+        RenewalError::CertMismatch(CertMismatch::Files(certificate_files::Error::Read {
+            file,
+            ..
         })) if file.starts_with(ca) => cannot_read(),
         RenewalError::Issuer(_) => cannot_read(),
-        RenewalError::Misfit(CertMismatch::OtherCa { .. }) | RenewalError::Names { .. } => {
+        RenewalError::CertMismatch(CertMismatch::OtherCa { .. }) | RenewalError::Names { .. } => {
             manual_renewal_help(config, None)
         }
-        RenewalError::Misfit(
+        RenewalError::CertMismatch(
             CertMismatch::Files(_)
             | CertMismatch::KeyAsCertificate(_)
             | CertMismatch::CertificateAsKey(_)

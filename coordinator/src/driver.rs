@@ -218,7 +218,7 @@ async fn run_round(
             | Response::Started { .. }
             | Response::Allotted { .. }
             | Response::Committed { .. }
-            | Response::Go { .. } => progress = true,
+            | Response::Permit { .. } => progress = true,
         }
     }
     if !progress {

@@ -125,8 +125,10 @@ pub(crate) fn describe_event(event: &Event) -> String {
         EventBody::Granted { host, token, reason } => {
             format!("{host}: its turn begins, fencing token {token}; {reason}")
         }
-        EventBody::Go { host, action, allowed: true, .. } => format!("{host}: may stop {action}"),
-        EventBody::Go { host, action, allowed: false, reasons, .. } => {
+        EventBody::Permit { host, action, allowed: true, .. } => {
+            format!("{host}: may stop {action}")
+        }
+        EventBody::Permit { host, action, allowed: false, reasons, .. } => {
             format!("{host}: may not stop {action}: {}", join_reasons(reasons))
         }
         EventBody::Reported { report } => describe_report(report),
@@ -259,11 +261,11 @@ pub(crate) fn format_timestamp(ms: u64, zone: &TimeZone, form: &str) -> Option<S
 /// Returns a short label for a wave's state.
 pub(crate) const fn wave_label(state: WaveState) -> &'static str {
     match state {
-        WaveState::ToCome => "to come",
+        WaveState::Pending => "to come",
         WaveState::Approval => "to be approved",
         WaveState::Running => "running",
         WaveState::Soaking => "watched",
-        WaveState::Over => "over",
+        WaveState::Finished => "over",
         WaveState::Other => "?",
     }
 }

@@ -355,7 +355,7 @@ impl JoiningService {
             | CmdResponse::Started { .. }
             | CmdResponse::Allotted { .. }
             | CmdResponse::Committed { .. }
-            | CmdResponse::Go { .. }) => Err(JoinFailure::Call(Status::internal(format!(
+            | CmdResponse::Permit { .. }) => Err(JoinFailure::Call(Status::internal(format!(
                 "GF9999: joining was answered {other:?}"
             )))),
         }

@@ -222,17 +222,17 @@ fn gather_rollout(
     }
     let now = status_view::build(state, rollout, status, Some((view, now_ms)), wall_ms());
     for (group, word) in [
-        (HostGroup::ToCome, "to_come"),
-        (HostGroup::InTurn, "in_turn"),
+        (HostGroup::Pending, "to_come"),
+        (HostGroup::InProgress, "in_turn"),
         (HostGroup::Done, "done"),
-        (HostGroup::LeftOut, "left_out"),
+        (HostGroup::Skipped, "left_out"),
         (HostGroup::Failed, "failed"),
     ] {
         let count = now.hosts.iter().filter(|host| host.group == group).count();
         out.set("grayfin_rollout_hosts", "Its hosts.", &[cluster, ("group", word)], count as f64)?;
     }
     let at = [cluster];
-    let needs = matches!(now.standing, RolloutHealth::NeedsPerson | RolloutHealth::Halted);
+    let needs = matches!(now.standing, RolloutHealth::NeedsOperator | RolloutHealth::Halted);
     out.set(
         "grayfin_rollout_needs_person",
         "1 if it does not continue without a person.",

@@ -185,7 +185,7 @@ async fn delivery_loop(ctx: &CoordinatorContext) {
         }
         drop(state);
         if !ids.is_empty() {
-            commands.push(Cmd::Notice(NoticeAction::Told { ids }));
+            commands.push(Cmd::Notice(NoticeAction::Delivered { ids }));
         }
         if !commands.is_empty()
             && let Err(refused) = ctx.store.propose_all(commands).await

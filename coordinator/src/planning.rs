@@ -114,7 +114,7 @@ pub(crate) async fn start(
         | Response::Enrolled { .. }
         | Response::Allotted { .. }
         | Response::Committed { .. }
-        | Response::Go { .. }) => {
+        | Response::Permit { .. }) => {
             Err(Status::internal(format!("GF9999: a start was answered {other:?}")))
         }
     }

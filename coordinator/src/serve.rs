@@ -52,7 +52,7 @@ pub enum Error {
     #[error("set up TLS")]
     Tls(#[from] certificate_files::Error),
     #[error("GF0103: {0}")]
-    Misfit(#[from] certificate_files::CertMismatch),
+    CertMismatch(#[from] certificate_files::CertMismatch),
     #[error("listen on `{address}`")]
     Listen {
         /// The address, as the configuration names it.

@@ -342,7 +342,7 @@ calendar = { market = "XSHG" }
             by: "ann".to_owned(),
         };
         let mut state = State::default();
-        for command in [Cmd::Enrol(enrol), Cmd::Fleet(FleetCmd::Wish(request))] {
+        for command in [Cmd::Enrol(enrol), Cmd::Fleet(FleetCmd::Request(request))] {
             let hasher = |bytes: &[u8]| bytes.len().to_string();
             let applied = apply(&mut state, &StampedCmd::new(1, command), &hasher);
             assert_eq!(applied.violations, []);

@@ -311,7 +311,7 @@ const LATE_MS: u64 = 122 * DAY_MS;
 pub enum RenewalError {
     /// Certificate, key and CA do not match.
     #[error(transparent)]
-    Misfit(#[from] CertMismatch),
+    CertMismatch(#[from] CertMismatch),
     /// The CA cannot be used.
     #[error(transparent)]
     Issuer(#[from] certificates::Error),

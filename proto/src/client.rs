@@ -229,14 +229,14 @@ fn connect_timeout_error() -> io::Error {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConnectError {
     #[error("this machine does not know the name `{host}`: {why}")]
-    Nameless {
+    UnresolvedName {
         /// The host name.
         host: String,
         /// The resolver's error message.
         why: String,
     },
     #[error("`{address}` does not answer: {why}")]
-    Silent {
+    Timeout {
         /// The coordinator's address, as dialed.
         address: String,
         /// The system's error message.
@@ -258,7 +258,7 @@ pub enum ConnectError {
     #[error(
         "the certificate of the coordinator at `{address}` has ended, or the clock of this machine is wrong"
     )]
-    CoordinatorEnded {
+    CoordinatorExpired {
         /// The coordinator's address, as dialed.
         address: String,
     },
@@ -289,13 +289,13 @@ pub enum ConnectError {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CertRejection {
     #[error("it expired on {0}")]
-    Ended(String),
+    Expired(String),
     #[error("it was revoked")]
     Revoked,
     #[error("it is from another CA")]
     OtherCa,
     #[error("the connection was closed at once; the coordinator's log says why")]
-    Unsaid,
+    Unspecified,
 }
 
 /// Formats an error with all of its sources on one line.
@@ -326,12 +326,15 @@ impl ConnectError {
     /// Whether retrying cannot help.
     pub const fn is_permanent(&self) -> bool {
         // A peer that closes the connection may be shutting down.
-        !matches!(self, Self::Silent { .. } | Self::Refused { why: CertRejection::Unsaid, .. })
+        !matches!(
+            self,
+            Self::Timeout { .. } | Self::Refused { why: CertRejection::Unspecified, .. }
+        )
     }
 
     /// Whether the peer was reached, and one side rejected the other.
     pub const fn is_refusal(&self) -> bool {
-        !matches!(self, Self::Silent { .. } | Self::Nameless { .. } | Self::Other { .. })
+        !matches!(self, Self::Timeout { .. } | Self::UnresolvedName { .. } | Self::Other { .. })
     }
 }
 
@@ -347,17 +350,17 @@ pub(crate) struct ConnectErrorContext {
 
 impl ConnectErrorContext {
     fn unreachable_error(&self, why: &str) -> ConnectError {
-        ConnectError::Silent { address: self.address.clone(), why: why.to_owned() }
+        ConnectError::Timeout { address: self.address.clone(), why: why.to_owned() }
     }
 
     fn dns_error(&self, error: &io::Error) -> ConnectError {
         let host = host_of(&self.address).to_owned();
-        ConnectError::Nameless { host, why: error.to_string() }
+        ConnectError::UnresolvedName { host, why: error.to_string() }
     }
 
     /// The other side accepted the handshake and closed the connection.
     fn closed_error(&self) -> ConnectError {
-        self.rejection_error(CertRejection::Unsaid)
+        self.rejection_error(CertRejection::Unspecified)
     }
 
     fn rejection_error(&self, why: CertRejection) -> ConnectError {
@@ -374,7 +377,7 @@ impl ConnectErrorContext {
         }
         if let TlsError::InvalidCertificate(why) = inner {
             return if is_outside_validity(why) {
-                ConnectError::CoordinatorEnded { address }
+                ConnectError::CoordinatorExpired { address }
             } else if is_untrusted_issuer(why) {
                 ConnectError::OtherCa { address, ca: self.ca.clone() }
             } else {
@@ -392,7 +395,7 @@ impl ConnectErrorContext {
             return ConnectError::Closed { address: self.address.clone() };
         }
         let why = if alert == AlertDescription::CertificateExpired {
-            CertRejection::Ended(certificate_files::format_day(self.ends_ms))
+            CertRejection::Expired(certificate_files::format_day(self.ends_ms))
         } else if alert == AlertDescription::CertificateRevoked {
             CertRejection::Revoked
         } else if [AlertDescription::UnknownCA, AlertDescription::DecryptError].contains(&alert) {

@@ -617,7 +617,7 @@ pub struct StepSuccess {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum NextAction {
     /// Idle until an order arrives.
-    Rest,
+    Idle,
     /// Record this event, then call again without an outcome.
     Write(Event),
     /// Settle, then run the step's precheck.
@@ -656,7 +656,7 @@ pub fn next_action(lock: &HostLock, seen: &SequenceInput<'_>) -> NextAction {
         }
         Phase::Stuck => NextAction::Write(Event::Ended { state: failed_state(lock) }),
         Phase::Ended(_) if lock.undo_to_repeat().is_some() => next_rollback(lock, None),
-        Phase::Ended(_) => NextAction::Rest,
+        Phase::Ended(_) => NextAction::Idle,
     }
 }
 

@@ -12,7 +12,7 @@ use crate::{
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum StagingAction {
     /// Idle until an order arrives.
-    Rest,
+    Idle,
     /// Record this event, then call again without an outcome.
     Write(StagingEvent),
     /// Record the intent, then do step `stage` unless it is done already, and verify it.
@@ -29,7 +29,7 @@ pub fn next_action(
     staging: &Staging,
     outcome: Option<&Result<StepSuccess, StepFailure>>,
 ) -> StagingAction {
-    let StagingState::Pending(begun) = staging.stage else { return StagingAction::Rest };
+    let StagingState::Pending(begun) = staging.stage else { return StagingAction::Idle };
     match outcome {
         Some(Ok(success)) if begun > 0 => StagingAction::Write(StagingEvent::Finished {
             seen: success.seen.clone(),

@@ -392,7 +392,7 @@ impl Dialler {
                 self.log_once(address, why);
                 self.backoff = Backoff::starting_at(FULL_PAUSE);
             }
-            SessionEnd::TooEager => {
+            SessionEnd::RateLimited => {
                 self.backoff = Backoff::starting_at(BACKOFF_MIN);
                 self.redirected = true;
                 self.hint = Some(address.to_owned());

@@ -193,7 +193,7 @@ async fn sync_package(link: &Link, fetched: &FetchedPackages, wanted: PackageWan
     // The directory may be on a network volume that hangs.
     match file_metadata(&target).await {
         Some(found) if found.is_file() && found.len() == package.bytes => {
-            return say(TransferState::There);
+            return say(TransferState::Present);
         }
         Some(found) => {
             let why = format!(
@@ -210,11 +210,11 @@ async fn sync_package(link: &Link, fetched: &FetchedPackages, wanted: PackageWan
     let PackageFile { file, sha256, bytes } = package.clone();
     let wanted = PackageToFetch { file, sha256, bytes, free_floor_bytes: wanted.free_floor_bytes };
     let goes_on = |bytes| {
-        say(TransferState::Coming { bytes });
+        say(TransferState::InTransit { bytes });
         !is_locked(link)
     };
     match download(link, fetched, &wanted, &target, &goes_on).await {
-        Ok(()) => say(TransferState::There),
+        Ok(()) => say(TransferState::Present),
         Err(FetchError { why, lasts: true, .. }) => {
             tracing::warn!(file = wanted.file, why, "the package cannot be fetched");
             say(TransferState::Stuck { why });

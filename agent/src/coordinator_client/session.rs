@@ -80,7 +80,7 @@ pub(super) enum SessionEnd {
         why: String,
     },
     /// The leader wants a longer ping interval than this connection has.
-    TooEager,
+    RateLimited,
     /// Another host agent has taken this one's place.
     Displaced,
     /// The ledger has failed.
@@ -233,7 +233,7 @@ impl<'a, L: FactSource> Session<'a, L> {
         }
         let wanted = Duration::from_millis(welcome.ping_after_ms.into()).min(PING_AFTER_MAX);
         if std::mem::replace(&mut self.queues.ping_after, wanted) < wanted && !is_held {
-            return Err(SessionEnd::TooEager);
+            return Err(SessionEnd::RateLimited);
         }
         let is_new = match self.verify_welcome(&welcome).await {
             Ok(is_new) => is_new,

@@ -110,8 +110,8 @@ impl<E> std::fmt::Debug for Runner<E> {
 
 /// Whether an iteration of the loop made progress.
 enum LoopOutcome {
-    Went(Option<ActionOutcome>),
-    Rests,
+    Progress(Option<ActionOutcome>),
+    Idle,
 }
 
 impl<E> RunnerContext<E> {
@@ -223,8 +223,8 @@ impl<E: Executor> Runner<E> {
             let turn = self.installation_mutex(&now.installation().cluster);
             let taken = turn.lock_owned().await;
             match self.run_next_action(now, outcome.take()).instrument(now.span()).await? {
-                LoopOutcome::Went(next) => outcome = next,
-                LoopOutcome::Rests => {
+                LoopOutcome::Progress(next) => outcome = next,
+                LoopOutcome::Idle => {
                     drop(taken);
                     self.wait_for_change(&mut changed).await;
                 }
@@ -286,10 +286,10 @@ impl<E: Executor> Runner<E> {
         let seen = SequenceInput { boot_id: &self.parts.boot_id, outcome };
         let action = self.parts.ledger.state(|state| {
             let lock = state.lock.as_ref().filter(|lock| lock.token == now.token());
-            lock.map_or(NextAction::Rest, |lock| host_sequence::next_action(lock, &seen))
+            lock.map_or(NextAction::Idle, |lock| host_sequence::next_action(lock, &seen))
         });
         let outcome = match action {
-            NextAction::Rest => return Ok(LoopOutcome::Rests),
+            NextAction::Idle => return Ok(LoopOutcome::Idle),
             NextAction::Write(event) => {
                 self.append_event(now, event)?;
                 None
@@ -301,19 +301,19 @@ impl<E: Executor> Runner<E> {
             NextAction::Run { intents, step, already, attempt } => {
                 for intent in intents {
                     if !self.append_event(now, intent)? {
-                        return Ok(LoopOutcome::Went(None));
+                        return Ok(LoopOutcome::Progress(None));
                     }
                 }
                 Some(ActionOutcome::Ran(step, self.run_step(now, step, already, attempt).await))
             }
             NextAction::Undo { intent, step, attempt } => {
                 if !self.append_event(now, intent)? {
-                    return Ok(LoopOutcome::Went(None));
+                    return Ok(LoopOutcome::Progress(None));
                 }
                 Some(ActionOutcome::Undid(step, self.undo_step(now, step, attempt).await))
             }
         };
-        Ok(LoopOutcome::Went(outcome))
+        Ok(LoopOutcome::Progress(outcome))
     }
 
     /// Appends a ledger entry. Returns false if it is no longer valid because an order changed the state meanwhile; the

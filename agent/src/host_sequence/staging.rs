@@ -43,7 +43,7 @@ impl<E: Executor> StagingLoop<E> {
     pub(super) async fn run(self) -> Result<(), FatalError> {
         let mut changed = self.parts.ledger.watch();
         let mut done: Option<StagingResult> = None;
-        if self.next_action(None).is_some_and(|(_, action)| action != StagingAction::Rest) {
+        if self.next_action(None).is_some_and(|(_, action)| action != StagingAction::Idle) {
             lost_state::wait_for_trust_verdict(&self.parts.trust).await;
         }
         loop {
@@ -54,7 +54,7 @@ impl<E: Executor> StagingLoop<E> {
                 continue;
             };
             match action {
-                StagingAction::Rest => wait_for_change(&mut changed).await,
+                StagingAction::Idle => wait_for_change(&mut changed).await,
                 StagingAction::Write(event) => {
                     self.append_event(&now, event)?;
                 }

@@ -288,7 +288,7 @@ const fn needs_new_certificate(trouble: &ConnectError) -> bool {
         trouble,
         ConnectError::OtherCa { .. }
             | ConnectError::Refused {
-                why: CertRejection::Ended(_) | CertRejection::Revoked | CertRejection::OtherCa,
+                why: CertRejection::Expired(_) | CertRejection::Revoked | CertRejection::OtherCa,
                 ..
             }
     )
@@ -509,7 +509,7 @@ mod tests {
     fn a_coordinator_behind_a_closed_firewall_is_told_from_one_that_does_not_run() {
         let silent = |why: &str| {
             let (address, why) = ("db1:7431".to_owned(), why.to_owned());
-            [ConnectError::Silent { address, why }.to_string()]
+            [ConnectError::Timeout { address, why }.to_string()]
         };
         let system = |number| io::Error::from_raw_os_error(number).to_string();
         // EHOSTUNREACH and ECONNREFUSED.

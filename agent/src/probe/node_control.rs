@@ -59,9 +59,9 @@ pub struct NodeSelfReport {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum StartRequestOutcome {
     /// It accepted the request.
-    Taken,
+    Accepted,
     /// It refused, or could not be reached: the request has no effect.
-    NotTaken(String),
+    Rejected(String),
     /// It is unknown whether the request will take effect.
     Unknown(String),
 }
@@ -497,9 +497,9 @@ fn has_start_marker(markers: &logs::LogFollower, node: &LocalNode, log: &Path) -
 
 fn to_start_outcome(outcome: Result<(), CommandError>) -> StartRequestOutcome {
     match outcome {
-        Ok(()) => StartRequestOutcome::Taken,
+        Ok(()) => StartRequestOutcome::Accepted,
         Err(error) if error.is_outcome_unknown() => StartRequestOutcome::Unknown(error.to_string()),
-        Err(error) => StartRequestOutcome::NotTaken(error.to_string()),
+        Err(error) => StartRequestOutcome::Rejected(error.to_string()),
     }
 }
 

@@ -220,7 +220,7 @@ async fn renew_if_stale(
         format_duration(age),
         format_duration(max)
     );
-    Err(StepError::new(Code::NoGo, text))
+    Err(StepError::new(Code::NoPermit, text))
 }
 
 #[cfg(test)]
@@ -250,7 +250,7 @@ mod tests {
         let began = ctx.now();
         tokio::time::advance(Duration::from_secs(16)).await;
         let no = renew_if_stale(&ctx, &nodes, permit, began).await.unwrap_err();
-        assert_eq!(no.code, Code::NoGo);
+        assert_eq!(no.code, Code::NoPermit);
         assert!(no.message.contains("more than 15 s"), "{}", no.message);
     }
 

@@ -430,7 +430,7 @@ pub(super) fn persist_stop_intent(
     let marks =
         untold.iter().map(|(told, _)| told.name().to_owned()).chain([DOWN.name().to_owned()]);
     match ctx.record_going_down(permit, marks.collect()) {
-        Err(too_old) if too_old.code == Code::NoGo => {
+        Err(too_old) if too_old.code == Code::NoPermit => {
             for (_, spared) in &untold {
                 ctx.capture(spared, &true)?;
             }

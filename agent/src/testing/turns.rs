@@ -49,8 +49,8 @@ pub fn take_turn(ledger: &Ledger, plan: &Plan) -> Result<(), Error> {
         let seen = SequenceInput { boot_id: BOOT_ID, outcome: outcome.take() };
         let write = |event| ledger.append(EntryBody::Sequence { token, event }).map(drop);
         match host_sequence::next_action(&lock, &seen) {
-            NextAction::Rest if lock.state() == SequenceState::Lent => drop(order(Task::Retry)?),
-            NextAction::Rest => drop(order(Task::Close)?),
+            NextAction::Idle if lock.state() == SequenceState::Lent => drop(order(Task::Retry)?),
+            NextAction::Idle => drop(order(Task::Close)?),
             NextAction::Write(event) => write(event)?,
             NextAction::Check(step) => {
                 outcome = Some(ActionOutcome::Checked(step, PrecheckResult::Ready));

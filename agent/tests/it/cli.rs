@@ -191,7 +191,7 @@ fn open_lock(site: &Site) {
                     StepFailure { step, code: Code::PackageMissing, message: "gone".to_owned() };
                 outcome = Some(ActionOutcome::Checked(step, PrecheckResult::Refused(failure)));
             }
-            NextAction::Rest => return,
+            NextAction::Idle => return,
             other => panic!("{other:?} after {}", Step::Stage),
         }
     }

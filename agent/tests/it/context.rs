@@ -33,11 +33,11 @@ async fn a_go_is_durable_intent_while_it_is_fresh_and_worth_nothing_later() {
 
     let go = ctx.request_permit(&nodes()).await.unwrap();
     tokio::time::advance(PERMIT_FRESH_MAX + Duration::from_millis(1)).await;
-    assert_eq!(ctx.record_going_down(go, Vec::new()).unwrap_err().code, Code::NoGo);
+    assert_eq!(ctx.record_going_down(go, Vec::new()).unwrap_err().code, Code::NoPermit);
     assert_eq!(double.records().len(), 1);
 
     double.deny_permits(PermitDenied { reasons: Vec::new(), why: "no".to_owned() });
-    assert_eq!(ctx.request_permit(&nodes()).await.unwrap_err().code, Code::NoGo);
+    assert_eq!(ctx.request_permit(&nodes()).await.unwrap_err().code, Code::NoPermit);
 }
 
 #[tokio::test(start_paused = true)]

@@ -66,7 +66,7 @@ async fn nobody_gets_a_signal_on_a_permit_that_grew_old_while_its_entry_was_writ
         }
     });
     let error = host.run(Step::Quiesce).await.unwrap_err();
-    assert!(error.code == Code::NoGo && error.message.contains("died meanwhile"), "{error}");
+    assert!(error.code == Code::NoPermit && error.message.contains("died meanwhile"), "{error}");
     host.undo_from(Step::Quiesce).await;
     assert_eq!((host.count(), host.process("agent43")), (3, before));
     let said = format!("{:?}", host.double.transient_reports());

@@ -355,7 +355,7 @@ async fn nothing_goes_down_for_whom_nobody_asked_for_temporary_settings() {
     suspends.policy.recovery = RecoveryPolicy::Suspend;
     coordinator.order(OrderKind::Run, 5, Some(&suspends));
     let ended = coordinator.ended(5).await;
-    let SequenceState::Refused { code: Code::NoGo, message, .. } = ended else {
+    let SequenceState::Refused { code: Code::NoPermit, message, .. } = ended else {
         panic!("{ended:?}")
     };
     assert!(message.contains("recovery is to be suspended"), "{message}");
@@ -368,7 +368,7 @@ async fn nothing_goes_down_for_whom_nobody_asked_for_temporary_settings() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn without_a_go_nothing_more_goes_down_and_the_host_comes_back() {
-    for (go, code) in [(Go::No, Code::NoGo), (Go::Stale, Code::NoGo)] {
+    for (go, code) in [(Go::No, Code::NoPermit), (Go::Stale, Code::NoPermit)] {
         let (site, coordinator, agent) = connected().await;
         coordinator.world(|world| {
             world.go = go;

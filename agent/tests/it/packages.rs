@@ -44,14 +44,14 @@ async fn a_package_is_fetched_in_pieces_and_a_new_host_agent_goes_on_where_the_l
     coordinator.world(|world| world.shelf.stops_at = Some(half));
     let (package, bytes) = package(local_platform(), &bytes);
     offer(&coordinator, Some((package.clone(), bytes.clone())));
-    says(&coordinator, "half of it", |it| *it == TransferState::Coming { bytes: half }).await;
+    says(&coordinator, "half of it", |it| *it == TransferState::InTransit { bytes: half }).await;
     let target = site.path().join(&package.file);
     assert!(!target.exists(), "it has its name only when it is whole");
     agent.kill().await;
 
     coordinator.world(|world| world.shelf.stops_at = None);
     let agent = RunningAgent::start(&site.configure(&[coordinator.address()]));
-    says(&coordinator, "all of it", |it| *it == TransferState::There).await;
+    says(&coordinator, "all of it", |it| *it == TransferState::Present).await;
     assert!(fs::read(&target).unwrap() == bytes);
     let expected: Vec<u64> = (0..6).map(|piece| piece * PIECE as u64).collect();
     assert_eq!(coordinator.world(|world| world.shelf.asked.clone()), expected, "nothing twice");
@@ -76,7 +76,7 @@ async fn a_file_that_was_put_there_by_hand_stays_whatever_is_added_or_removed() 
     )
     .await;
     fs::write(&target, &bytes).unwrap();
-    says(&coordinator, "it to be there", |it| *it == TransferState::There).await;
+    says(&coordinator, "it to be there", |it| *it == TransferState::Present).await;
     let other =
         if local_platform() == Platform::Arm64 { Platform::Linux64 } else { Platform::Arm64 };
     offer(&coordinator, Some(package(other, b"for others")));
@@ -91,8 +91,10 @@ async fn a_package_that_is_removed_while_it_comes_leaves_nothing_behind() {
     let (site, coordinator, agent) = connected().await;
     coordinator.world(|world| world.shelf.stops_at = Some(PIECE as u64));
     offer(&coordinator, Some(package(local_platform(), &[7; 3 * PIECE])));
-    says(&coordinator, "a piece of it", |it| *it == TransferState::Coming { bytes: PIECE as u64 })
-        .await;
+    says(&coordinator, "a piece of it", |it| {
+        *it == TransferState::InTransit { bytes: PIECE as u64 }
+    })
+    .await;
     let parts = || {
         let all = fs::read_dir(site.path()).unwrap().flatten();
         all.filter(|one| one.path().extension().is_some_and(|it| it == "part")).count()

@@ -116,7 +116,7 @@ async fn without_a_go_nothing_is_stopped() {
     host.run_to(Step::Guard).await;
     host.double.deny_permits(PermitDenied { reasons: vec![], why: "the link is cut".into() });
     let error = host.run(Step::Quiesce).await.unwrap_err();
-    assert_eq!(error.code, Code::NoGo);
+    assert_eq!(error.code, Code::NoPermit);
     assert_eq!(host.count(), 3);
     host.undo_from(Step::Quiesce).await;
     assert_eq!(host.count(), 3);
@@ -225,7 +225,7 @@ async fn a_data_node_that_came_back_is_stopped_with_a_permit_or_not_at_all() {
     let node = host.running("node43").await;
     host.double.deny_permits(PermitDenied { reasons: vec![], why: "the link is cut".into() });
     let error = host.run(Step::Stop).await.unwrap_err();
-    assert_eq!(error.code, Code::NoGo);
+    assert_eq!(error.code, Code::NoPermit);
     assert_eq!(presence(&node).unwrap(), Presence::Same);
     host.undo_from(Step::Stop).await;
     assert_eq!(host.count(), 3);

@@ -86,7 +86,7 @@ async fn a_newer_coordinators_reasons_against_a_go_are_told_in_its_words() {
     let SequenceState::Refused { code, message, .. } = coordinator.ended(5).await else {
         panic!("{:?}", coordinator.ended(5).await)
     };
-    assert_eq!(code, Code::NoGo);
+    assert_eq!(code, Code::NoPermit);
     assert!(message.contains("the tide is high") && message.contains("the ebb"), "{message}");
     assert!(site.host().all_run(OLD));
     agent.kill().await;

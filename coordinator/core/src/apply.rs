@@ -122,7 +122,7 @@ impl Applier<'_> {
             }
             Cmd::OrderAnswered(answer) => self.order_answered(answer),
             Cmd::Reported { report } => self.commit_report(report),
-            Cmd::Go(decided) => self.record_permit(decided),
+            Cmd::Permit(decided) => self.record_permit(decided),
             Cmd::Close { rollout, host, token, soaked_ms } => {
                 self.close_lock(rollout, host, *token, *soaked_ms)
             }

@@ -288,10 +288,10 @@ impl Applier<'_> {
     }
 
     pub(crate) fn record_permit(&mut self, decided: &PermitDecision) -> Response {
-        let denied = |why: &str| Response::Go {
+        let denied = |why: &str| Response::Permit {
             allowed: false,
             reasons: vec![Reason::new(
-                Code::NoGo,
+                Code::NoPermit,
                 decided.host.to_string(),
                 why,
                 "the host agent brings back what it stopped",
@@ -319,7 +319,7 @@ impl Applier<'_> {
         let can_wait = |code: Code| windows::is_postponement(code) || code.is_version_fault();
         run.on_permit_answered(record, decided.reasons.iter().any(|why| can_wait(why.code)));
         if !repeat {
-            let body = EventBody::Go {
+            let body = EventBody::Permit {
                 host: decided.host.clone(),
                 token: decided.token,
                 action: decided.action.clone(),
@@ -328,7 +328,7 @@ impl Applier<'_> {
             };
             self.emit(&decided.rollout, "coordinator", body);
         }
-        Response::Go { allowed: decided.allowed, reasons: decided.reasons.clone() }
+        Response::Permit { allowed: decided.allowed, reasons: decided.reasons.clone() }
     }
 
     pub(crate) fn close_lock(

@@ -34,7 +34,7 @@ const fn is_self_resolving(code: Code) -> bool {
 
 /// Returns whether the reason persists until an operator acts.
 fn needs_operator(reason: &Reason) -> bool {
-    reason.code.responsible() != Responsible::Itself
+    reason.code.responsible() != Responsible::Automatic
 }
 
 /// Tracks since when each rollout has needed an operator, as observed by the leader.
@@ -269,7 +269,7 @@ impl Applier<'_> {
     pub(crate) fn apply_notice(&mut self, act: &NoticeAction) -> Response {
         match act {
             NoticeAction::Overdue { rollout, since_ms } => self.notify_overdue(rollout, *since_ms),
-            NoticeAction::Told { ids } => {
+            NoticeAction::Delivered { ids } => {
                 self.state.notices.pending.retain(|notice| !ids.contains(&notice.id));
                 Response::Done
             }

@@ -43,7 +43,7 @@ pub struct Permit {
     /// The only objection is that something is currently unknown. Send no response, and evaluate again after more
     /// observations. The host agent retries automatically.
     pub wait: bool,
-    /// The command to commit before responding; the response is then the command's own [`crate::Response::Go`]. `None`
+    /// The command to commit before responding; the response is then the command's own [`crate::Response::Permit`]. `None`
     /// if there is no such lock: send the refusal as it is.
     pub record: Option<Cmd>,
 }
@@ -69,7 +69,7 @@ pub fn permit(state: &State, view: &View, ask: &Request, now_ms: u64) -> Permit 
     } else {
         evaluate(state, view, held, rollout, ask, now_ms)
     };
-    let record = Cmd::Go(PermitDecision {
+    let record = Cmd::Permit(PermitDecision {
         rollout: rollout.id.clone(),
         host: ask.host.clone(),
         token: ask.token,
@@ -202,7 +202,7 @@ pub(crate) fn lost_promises(state: &State, lock: &HostLock) -> Vec<Reason> {
 
 fn denial_reason(ask: &Request, evidence: &str) -> Reason {
     Reason::new(
-        Code::NoGo,
+        Code::NoPermit,
         ask.host.to_string(),
         evidence,
         "the host agent brings back what it stopped; `grayfin lock show` says which lock is in force",

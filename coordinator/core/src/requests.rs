@@ -48,7 +48,7 @@ pub fn digest(command: &Cmd, hasher: Hasher<'_>) -> String {
         )
     } else if let Cmd::Package(request) = command {
         json_digest((&request.what, &request.file), hasher)
-    } else if let Cmd::Fleet(FleetCmd::Wish(request)) = command {
+    } else if let Cmd::Fleet(FleetCmd::Request(request)) = command {
         json_digest((&request.act, &request.reason), hasher)
     } else {
         String::new()

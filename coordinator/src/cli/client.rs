@@ -468,17 +468,17 @@ impl NoResponse {
 
     fn from_connect_error(trouble: &ConnectError) -> Self {
         let hint = match trouble {
-            ConnectError::Nameless { .. } | ConnectError::Other { .. } => {
+            ConnectError::UnresolvedName { .. } | ConnectError::Other { .. } => {
                 Some("check the address in `GRAYFIN_COORDINATORS` or `~/.config/grayfin`")
             }
             ConnectError::OtherCa { .. } => Some("check that `GRAYFIN_CA` names the right file"),
-            ConnectError::Refused { why: CertRejection::Ended(_), .. } => Some(RENEW),
+            ConnectError::Refused { why: CertRejection::Expired(_), .. } => Some(RENEW),
             ConnectError::Refused {
-                why: CertRejection::Revoked | CertRejection::OtherCa | CertRejection::Unsaid,
+                why: CertRejection::Revoked | CertRejection::OtherCa | CertRejection::Unspecified,
                 ..
             } => Some("ask the administrator of Grayfin for a new certificate"),
-            ConnectError::Silent { .. }
-            | ConnectError::CoordinatorEnded { .. }
+            ConnectError::Timeout { .. }
+            | ConnectError::CoordinatorExpired { .. }
             | ConnectError::Revoked { .. }
             | ConnectError::Closed { .. } => None,
         };

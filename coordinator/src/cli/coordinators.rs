@@ -156,7 +156,7 @@ async fn repair(client: &Client, output: Output) -> Result<Exit, Error> {
         ));
     }
     output.print_view(&group_json(&now, &silent), |width| render_list(&now, &silent, width))?;
-    Ok(if diverged.iter().all(|one| repaired(one.id)) { Exit::Done } else { Exit::Held })
+    Ok(if diverged.iter().all(|one| repaired(one.id)) { Exit::Done } else { Exit::Waiting })
 }
 
 const NO_REFERENCE: &str = "no coordinator with the restored state answers: start the one on which it was restored, then type `grayfin coordinator repair`. If that one is lost, see `grayfin help GF0609`";
@@ -192,7 +192,7 @@ fn resolve_certificate(certificate: &str) -> Result<(String, String), Error> {
 pub(crate) async fn list(client: &Client, output: Output) -> Result<Exit, Error> {
     let (best, silent) = query_group(client).await?;
     output.print_view(&group_json(&best, &silent), |width| render_list(&best, &silent, width))?;
-    Ok(if best.leader == 0 { Exit::Held } else { Exit::Done })
+    Ok(if best.leader == 0 { Exit::Waiting } else { Exit::Done })
 }
 
 /// `coordinator status`: the list, plus reachability, replication lag and the history of changes.
@@ -201,7 +201,7 @@ async fn status(client: &Client, output: Output) -> Result<Exit, Error> {
     output.print_view(&group_json(&best, &silent), |width| {
         render_status(&best, &silent, &TimeZone::system(), width)
     })?;
-    Ok(if best.confirmed && !has_diverged(&best) { Exit::Done } else { Exit::Held })
+    Ok(if best.confirmed && !has_diverged(&best) { Exit::Done } else { Exit::Waiting })
 }
 
 /// Queries every coordinator. Returns the most authoritative response, and the coordinators that gave none.

@@ -85,7 +85,7 @@ fn append_code(text: &str, code: Option<Code>) -> String {
 fn remedy_row(before: usize, who: Responsible, remedy: &str) -> Option<TableRow> {
     let mut cells = vec![String::new(); before];
     cells.push(format!("{}: {remedy}", who.describe()));
-    (who != Responsible::Itself && !remedy.is_empty())
+    (who != Responsible::Automatic && !remedy.is_empty())
         .then(|| TableRow::from_cells(Tone::Plain, cells))
 }
 
@@ -397,8 +397,8 @@ impl<'a> StatusRow<'a> {
         // A reason that holds back all clusters is shown once, above.
         let own = failed || cluster.code != status.code;
         let needs = match cluster.who.filter(|_| own) {
-            Some(Responsible::Itself) if failed => Some(Responsible::You),
-            Some(Responsible::Itself) | None => None,
+            Some(Responsible::Automatic) if failed => Some(Responsible::You),
+            Some(Responsible::Automatic) | None => None,
             who => who,
         };
         let said = !cluster.remedy.is_empty() && status.remedy.contains(&cluster.remedy);

@@ -316,7 +316,7 @@ fn runtime_error(error: &std::io::Error) -> Error {
 fn serve_error(error: &crate::serve::Error) -> Error {
     use crate::{raft::Error as StoreError, serve::Error as ServeError};
     let exit = match error {
-        ServeError::Config(_) | ServeError::Tls(_) | ServeError::Misfit(_) => Exit::Usage,
+        ServeError::Config(_) | ServeError::Tls(_) | ServeError::CertMismatch(_) => Exit::Usage,
         ServeError::Store(_) | ServeError::Listen { .. } | ServeError::System { .. } => {
             Exit::Refused
         }

@@ -166,7 +166,7 @@ pub(crate) enum Exit {
     /// Bad command line or configuration.
     Usage,
     /// It waits, nothing is wrong.
-    Held,
+    Waiting,
     /// This coordinator was removed from its group: restarting it is pointless.
     Removed,
     /// The rollout that was watched halted: a person has to decide.
@@ -185,7 +185,7 @@ impl Exit {
             Self::Done => 0,
             Self::Refused => 1,
             Self::Usage => 2,
-            Self::Held => 3,
+            Self::Waiting => 3,
             Self::Removed => 4,
             Self::Halted => 5,
             Self::Internal => 70,

@@ -133,7 +133,7 @@ async fn add(
     } else if hosts().all(|host| is_settled(&host.arrival)) {
         Exit::Done
     } else {
-        Exit::Held
+        Exit::Waiting
     })
 }
 
@@ -174,8 +174,8 @@ async fn wait_for_copies(
 /// Returns how many bytes of a package each coordinator has, and with `hosts` each host.
 fn transferred_bytes(line: &PackageLine, hosts: bool) -> impl Iterator<Item = u64> {
     let at_hosts = line.hosts.iter().filter(move |_| hosts).map(move |host| match host.arrival {
-        TransferState::There => line.bytes,
-        TransferState::Coming { bytes } => bytes,
+        TransferState::Present => line.bytes,
+        TransferState::InTransit { bytes } => bytes,
         TransferState::Stuck { .. }
         | TransferState::OtherPlatform
         | TransferState::NotNeeded
@@ -195,15 +195,15 @@ fn pending_message(lines: &[PackageLine], hosts: bool, still: Duration) -> Optio
     }
     let copies = || lines.iter().flat_map(|line| &line.hosts).filter(move |_| hosts);
     let is_awaited = |host: &&HostCopy| match host.arrival {
-        TransferState::Coming { .. } => host.connected,
+        TransferState::InTransit { .. } => host.connected,
         TransferState::Unknown => host.connected && still < ASKED_WITHIN,
-        TransferState::There
+        TransferState::Present
         | TransferState::Stuck { .. }
         | TransferState::OtherPlatform
         | TransferState::NotNeeded => false,
     };
     let left = copies().filter(is_awaited).count();
-    let there = copies().filter(|host| host.arrival == TransferState::There).count();
+    let there = copies().filter(|host| host.arrival == TransferState::Present).count();
     let all = there + left;
     (left > 0).then(|| format!("{there} of {all} hosts have it; CTRL-C ends only this view"))
 }
@@ -212,7 +212,7 @@ fn pending_message(lines: &[PackageLine], hosts: bool, still: Duration) -> Optio
 const fn is_settled(arrival: &TransferState) -> bool {
     matches!(
         arrival,
-        TransferState::There | TransferState::OtherPlatform | TransferState::NotNeeded
+        TransferState::Present | TransferState::OtherPlatform | TransferState::NotNeeded
     )
 }
 
@@ -543,7 +543,7 @@ fn draw_list(lines: &[PackageLine], width: usize) -> Text {
         };
         let needed = package.hosts.iter().filter(needs).count();
         let there =
-            package.hosts.iter().filter(|host| host.arrival == TransferState::There).count();
+            package.hosts.iter().filter(|host| host.arrival == TransferState::Present).count();
         let cells: [&str; 5] = [
             &package.file,
             &format_bytes(package.bytes),
@@ -583,12 +583,12 @@ fn format_progress(there: u64, all: u64) -> String {
 /// Describes the transfer to a host; `None` if it has the package or does not need it.
 fn describe_transfer(host: &HostCopy, all: u64) -> Option<String> {
     match &host.arrival {
-        TransferState::There | TransferState::NotNeeded | TransferState::OtherPlatform => None,
+        TransferState::Present | TransferState::NotNeeded | TransferState::OtherPlatform => None,
         TransferState::Stuck { why } => Some(why.clone()),
-        TransferState::Coming { .. } | TransferState::Unknown if !host.connected => {
+        TransferState::InTransit { .. } | TransferState::Unknown if !host.connected => {
             Some("its host agent is not connected".to_owned())
         }
-        TransferState::Coming { bytes: there } => Some(format_progress(*there, all)),
+        TransferState::InTransit { bytes: there } => Some(format_progress(*there, all)),
         TransferState::Unknown => Some(
             "its host agent has not asked for it; if this stays, upgrade the host agent, or copy the file there"
                 .to_owned(),
@@ -628,7 +628,7 @@ mod tests {
         let waits = |coordinator, hosts: &[(bool, TransferState)], still| {
             pending_message(&[line(coordinator, hosts)], true, still).is_some()
         };
-        let (coming, now) = (TransferState::Coming { bytes: 5 }, Duration::ZERO);
+        let (coming, now) = (TransferState::InTransit { bytes: 5 }, Duration::ZERO);
         assert!(waits(copy(Some(5), ""), &[], now));
         assert!(!waits(copy(Some(5), "no room"), &[], now));
         assert!(!waits(copy(None, "it does not answer"), &[], now));
@@ -642,7 +642,7 @@ mod tests {
             now
         ));
 
-        let line = line(whole(), &[(true, TransferState::There), (true, coming)]);
+        let line = line(whole(), &[(true, TransferState::Present), (true, coming)]);
         assert_eq!(transferred_bytes(&line, true).collect::<Vec<_>>(), [9, 9, 5]);
         assert_eq!(transferred_bytes(&line, false).collect::<Vec<_>>(), [9]);
         let said = pending_message(std::slice::from_ref(&line), true, now).unwrap();
@@ -715,8 +715,8 @@ mod tests {
                 copy(3, Some(1 << 20), ""),
             ],
             hosts: vec![
-                host("db1", true, TransferState::There),
-                host("db2", true, TransferState::Coming { bytes: 1 << 20 }),
+                host("db1", true, TransferState::Present),
+                host("db2", true, TransferState::InTransit { bytes: 1 << 20 }),
                 host("db3", false, TransferState::Unknown),
                 host("db4", true, TransferState::Stuck { why: "no room".to_owned() }),
                 host("arm", true, TransferState::OtherPlatform),

@@ -207,7 +207,7 @@ fn plan_exit_code(answer: &PlanResponse) -> Exit {
     } else if answer.findings.iter().any(stops) {
         Exit::Refused
     } else {
-        Exit::Held
+        Exit::Waiting
     }
 }
 
@@ -231,7 +231,7 @@ pub(crate) fn not_started_error(request: &PlanRequest, findings: &[Finding]) -> 
     };
     let mut error = Error::from_reasons(message, &reasons);
     if held {
-        error.exit = Exit::Held;
+        error.exit = Exit::Waiting;
     }
     error
 }

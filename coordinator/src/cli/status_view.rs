@@ -94,7 +94,7 @@ pub(crate) fn draw_rollout(status: &RolloutStatus, layout: StatusLayout) -> Text
     );
     draw_failed_notifications(&mut out, now, layout.width);
     if !is_halted
-        && (layout.full || !matches!(now.standing, RolloutHealth::Works | RolloutHealth::Waits))
+        && (layout.full || !matches!(now.standing, RolloutHealth::Working | RolloutHealth::Waiting))
     {
         draw_actions(&mut out, now, layout);
     }
@@ -108,17 +108,17 @@ pub(crate) fn draw_rollout(status: &RolloutStatus, layout: StatusLayout) -> Text
 fn title_tone(status: &RolloutStatus, now: &StatusView) -> Tone {
     match now.standing {
         RolloutHealth::Halted => Tone::Bad,
-        RolloutHealth::NeedsPerson => Tone::Wait,
+        RolloutHealth::NeedsOperator => Tone::Wait,
         RolloutHealth::Ended if status.state == RolloutState::Succeeded => Tone::Good,
         RolloutHealth::Ended => Tone::Bad,
-        RolloutHealth::Works | RolloutHealth::Waits | RolloutHealth::Other => Tone::Title,
+        RolloutHealth::Working | RolloutHealth::Waiting | RolloutHealth::Other => Tone::Title,
     }
 }
 
 /// Describes how long the current activity has lasted, and its timeout.
 pub(super) fn describe_elapsed(now: &StatusView, now_ms: u64) -> Option<String> {
     let since_ms = now.since_ms.filter(|_| now.standing != RolloutHealth::Ended)?;
-    let in_turn = now.hosts.iter().any(|host| host.group == HostGroup::InTurn);
+    let in_turn = now.hosts.iter().any(|host| host.group == HostGroup::InProgress);
     let label = if now.standing == RolloutHealth::Halted {
         "halted for"
     } else if in_turn || now.limit_ms.is_some() {
@@ -142,7 +142,7 @@ fn draw_host_table(out: &mut Text, now: &StatusView, now_ms: u64, layout: Status
         let time = host.started_ms.map_or_else(String::new, |started| {
             format_duration(host.ended_ms.unwrap_or(now_ms).saturating_sub(started))
         });
-        let later_ms = if host.group == HostGroup::InTurn { layout.later_ms } else { 0 };
+        let later_ms = if host.group == HostGroup::InProgress { layout.later_ms } else { 0 };
         let left = host.left_ms.map_or_else(String::new, |ms| {
             format!("about {}", format_estimate(ms.saturating_sub(later_ms)))
         });
@@ -203,10 +203,10 @@ fn host_row(tone: Tone, [host, step, time, left]: [&str; 4], timed: bool) -> Tab
 
 const fn host_tone(host: &HostSummary) -> Tone {
     match host.group {
-        HostGroup::InTurn => Tone::Title,
+        HostGroup::InProgress => Tone::Title,
         HostGroup::Failed => Tone::Bad,
         HostGroup::Done => Tone::Good,
-        HostGroup::ToCome | HostGroup::LeftOut | HostGroup::Other => Tone::Plain,
+        HostGroup::Pending | HostGroup::Skipped | HostGroup::Other => Tone::Plain,
     }
 }
 
@@ -215,8 +215,9 @@ fn visible_hosts(hosts: &[HostSummary], max: usize) -> (Vec<&HostSummary>, Strin
     if hosts.len() <= max {
         return (hosts.iter().collect(), String::new());
     }
-    let matters = |host: &HostSummary| matches!(host.group, HostGroup::InTurn | HostGroup::Failed);
-    let to_come = || hosts.iter().position(|host| host.group == HostGroup::ToCome);
+    let matters =
+        |host: &HostSummary| matches!(host.group, HostGroup::InProgress | HostGroup::Failed);
+    let to_come = || hosts.iter().position(|host| host.group == HostGroup::Pending);
     let centre = hosts.iter().position(matters).or_else(to_come).unwrap_or(0);
     let mut order: Vec<(usize, &HostSummary)> = hosts.iter().enumerate().collect();
     order.sort_by_key(|(at, host)| (!matters(host), at.abs_diff(centre)));
@@ -224,8 +225,8 @@ fn visible_hosts(hosts: &[HostSummary], max: usize) -> (Vec<&HostSummary>, Strin
     order.sort_by_key(|(at, _)| *at);
     let words = [
         (HostGroup::Done, "done"),
-        (HostGroup::ToCome, "waiting"),
-        (HostGroup::LeftOut, "left out"),
+        (HostGroup::Pending, "waiting"),
+        (HostGroup::Skipped, "left out"),
         (HostGroup::Failed, "failed"),
     ];
     let many = |group: HostGroup| hidden.iter().filter(|(_, host)| host.group == group).count();
@@ -241,7 +242,7 @@ fn visible_hosts(hosts: &[HostSummary], max: usize) -> (Vec<&HostSummary>, Strin
 
 /// Labels who must act; "wait" if the condition clears automatically.
 const fn responsible_label(who: Responsible) -> &'static str {
-    if matches!(who, Responsible::Itself) { "wait" } else { who.describe() }
+    if matches!(who, Responsible::Automatic) { "wait" } else { who.describe() }
 }
 
 /// Draws what blocks progress, and who can clear it.
@@ -250,7 +251,7 @@ pub(super) fn draw_waits(out: &mut Text, waits: &[Wait], layout: StatusLayout) {
         out.blank_line();
     }
     for wait in waits {
-        let itself = wait.who == Responsible::Itself;
+        let itself = wait.who == Responsible::Automatic;
         let tone = if itself { Tone::Wait } else { Tone::Bad };
         out.paragraph(tone, "", &format!("{} ({})", wait.text, wait.code), layout.width);
         if !wait.remedy.is_empty() && (layout.full || !itself) {
@@ -277,7 +278,7 @@ pub(super) fn draw_actions(out: &mut Text, now: &StatusView, layout: StatusLayou
     for action in now.actions.iter().filter(|action| !watches(&action.command)) {
         rows.push(TableRow::new(Tone::Plain, [&format!("  {}", action.command), &action.effect]));
     }
-    if let Some(wait) = now.waits.iter().find(|wait| wait.who != Responsible::Itself) {
+    if let Some(wait) = now.waits.iter().find(|wait| wait.who != Responsible::Automatic) {
         let command = format!("  grayfin help {}", wait.code);
         rows.push(TableRow::new(Tone::Plain, [&command, "explain this code"]));
     }
@@ -349,7 +350,7 @@ fn draw_checks(out: &mut Text, checks: &[Check], width: usize) {
         let (word, tone) = match check.result {
             CheckResult::Block => ("BLOCK", Tone::Bad),
             CheckResult::Wait => ("WAIT", Tone::Wait),
-            CheckResult::SetAside => ("ignored", Tone::Wait),
+            CheckResult::Overridden => ("ignored", Tone::Wait),
             CheckResult::Pass => ("pass", Tone::Plain),
             CheckResult::Other => ("?", Tone::Plain),
         };

@@ -199,7 +199,7 @@ impl TurnContext<'_> {
             };
             let left = self.until.saturating_duration_since(Instant::now());
             if left.is_zero() {
-                return Err(Error { exit: Exit::Held, ..error });
+                return Err(Error { exit: Exit::Waiting, ..error });
             }
             tokio::select! {
                 () = sleep(backoff.advance(REQUEST_AGAIN_MAX).min(left)) => {}
@@ -260,7 +260,7 @@ impl TurnContext<'_> {
                 Err(error) => return Err(error),
             };
             if Instant::now() >= self.until {
-                return Err(Error { exit: Exit::Held, ..error });
+                return Err(Error { exit: Exit::Waiting, ..error });
             }
             sleep(ASK_AGAIN).await;
         }

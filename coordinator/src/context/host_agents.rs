@@ -57,7 +57,7 @@ pub(crate) type Outgoing = mpsc::Sender<Result<Box<ToHost>, Status>>;
 /// Identifies a sent request, so that it is not resent too soon.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum ResendKey {
-    Look(ClusterId),
+    Probe(ClusterId),
     Promise(ClusterId, Token),
     Order(ClusterId, OrderNumber),
     /// The version of temporary settings.
@@ -211,7 +211,7 @@ impl AgentSessions {
     pub(crate) fn record_probe(&self, host: &HostId, cluster: &ClusterId, whole_cluster: bool) {
         let mut inner = self.lock();
         let Some(link) = inner.agent_sessions.get_mut(host) else { return };
-        if let Some(sent) = link.sent.get_mut(&ResendKey::Look(cluster.clone()))
+        if let Some(sent) = link.sent.get_mut(&ResendKey::Probe(cluster.clone()))
             && sent.took.is_none()
             && sent.look.as_ref().is_some_and(|look| look.whole_cluster == whole_cluster)
         {
@@ -378,7 +378,7 @@ impl Link {
         let mut kept = BTreeSet::new();
         let mut next: Option<Instant> = None;
         for look in looks {
-            let key = ResendKey::Look(look.cluster.clone());
+            let key = ResendKey::Probe(look.cluster.clone());
             let before = self.sent.get(&key);
             let pace = tempo.pace.get(&look.cluster);
             let rested = before.zip(pace).and_then(|(sent, pace)| sent.next_probe_at(*pace));
@@ -397,7 +397,7 @@ impl Link {
             }
             kept.insert(key);
         }
-        self.sent.retain(|key, _| !matches!(key, ResendKey::Look(_)) || kept.contains(key));
+        self.sent.retain(|key, _| !matches!(key, ResendKey::Probe(_)) || kept.contains(key));
         next
     }
 

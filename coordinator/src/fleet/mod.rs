@@ -83,7 +83,8 @@ impl FleetService {
         check_request_id(&request_id)?;
         check_reason(&reason)?;
         require_leader(&self.ctx).await?;
-        let request = FleetCmd::Wish(FleetChangeRequest { request_id, act, reason, by: by.name });
+        let request =
+            FleetCmd::Request(FleetChangeRequest { request_id, act, reason, by: by.name });
         let applied = self.ctx.store.propose_signed(&by.certificate, Cmd::Fleet(request)).await;
         applied.map(control_answer).map_err(|e| auth::refusal_status(&e))
     }
@@ -316,7 +317,7 @@ impl Fleet for FleetService {
         };
         let named = Some(message.campaign).filter(|id| !id.is_empty()).map(FleetRolloutId::new);
         let fleet_rollout = named.transpose().map_err(|e| bad_request(&e.to_string()))?;
-        let act = FleetAction::Steer { fleet_rollout, steer };
+        let act = FleetAction::Control { fleet_rollout, steer };
         self.propose_action(by, message.request_id, act, message.reason).await.map(Response::new)
     }
 }

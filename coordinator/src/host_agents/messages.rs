@@ -358,7 +358,7 @@ pub(crate) enum AgentUpdate {
     /// To be committed.
     Command(Box<Cmd>),
     /// A permit request, which is decided after all earlier messages are committed.
-    Go(permit::Request),
+    Permit(permit::Request),
 }
 
 /// Commits until the session ends, and returns the reason. The host agent then reconnects, and resends whatever is
@@ -376,7 +376,7 @@ pub(crate) async fn commit_in_order(
         for item in taken.drain(..) {
             match item {
                 AgentUpdate::Command(command) => batch.push(*command),
-                AgentUpdate::Go(ask) => {
+                AgentUpdate::Permit(ask) => {
                     let answered = match committer.commit(&mut batch).await {
                         Ok(()) => committer.answer_permit(ask).await,
                         failed => failed,
@@ -428,7 +428,7 @@ impl Committer {
                 | Response::Enrolled { .. }
                 | Response::Started { .. }
                 | Response::Allotted { .. }
-                | Response::Go { .. } => {}
+                | Response::Permit { .. } => {}
             }
         }
         position.map_or(Ok(()), |position| send_to_host(&self.out, committed_message(position)))
@@ -502,7 +502,7 @@ impl Committer {
                 return Ok(Some((false, answer.reasons)));
             };
             let recorded = store.propose(record).await?;
-            if let Response::Go { allowed, reasons } = recorded {
+            if let Response::Permit { allowed, reasons } = recorded {
                 return Ok(Some((allowed, reasons)));
             }
             tracing::warn!(host = %ask.host, ?recorded, "a permit was not recorded");
@@ -524,7 +524,7 @@ fn send_to_host(out: &Outgoing, message: Box<v1::ToHost>) -> Result<(), Status> 
 
 fn denial_reason(ask: &permit::Request, refused: &StoreRefusal) -> Reason {
     Reason::new(
-        Code::NoGo,
+        Code::NoPermit,
         ask.host.to_string(),
         refused.to_string(),
         "it is asked again when a coordinator leads and has a majority",

@@ -544,7 +544,7 @@ impl AgentSession {
                 Some(AgentUpdate::Command(Box::new(self.peer.parse_order_answer(&answer)?)))
             }
             from_host::Message::Go(request) => {
-                Some(AgentUpdate::Go(self.peer.parse_permit_request(&request)?))
+                Some(AgentUpdate::Permit(self.peer.parse_permit_request(&request)?))
             }
             from_host::Message::Hello(_) => {
                 return Err(Error::Malformed("a second hello in one session".to_owned()));

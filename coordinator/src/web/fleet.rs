@@ -71,7 +71,7 @@ fn fleet_rollout_section(page_ctx: &PageContext<'_>, status: &FleetRolloutStatus
         FleetRolloutState::Halted => (Tone::Bad, "halted"),
         FleetRolloutState::Paused => (Tone::Wait, "paused"),
         FleetRolloutState::Checking | FleetRolloutState::Running
-            if status.who.is_some_and(|who| who != Responsible::Itself) =>
+            if status.who.is_some_and(|who| who != Responsible::Automatic) =>
         {
             (Tone::Wait, "needs you")
         }
@@ -96,8 +96,8 @@ fn fleet_rollout_section(page_ctx: &PageContext<'_>, status: &FleetRolloutStatus
             @let tone = match wave.state {
                 WaveState::Approval => Tone::Wait,
                 WaveState::Running | WaveState::Soaking => Tone::Works,
-                WaveState::Over => Tone::Good,
-                WaveState::ToCome | WaveState::Other => Tone::Plain,
+                WaveState::Finished => Tone::Good,
+                WaveState::Pending | WaveState::Other => Tone::Plain,
             };
             (row(
                 html! { b { (wave.name) } },

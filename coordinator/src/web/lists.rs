@@ -181,7 +181,7 @@ fn loss_alerts(page_ctx: &PageContext<'_>, rollouts: &[ClusterSummary]) -> Marku
 }
 
 pub(super) fn host_progress_bar(now: &StatusView) -> Markup {
-    let is_over = |group| matches!(group, HostGroup::Done | HostGroup::LeftOut);
+    let is_over = |group| matches!(group, HostGroup::Done | HostGroup::Skipped);
     let over = now.hosts.iter().filter(|host| is_over(host.group)).count();
     html! { progress value=(over) max=(now.hosts.len()) aria-label=(translate("hosts that are done")) {} }
 }

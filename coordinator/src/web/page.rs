@@ -226,15 +226,15 @@ pub(super) fn health_label(status: &RolloutStatus, now: &StatusView) -> (Tone, S
     match now.standing {
         _ if status.unacknowledged_loss().is_some() => (Tone::Bad, "rows lost".to_owned()),
         RolloutHealth::Halted => (Tone::Bad, "halted".to_owned()),
-        RolloutHealth::NeedsPerson if status.state != RolloutState::Paused => {
+        RolloutHealth::NeedsOperator if status.state != RolloutState::Paused => {
             (Tone::Wait, "needs you".to_owned())
         }
-        RolloutHealth::NeedsPerson => (Tone::Wait, status.state.to_string()),
+        RolloutHealth::NeedsOperator => (Tone::Wait, status.state.to_string()),
         RolloutHealth::Ended if status.state == RolloutState::Succeeded => {
             (Tone::Good, status.state.to_string())
         }
         RolloutHealth::Ended => (Tone::Wait, status.state.to_string()),
-        RolloutHealth::Works | RolloutHealth::Waits | RolloutHealth::Other => {
+        RolloutHealth::Working | RolloutHealth::Waiting | RolloutHealth::Other => {
             (Tone::Works, status.state.to_string())
         }
     }
@@ -242,7 +242,7 @@ pub(super) fn health_label(status: &RolloutStatus, now: &StatusView) -> (Tone, S
 
 /// What somebody has to do, and who.
 pub(super) fn render_remedy(who: Option<Responsible>, remedy: &str) -> Option<Markup> {
-    let who = who.filter(|who| *who != Responsible::Itself && !remedy.is_empty())?;
+    let who = who.filter(|who| *who != Responsible::Automatic && !remedy.is_empty())?;
     Some(html! { b { (translate(&format!("{}: ", who.describe()))) } (LocalizedText(remedy)) })
 }
 

@@ -78,7 +78,7 @@ fn headline(
 ) -> Markup {
     let (tone, word) = health_label(status, now);
     // While a rollout is working, nodes are down and leaders change on purpose.
-    let stands = matches!(now.standing, RolloutHealth::Halted | RolloutHealth::NeedsPerson)
+    let stands = matches!(now.standing, RolloutHealth::Halted | RolloutHealth::NeedsOperator)
         || status.unacknowledged_loss().is_some();
     let outlook = stands
         .then(|| impact::for_rollout(page_ctx.state, page_ctx.view, rollout, page_ctx.now_ms));
@@ -104,9 +104,9 @@ fn timing_summary(status: &RolloutStatus, now: &StatusView) -> String {
     let left = now.left.as_ref().map(|left| format!(", about {} left", format_estimate(left.ms)));
     let lasts = now.since_ms.map(since).map(|time| match now.standing {
         RolloutHealth::Halted => format!(". Halted for {time}"),
-        RolloutHealth::NeedsPerson => format!(". Has waited for {time}"),
-        RolloutHealth::Works
-        | RolloutHealth::Waits
+        RolloutHealth::NeedsOperator => format!(". Has waited for {time}"),
+        RolloutHealth::Working
+        | RolloutHealth::Waiting
         | RolloutHealth::Ended
         | RolloutHealth::Other => {
             format!(". This step: {time}")
@@ -131,12 +131,12 @@ fn progress_bar(of: Option<&Progress>) -> Markup {
 fn waits_section(page_ctx: &PageContext<'_>, status: &RolloutStatus, now: &StatusView) -> Markup {
     let unsent = page_ctx.ctx.unsent.describe(&status.id, page_ctx.for_operator);
     let is_wrong =
-        now.waits.iter().any(|wait| wait.who != Responsible::Itself) || !unsent.is_empty();
+        now.waits.iter().any(|wait| wait.who != Responsible::Automatic) || !unsent.is_empty();
     html! {
         @if is_wrong { h2 { (translate("What is wrong")) } } @else if !now.waits.is_empty() { h2 { (translate("What it waits for")) } }
         @for wait in &now.waits {
             @let of_person = if now.standing == RolloutHealth::Halted || status.unacknowledged_loss().is_some() { Tone::Bad } else { Tone::Wait };
-            @let tone = if wait.who == Responsible::Itself { Tone::Works } else { of_person };
+            @let tone = if wait.who == Responsible::Automatic { Tone::Works } else { of_person };
             div class={ "note " (tone) } {
                 p { (LocalizedText(&wait.text)) " " span.faint { "(" (wait.code) ")" } }
                 (progress_bar(wait.progress.as_ref()))
@@ -149,7 +149,7 @@ fn waits_section(page_ctx: &PageContext<'_>, status: &RolloutStatus, now: &Statu
 
 fn actions_section(now: &StatusView) -> Markup {
     let wanted = !now.actions.is_empty()
-        && !matches!(now.standing, RolloutHealth::Works | RolloutHealth::Waits);
+        && !matches!(now.standing, RolloutHealth::Working | RolloutHealth::Waiting);
     html! {
         @if wanted {
             h2 { (translate("What you can type")) }
@@ -166,9 +166,9 @@ fn hosts_section(page_ctx: &PageContext<'_>, status: &RolloutStatus, now: &Statu
         @for host in &now.hosts {
             @let tone = match host.group {
                 HostGroup::Failed => Tone::Bad,
-                HostGroup::InTurn => Tone::Works,
+                HostGroup::InProgress => Tone::Works,
                 HostGroup::Done => Tone::Good,
-                HostGroup::ToCome | HostGroup::LeftOut | HostGroup::Other => Tone::Plain,
+                HostGroup::Pending | HostGroup::Skipped | HostGroup::Other => Tone::Plain,
             };
             @let span = host.started_ms.map(|from| (from, host.ended_ms.unwrap_or(end_ms)));
             @let backup = status.hosts.iter().find(|it| it.host == host.host).and_then(|it| it.backup.as_ref());
@@ -286,7 +286,7 @@ fn check_row(check: &Check) -> Markup {
     let (tone, word) = match check.result {
         CheckResult::Block => (Tone::Bad, "blocks"),
         CheckResult::Wait => (Tone::Wait, "waits"),
-        CheckResult::SetAside => (Tone::Wait, "ignored"),
+        CheckResult::Overridden => (Tone::Wait, "ignored"),
         CheckResult::Pass => (Tone::Good, "passes"),
         CheckResult::Other => (Tone::Plain, "?"),
     };

@@ -219,7 +219,7 @@ fn a_host_agent_hears_of_packages_and_is_heard() {
         let (cluster, known) = (wanted[0].cluster.as_str(), wanted[0].package.clone());
         assert_eq!((cluster, known, wanted[0].needed), (CLUSTER, Some(package.clone()), true));
 
-        let arrival = TransferState::Coming { bytes: 7 };
+        let arrival = TransferState::InTransit { bytes: 7 };
         let cluster = CLUSTER.parse().unwrap();
         let one = PackageTransfer { cluster, file: FILE.to_owned(), arrival: arrival.clone() };
         say.send(documents::to_document(&vec![one])).await.unwrap();

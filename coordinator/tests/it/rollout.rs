@@ -212,7 +212,7 @@ fn check_order(events: &[Event]) -> u32 {
             EventBody::Granted { host, token, .. } => {
                 assert_eq!((held.replace((host, token)), promised), (None, HOSTS.len() - 1));
             }
-            EventBody::Go { host, token, allowed, .. } => {
+            EventBody::Permit { host, token, allowed, .. } => {
                 assert_eq!(held, Some((host, token)));
                 goes += u32::from(*allowed);
             }

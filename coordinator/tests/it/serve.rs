@@ -163,7 +163,7 @@ fn it_survives_kill_9_in_a_rollout_and_ends_cleanly_on_sigterm() {
                 let event: Event = read(&document);
                 assert_eq!(event.seq.0, next, "each event once, in order");
                 next += 1;
-                if matches!(event.body, EventBody::Go { .. }) && !killed {
+                if matches!(event.body, EventBody::Permit { .. }) && !killed {
                     killed = true;
                     process.child.kill().unwrap();
                     process.ended().await;

@@ -115,7 +115,7 @@ pub(super) fn turns(events: &[Event]) -> Vec<HostTimeline> {
             EventBody::Gates { .. }
             | EventBody::Baseline { .. }
             | EventBody::Promised { .. }
-            | EventBody::Go { .. }
+            | EventBody::Permit { .. }
             | EventBody::LeaderChanged { .. }
             | EventBody::Waiting { .. }
             | EventBody::Skipped { .. }

@@ -96,7 +96,7 @@ impl AgentCore {
         let mut outcome = None;
         while let Some(now) = self.state.cluster(cluster).and_then(|it| it.staging.as_ref()) {
             let event = match staging::next_action(now, outcome.as_ref()) {
-                StagingAction::Rest => return,
+                StagingAction::Idle => return,
                 StagingAction::Write(event) | StagingAction::Run { intent: event, .. } => event,
             };
             self.append(EntryBody::Staging { cluster: cluster.clone(), number: now.number, event });
@@ -110,7 +110,7 @@ impl AgentCore {
         while self.call.is_none() {
             let now = SequenceInput { boot_id: &self.boot_id, outcome: self.outcome.take() };
             match host_sequence::next_action(self.state.lock.as_ref()?, &now) {
-                NextAction::Rest => return None,
+                NextAction::Idle => return None,
                 NextAction::Write(event) => assert!(self.write(event), "the core has asked for it"),
                 NextAction::Check(step) => {
                     self.outcome = Some(ActionOutcome::Checked(step, PrecheckResult::Ready));

@@ -49,11 +49,11 @@ pub enum Translation {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PlaceholderKind {
     /// `{host}`: a value that is copied verbatim.
-    Kept,
+    Verbatim,
     /// `{#count}`: a number, copied verbatim.
     Number,
     /// `{+why}`: nested text, which is translated recursively.
-    Words,
+    Nested,
     /// `{_}`: an ending or a word that only English needs.
     Grammar,
 }
@@ -61,9 +61,9 @@ pub enum PlaceholderKind {
 /// Literal text, or a placeholder.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum TemplateSegment {
-    Letters(String),
+    Literal(String),
     /// A placeholder, with its name.
-    Fact(PlaceholderKind, String),
+    Placeholder(PlaceholderKind, String),
 }
 
 /// Splits a template, or a `format!` string, at its braces.
@@ -75,18 +75,18 @@ pub fn parse_template(template: &str) -> Vec<TemplateSegment> {
         if letter == '{' && !is_doubled {
             let kind = match letters.next_if(|mark| matches!(mark, '#' | '+' | '_')) {
                 Some('#') => PlaceholderKind::Number,
-                Some('+') => PlaceholderKind::Words,
+                Some('+') => PlaceholderKind::Nested,
                 Some(_) => PlaceholderKind::Grammar,
-                None => PlaceholderKind::Kept,
+                None => PlaceholderKind::Verbatim,
             };
-            pieces.push(TemplateSegment::Fact(
+            pieces.push(TemplateSegment::Placeholder(
                 kind,
                 letters.by_ref().take_while(|it| *it != '}').collect(),
             ));
-        } else if let Some(TemplateSegment::Letters(last)) = pieces.last_mut() {
+        } else if let Some(TemplateSegment::Literal(last)) = pieces.last_mut() {
             last.push(letter);
         } else {
-            pieces.push(TemplateSegment::Letters(letter.to_string()));
+            pieces.push(TemplateSegment::Literal(letter.to_string()));
         }
     }
     pieces
@@ -106,8 +106,8 @@ pub(crate) struct Template {
 impl Template {
     fn literals(&self) -> impl Iterator<Item = &str> {
         self.english.iter().filter_map(|piece| match piece {
-            TemplateSegment::Letters(letters) => Some(letters.as_str()),
-            TemplateSegment::Fact(..) => None,
+            TemplateSegment::Literal(letters) => Some(letters.as_str()),
+            TemplateSegment::Placeholder(..) => None,
         })
     }
 
@@ -115,8 +115,8 @@ impl Template {
     /// word.
     fn index_word(&self) -> String {
         let whole = self.english.iter().map(|piece| match piece {
-            TemplateSegment::Letters(letters) => letters.as_str(),
-            TemplateSegment::Fact(..) => "§",
+            TemplateSegment::Literal(letters) => letters.as_str(),
+            TemplateSegment::Placeholder(..) => "§",
         });
         let whole = whole.collect::<String>().to_ascii_lowercase();
         let words = whole.split(|letter: char| !letter.is_ascii_alphabetic() && letter != '§');

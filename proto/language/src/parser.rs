@@ -266,10 +266,10 @@ impl<'a> LineParser<'a> {
     fn is_template_start(&self, text: &str) -> bool {
         let text = text.trim_start();
         self.templates.iter().any(|template| match template.english.first() {
-            Some(TemplateSegment::Letters(letters)) => {
+            Some(TemplateSegment::Literal(letters)) => {
                 letters.contains(' ') && strip_literal(text, letters).is_some()
             }
-            Some(TemplateSegment::Fact(..)) | None => false,
+            Some(TemplateSegment::Placeholder(..)) | None => false,
         })
     }
 
@@ -316,18 +316,18 @@ impl<'a> LineParser<'a> {
                 best.replace_if_better(self.fill_template(template, taken).unwrap_or_default());
             }
             [] => {}
-            [TemplateSegment::Letters(letters), more @ ..] => {
+            [TemplateSegment::Literal(letters), more @ ..] => {
                 if let Some(rest) = strip_literal(text, letters) {
                     self.match_segments(template, more, rest, taken, best);
                 }
             }
-            [TemplateSegment::Fact(kind, name), more @ ..] => {
+            [TemplateSegment::Placeholder(kind, name), more @ ..] => {
                 let mut before = template.english.iter().rev().skip(pieces.len());
-                let is_word = |it: &TemplateSegment| matches!(it, TemplateSegment::Letters(it) if it.contains(char::is_alphabetic));
+                let is_word = |it: &TemplateSegment| matches!(it, TemplateSegment::Literal(it) if it.contains(char::is_alphabetic));
                 // Nested text that comes first in both languages stays in place, whatever it captures.
-                let stays = *kind == PlaceholderKind::Words
+                let stays = *kind == PlaceholderKind::Nested
                     && taken.is_empty()
-                    && matches!(template.chinese.first(), Some(TemplateSegment::Fact(_, it)) if it == name);
+                    && matches!(template.chinese.first(), Some(TemplateSegment::Placeholder(_, it)) if it == name);
                 let is_first = !before.any(is_word) && !stays;
                 self.tries += 1 + text.len() / 50;
                 for (value, rest) in self.value_splits(text, more.first()) {
@@ -370,11 +370,11 @@ impl<'a> LineParser<'a> {
         };
         match next {
             None => vec![(text, "")],
-            Some(TemplateSegment::Letters(letters)) => {
+            Some(TemplateSegment::Literal(letters)) => {
                 all.filter(|it| it.1.starts_with(letters.as_str())).collect()
             }
             // The second one is the one that may be empty.
-            Some(TemplateSegment::Fact(..)) => all.rev().filter(may_end).collect(),
+            Some(TemplateSegment::Placeholder(..)) => all.rev().filter(may_end).collect(),
         }
     }
 
@@ -396,8 +396,8 @@ impl<'a> LineParser<'a> {
             let is_amount = value
                 .split_once(' ')
                 .is_some_and(|it| is_valid_value(PlaceholderKind::Number, it.0));
-            let kind = if is_amount { PlaceholderKind::Words } else { kind };
-            let read = if kind == PlaceholderKind::Words {
+            let kind = if is_amount { PlaceholderKind::Nested } else { kind };
+            let read = if kind == PlaceholderKind::Nested {
                 self.parse_part(value, true)
             } else {
                 Rc::new(Parse::verbatim(value))
@@ -416,9 +416,9 @@ impl<'a> LineParser<'a> {
         let mut follows_words = false;
         for piece in &template.chinese {
             let (is_words, text) = match piece {
-                TemplateSegment::Letters(letters) => (false, letters),
-                TemplateSegment::Fact(_, name) => {
-                    said.get(name.as_str()).map(|it| (it.0 == PlaceholderKind::Words, &it.1))?
+                TemplateSegment::Literal(letters) => (false, letters),
+                TemplateSegment::Placeholder(_, name) => {
+                    said.get(name.as_str()).map(|it| (it.0 == PlaceholderKind::Nested, &it.1))?
                 }
             };
             if is_words || follows_words {
@@ -435,7 +435,7 @@ impl<'a> LineParser<'a> {
 /// Whether a placeholder follows a colon or is in quotes, where any value is allowed.
 fn is_delimited(template: &Template, name: &str) -> bool {
     template.english.windows(2).any(|pair| match pair {
-        [TemplateSegment::Letters(before), TemplateSegment::Fact(_, it)] => {
+        [TemplateSegment::Literal(before), TemplateSegment::Placeholder(_, it)] => {
             it == name && (before.ends_with(": ") || before.ends_with(['`', '"']))
         }
         _ => false,
@@ -462,7 +462,7 @@ fn is_valid_value(kind: PlaceholderKind, value: &str) -> bool {
     };
     match kind {
         // The value must not close a quote or parenthesis that was opened before it.
-        PlaceholderKind::Kept | PlaceholderKind::Words => {
+        PlaceholderKind::Verbatim | PlaceholderKind::Nested => {
             value.matches('`').count().is_multiple_of(2)
                 && value.chars().try_fold(0, deeper).is_some()
         }

@@ -533,7 +533,7 @@ const KEPT: usize = 256;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RejectionReason {
     #[error("its certificate expired on {0}")]
-    Ended(String),
+    Expired(String),
     #[error("its certificate was revoked")]
     Revoked,
     #[error("its certificate is from another CA")]
@@ -648,7 +648,7 @@ fn is_rejected_by_peer(error: &io::Error) -> bool {
 fn rejection_reason(certificate: &[u8], why: &CertificateError) -> Option<RejectionReason> {
     if is_outside_validity(why) {
         let ends_ms = Validity::from_der(certificate).map_or(0, |validity| validity.until_ms);
-        Some(RejectionReason::Ended(format_day(ends_ms)))
+        Some(RejectionReason::Expired(format_day(ends_ms)))
     } else if matches!(why, CertificateError::Revoked) {
         Some(RejectionReason::Revoked)
     } else {

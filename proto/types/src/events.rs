@@ -37,7 +37,7 @@ impl HasReasons for Event {
     fn reasons_mut(&mut self) -> Vec<&mut Reason> {
         match &mut self.body {
             EventBody::Gates { findings, .. } => findings.reasons_mut(),
-            EventBody::Go { reasons, .. } | EventBody::Waiting { reasons } => {
+            EventBody::Permit { reasons, .. } | EventBody::Waiting { reasons } => {
                 reasons.iter_mut().collect()
             }
             EventBody::Started { .. }
@@ -106,7 +106,8 @@ pub enum EventBody {
         reason: String,
     },
     /// A host agent requested a permit to stop nodes, which was granted or denied.
-    Go {
+    #[serde(rename = "go")]
+    Permit {
         host: HostId,
         token: Token,
         /// For what: `data nodes`, `controller HActl43`, …

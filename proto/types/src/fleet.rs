@@ -313,14 +313,16 @@ pub enum ClusterState {
 #[serde(rename_all = "snake_case")]
 pub enum WaveState {
     /// It has not started yet.
-    ToCome,
+    #[serde(rename = "to_come")]
+    Pending,
     /// It waits for a person's approval.
     Approval,
     /// Its clusters are upgraded.
     Running,
     /// Its clusters are done, and are monitored before the next wave begins.
     Soaking,
-    Over,
+    #[serde(rename = "over")]
+    Finished,
     /// Not known to this reader.
     #[serde(other)]
     Other,

@@ -58,9 +58,11 @@ pub fn parse_download_name(name: &str) -> Option<(Platform, DdbVersion)> {
 #[serde(rename_all = "snake_case", tag = "arrival")]
 pub enum TransferState {
     /// A file of this name and size is there.
-    There,
+    #[serde(rename = "there")]
+    Present,
     /// The download is in progress.
-    Coming {
+    #[serde(rename = "coming")]
+    InTransit {
         /// The bytes received so far.
         bytes: u64,
     },

@@ -37,7 +37,8 @@ impl<T> Observed<T> {
 #[serde(rename_all = "snake_case")]
 pub enum Responsible {
     /// Nobody has to do anything.
-    Itself,
+    #[serde(rename = "itself")]
+    Automatic,
     /// The operator who runs the rollout.
     You,
     /// The host's administrator.
@@ -55,7 +56,7 @@ impl Responsible {
     /// A human-readable label.
     pub const fn describe(self) -> &'static str {
         match self {
-            Self::Itself => "automatically",
+            Self::Automatic => "automatically",
             Self::You => "you",
             Self::HostAdmin => "host admin",
             Self::DatabaseAdmin => "DolphinDB admin",
@@ -118,8 +119,8 @@ codes! {
     JoinRefused = "GF0106", You, "the coordinators did not let somebody join";
     CredentialsRefused = "GF0201", DatabaseAdmin, "DolphinDB refused the user name or password";
     RightMissing = "GF0202", DatabaseAdmin, "the database account lacks a right";
-    FactUnknown = "GF0203", Itself, "a needed fact is unknown";
-    FactStale = "GF0204", Itself, "a needed fact is too old";
+    FactUnknown = "GF0203", Automatic, "a needed fact is unknown";
+    FactStale = "GF0204", Automatic, "a needed fact is too old";
     AgentMissing = "GF0205", HostAdmin, "a host agent is not connected";
     NodeUnclaimed = "GF0206", HostAdmin, "a running node is claimed by no host agent, or by two";
     NodeDown = "GF0207", DatabaseAdmin, "a node is down";
@@ -142,7 +143,7 @@ codes! {
     InitScriptHidden = "GF0317", HostAdmin, "an old copy of dolphindb.dos would hide the new one";
     MountForgotten = "GF0319", HostAdmin, "a volume of the database is not mounted again after a reboot";
     SettingsSaved = "GF0320", HostAdmin, "a node would start with other settings than it runs with";
-    StagingWatched = "GF0321", Itself, "one host was prepared first, and its nodes are watched";
+    StagingWatched = "GF0321", Automatic, "one host was prepared first, and its nodes are watched";
     StagingDisturbed = "GF0322", You, "nodes were restarted where a host was prepared";
     RootScript = "GF0323", HostAdmin, "a script that accounts other than root can change would run as root";
     CertificateEnds = "GF0324", HostAdmin, "a certificate expires soon";
@@ -151,31 +152,31 @@ codes! {
     BackupsExposed = "GF0327", HostAdmin, "accounts other than root can change the backups of a host";
     UnitsStopToo = "GF0328", HostAdmin, "systemd stops other units together with a node";
     ProofNew = "GF0330", You, "another cluster has proven this upgrade, and nobody has relied on that yet";
-    PackageTravels = "GF0331", Itself, "the package is on its way to the host";
+    PackageTravels = "GF0331", Automatic, "the package is on its way to the host";
     QuorumAtRisk = "GF0401", DatabaseAdmin, "too few DolphinDB controllers would stay alive";
     ReplicaAtRisk = "GF0402", DatabaseAdmin, "a chunk would have no current replica on another host";
     GroupAtRisk = "GF0403", DatabaseAdmin, "a streaming or MVCC Raft group would lose its majority";
     PartitionCapacity = "GF0404", You, "too few data nodes would stay for new partitions";
-    ChunksRecovering = "GF0405", Itself, "chunks are recovering";
-    ReplicasMissing = "GF0406", Itself, "chunks have too few replicas";
-    RecoveryRunning = "GF0407", Itself, "recovery tasks are running";
-    LeaderUnclear = "GF0408", Itself, "the DolphinDB controllers do not agree on a leader";
-    NotCaughtUp = "GF0409", Itself, "a DolphinDB controller has not caught up";
-    VersionNotReached = "GF0410", Itself, "a node does not answer with the target version";
+    ChunksRecovering = "GF0405", Automatic, "chunks are recovering";
+    ReplicasMissing = "GF0406", Automatic, "chunks have too few replicas";
+    RecoveryRunning = "GF0407", Automatic, "recovery tasks are running";
+    LeaderUnclear = "GF0408", Automatic, "the DolphinDB controllers do not agree on a leader";
+    NotCaughtUp = "GF0409", Automatic, "a DolphinDB controller has not caught up";
+    VersionNotReached = "GF0410", Automatic, "a node does not answer with the target version";
     MemoryLoss = "GF0411", You, "a restart would lose something that is only in memory";
     RecoveryWait = "GF0412", You, "the host would be down longer than DolphinDB waits before it copies its chunks";
     BaselineTooLarge = "GF0413", DatabaseAdmin, "too many chunks already differ from the replication factor";
-    Soaking = "GF0414", Itself, "the cluster is healthy, but not for long enough yet";
+    Soaking = "GF0414", Automatic, "the cluster is healthy, but not for long enough yet";
     ClusterBusy = "GF0415", You, "another rollout of this cluster is not finished";
-    WindowClosed = "GF0416", Itself, "no maintenance window is open";
-    DebtOpen = "GF0417", Itself, "a DolphinDB controller does not have its temporary settings, or is not restored yet";
-    GroupBehind = "GF0418", Itself, "a member of a Raft group of data nodes has not caught up";
-    OtherTool = "GF0419", Itself, "another tool is about to take a host down, or changes its software";
+    WindowClosed = "GF0416", Automatic, "no maintenance window is open";
+    DebtOpen = "GF0417", Automatic, "a DolphinDB controller does not have its temporary settings, or is not restored yet";
+    GroupBehind = "GF0418", Automatic, "a member of a Raft group of data nodes has not caught up";
+    OtherTool = "GF0419", Automatic, "another tool is about to take a host down, or changes its software";
     TurnInDoubt = "GF0420", You, "nothing proves that the command of a turn has ended";
-    TurnNotRenewed = "GF0421", Itself, "nobody waits for a turn any more";
+    TurnNotRenewed = "GF0421", Automatic, "nobody waits for a turn any more";
     TurnLost = "GF0422", You, "a command has lost its turn while it ran";
     NodeExited = "GF0423", You, "an upgraded node has exited or was restarted";
-    NodeProbed = "GF0424", Itself, "a node has not answered enough probes yet";
+    NodeProbed = "GF0424", Automatic, "a node has not answered enough probes yet";
     NotServing = "GF0425", You, "an upgraded node does not answer queries";
     LastServing = "GF0426", You, "the next host has the last data node that answers queries";
     NodeSlow = "GF0427", You, "an upgraded node is much slower than before";
@@ -187,7 +188,7 @@ codes! {
     StartFailed = "GF0505", You, "a node did not start";
     JoinFailed = "GF0506", You, "a node started but did not become ready with the target version";
     GuardRefused = "GF0507", You, "the host agent's own check refused to take a node down";
-    NoGo = "GF0508", You, "the leading coordinator gave no permission to stop a node";
+    NoPermit = "GF0508", You, "the leading coordinator gave no permission to stop a node";
     UndoFailed = "GF0509", You, "a failed step could not be undone";
     UndoImpossible = "GF0510", You, "the new version may have been started, so the upgrade cannot be undone";
     ScriptFailed = "GF0511", You, "the site's script failed or did not do what it says";
@@ -196,17 +197,17 @@ codes! {
     Aborted = "GF0514", You, "an operator aborted the rollout";
     VolumeSilent = "GF0515", HostAdmin, "a step waits for a volume that does not answer";
     HookFailed = "GF0521", You, "a hook of the site failed";
-    PromiseMissing = "GF0601", Itself, "a host agent has not promised the fencing token";
+    PromiseMissing = "GF0601", Automatic, "a host agent has not promised the fencing token";
     TokenStale = "GF0602", You, "an order or a command is out of date";
-    LockOpen = "GF0603", Itself, "a lock is open";
+    LockOpen = "GF0603", Automatic, "a lock is open";
     StaleLedger = "GF0604", You, "a host agent's ledger was lost or replaced by an older copy";
     LedgerCorrupt = "GF0605", HostAdmin, "the ledger is damaged";
     LockBroken = "GF0606", You, "an operator broke the lock";
     PoweredOff = "GF0607", You, "an operator declared the host dead";
-    TurnTaken = "GF0608", Itself, "another tool has the turn of a host";
+    TurnTaken = "GF0608", Automatic, "another tool has the turn of a host";
     StateDiverged = "GF0609", You, "a coordinator lacks the state that was restored";
-    NotLeader = "GF0701", Itself, "this coordinator does not lead";
-    NoQuorum = "GF0702", Itself, "the coordinators have no majority: the outcome is unknown";
+    NotLeader = "GF0701", Automatic, "this coordinator does not lead";
+    NoQuorum = "GF0702", Automatic, "the coordinators have no majority: the outcome is unknown";
     BadRequest = "GF0703", You, "the request is not valid";
     NoSuchObject = "GF0704", You, "what was asked for does not exist";
     WrongState = "GF0705", You, "the present state must change first";
@@ -221,12 +222,12 @@ codes! {
     BackupSourceChanged = "GF0802", You, "a source changed while it was copied";
     RestoreRefused = "GF0803", You, "a restore in place is not allowed now";
     RestoreUnfinished = "GF0804", You, "a restore in place was interrupted";
-    PartnerBusy = "GF0811", Itself, "a cluster that is never upgraded at the same time is being upgraded";
+    PartnerBusy = "GF0811", Automatic, "a cluster that is never upgraded at the same time is being upgraded";
     FleetRolloutHeld = "GF0812", You, "the fleet rollout is paused, or has a problem";
-    TurnToCome = "GF0813", Itself, "the cluster's turn in the fleet rollout has not come";
+    TurnToCome = "GF0813", Automatic, "the cluster's turn in the fleet rollout has not come";
     ApprovalMissing = "GF0814", You, "a wave waits for a person's approval";
     CanaryLoss = "GF0901", You, "an acknowledged row of the canary is missing";
-    CanaryDown = "GF0902", Itself, "the canary cannot write";
+    CanaryDown = "GF0902", Automatic, "the canary cannot write";
     LossUnacknowledged = "GF0903", You, "rows were lost, and nobody has acknowledged that";
     RowsUnverified = "GF0904", You, "the canary's rows were not read back";
     Internal = "GF9999", You, "a fault in Grayfin itself";

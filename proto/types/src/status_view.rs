@@ -11,11 +11,14 @@ use crate::{Code, HostId, reason::Responsible, serving::Latency, text::format_la
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RolloutHealth {
-    Works,
+    #[serde(rename = "works")]
+    Working,
     /// It waits for something that clears automatically.
-    Waits,
+    #[serde(rename = "waits")]
+    Waiting,
     /// It waits for a person. Nothing failed.
-    NeedsPerson,
+    #[serde(rename = "needs_person")]
+    NeedsOperator,
     /// It was stopped by a failure and waits for a decision.
     Halted,
     /// It is in a final state.
@@ -75,13 +78,16 @@ pub struct OperatorAction {
 #[serde(rename_all = "snake_case")]
 pub enum HostGroup {
     /// It has not started yet.
-    ToCome,
+    #[serde(rename = "to_come")]
+    Pending,
     /// It is being worked on.
-    InTurn,
+    #[serde(rename = "in_turn")]
+    InProgress,
     /// It runs the new version.
     Done,
     /// Skipped: on the target already, or by an operator.
-    LeftOut,
+    #[serde(rename = "left_out")]
+    Skipped,
     /// It needs a person.
     Failed,
     /// Not known to this reader.
@@ -216,7 +222,8 @@ pub enum CheckResult {
     /// It may clear automatically.
     Wait,
     /// An operator overrode it.
-    SetAside,
+    #[serde(rename = "set_aside")]
+    Overridden,
     /// The check passes.
     Pass,
     /// Not known to this reader.

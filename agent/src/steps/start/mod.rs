@@ -355,11 +355,11 @@ async fn start_through_leader(
             let wanted: Vec<NodeSpec> = missing.iter().map(|node| node.spec.clone()).collect();
             (why, again, after_line) =
                 match ctx.with_deadline(host.nodes(ctx).request_start(ctx, &wanted)).await? {
-                    StartRequestOutcome::Taken => {
+                    StartRequestOutcome::Accepted => {
                         taken += 1;
                         ("; it took the order".to_owned(), apart, apart)
                     }
-                    StartRequestOutcome::NotTaken(text) => {
+                    StartRequestOutcome::Rejected(text) => {
                         let pause = (still.begun.elapsed() / NOT_TAKEN_PART).min(ASK_AGAIN);
                         let [again, after_line] =
                             [pause, pause / 4].map(|it| it.max(NOT_TAKEN_AGAIN));

@@ -666,15 +666,15 @@ impl NodeControl for FakeNodes {
     ) -> Boxed<'a, StartRequestOutcome> {
         self.set(|inner| inner.start_orders.push(std::time::Instant::now()));
         if self.get(|inner| inner.start_orders.len() <= inner.starts_refused) {
-            return Box::pin(std::future::ready(StartRequestOutcome::NotTaken("test".into())));
+            return Box::pin(std::future::ready(StartRequestOutcome::Rejected("test".into())));
         }
         if let Some(words) = self.get(|inner| inner.dies_with) {
             fs::write(ctx.installation().work_dir.join("node43.log"), words).unwrap();
-            return Box::pin(std::future::ready(StartRequestOutcome::Taken));
+            return Box::pin(std::future::ready(StartRequestOutcome::Accepted));
         }
         Box::pin(async move {
             self.start_data_node(ctx.installation()).await;
-            StartRequestOutcome::Taken
+            StartRequestOutcome::Accepted
         })
     }
 

@@ -40,7 +40,7 @@ impl Applier<'_> {
             }
             FleetAction::Unfreeze { id } => (format!("freeze end {id}"), self.unfreeze(*id)),
             FleetAction::Launch(launch) => return self.launch_fleet_rollout(launch, request),
-            FleetAction::Steer { fleet_rollout, steer } => {
+            FleetAction::Control { fleet_rollout, steer } => {
                 return self.control_fleet_rollout(fleet_rollout.as_ref(), steer, request);
             }
         };
@@ -387,7 +387,7 @@ impl Applier<'_> {
         self.update_fleet_rollout(id, |fleet_rollout| {
             fleet_rollout.stopped = true;
             fleet_rollout.ended_ms = Some(at_ms);
-            fleet_rollout.stage = FleetRolloutStage::Over;
+            fleet_rollout.stage = FleetRolloutStage::Finished;
         });
         let fleet_rollout = self.state.fleet.fleet_rollouts.get(id);
         let under_way = fleet_rollout.into_iter().flat_map(|it| it.members.values());
@@ -439,7 +439,7 @@ const BLOCKED_AGAIN_MS: u64 = 300_000;
 impl Applier<'_> {
     pub(crate) fn apply_fleet_cmd(&mut self, cmd: &FleetCmd) -> Response {
         match cmd {
-            FleetCmd::Wish(request) => self.run_idempotent(&request.request_id, |applier| {
+            FleetCmd::Request(request) => self.run_idempotent(&request.request_id, |applier| {
                 applier.apply_fleet_request(request)
             }),
             FleetCmd::Checked { fleet_rollout, cluster, found } => {
@@ -448,7 +448,7 @@ impl Applier<'_> {
             FleetCmd::Begin { fleet_rollout, start, hosts_ms } => {
                 self.begin_cluster(fleet_rollout, start, hosts_ms)
             }
-            FleetCmd::Against { fleet_rollout, cluster, reason } => {
+            FleetCmd::VersionFailed { fleet_rollout, cluster, reason } => {
                 let Some(fleet_rollout) = self.active_fleet_rollout_mut(fleet_rollout) else {
                     return no_such_fleet_rollout();
                 };
@@ -564,7 +564,7 @@ impl Applier<'_> {
         // A cluster that was upgraded after its own wave was over soaks until the end.
         let let_go = |it: &&mut FleetRolloutMember| {
             it.state == ClusterState::Soaking
-                && (to == FleetRolloutStage::Over
+                && (to == FleetRolloutStage::Finished
                     || from == FleetRolloutStage::Soaking { wave: it.wave })
         };
         fleet_rollout
@@ -574,7 +574,7 @@ impl Applier<'_> {
             .for_each(|it| it.state = ClusterState::Succeeded);
         fleet_rollout.stage = to;
         fleet_rollout.stage_ms = at_ms;
-        fleet_rollout.ended_ms = (to == FleetRolloutStage::Over).then_some(at_ms);
+        fleet_rollout.ended_ms = (to == FleetRolloutStage::Finished).then_some(at_ms);
         Response::Done
     }
 
@@ -623,7 +623,7 @@ impl Applier<'_> {
         };
         let failed = matches!(to, RolloutState::Halted | RolloutState::Failed);
         if let Some(reason) = reason.filter(|_| failed)
-            && assign_blame(reason.code, started) == FailureBlame::AgainstVersion
+            && assign_blame(reason.code, started) == FailureBlame::Version
         {
             record_version_failure(fleet_rollout, &cluster, &reason);
         }

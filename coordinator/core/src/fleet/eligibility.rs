@@ -31,11 +31,11 @@ const AWAY_AFTER_MS: u64 = 300_000;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Reachability {
     /// Every host agent is connected.
-    There,
+    Reachable,
     /// A host agent was connected recently, or may still connect.
     Unsure,
     /// A host agent has been disconnected for a while, or the cluster has none any more.
-    Away,
+    Unreachable,
 }
 
 /// Why a cluster of a fleet rollout cannot start yet. [`FleetRolloutView::describe`] renders it on demand: decisions need
@@ -99,9 +99,9 @@ impl<'a> FleetRolloutView<'a> {
             return Reachability::Unsure;
         }
         if self.state.hosts_of(cluster).next().is_none() {
-            return Reachability::Away;
+            return Reachability::Unreachable;
         }
-        self.missing.get(cluster).copied().unwrap_or(Reachability::There)
+        self.missing.get(cluster).copied().unwrap_or(Reachability::Reachable)
     }
 
     /// Whether a cluster went offline between two of its hosts. Its rollout resumes automatically when the host agents
@@ -119,7 +119,7 @@ impl<'a> FleetRolloutView<'a> {
         let bare = self.view.fleet.since_ms.is_none();
         rollout.waiting.iter().any(unseen)
             && !rollout.hosts.iter().any(HostRun::is_current)
-            && (bare || self.reachability(cluster) == Reachability::Away)
+            && (bare || self.reachability(cluster) == Reachability::Unreachable)
     }
 
     /// Returns the partner that is being upgraded, or was left with a host that may be down.
@@ -158,7 +158,7 @@ impl<'a> FleetRolloutView<'a> {
         cluster: &ClusterId,
         member: &'s FleetRolloutMember,
     ) -> Option<Blocker<'s>> {
-        if self.reachability(cluster) != Reachability::There {
+        if self.reachability(cluster) != Reachability::Reachable {
             return Some(Blocker::Away);
         }
         let found = member.found.reason.as_ref().filter(|_| self.wall_ms() < member.again_ms);
@@ -177,7 +177,7 @@ impl<'a> FleetRolloutView<'a> {
             }
             FleetRolloutStage::Wave { .. }
             | FleetRolloutStage::Soaking { .. }
-            | FleetRolloutStage::Over => {}
+            | FleetRolloutStage::Finished => {}
         }
         if !self.fleet_rollout.is_approved(member.wave) {
             return Some(Blocker::Approval);
@@ -276,7 +276,7 @@ fn disconnected_clusters<'a>(
         for cluster in &enrolment.clusters {
             let reach = missing.entry(cluster).or_insert(Reachability::Unsure);
             if away {
-                *reach = Reachability::Away;
+                *reach = Reachability::Unreachable;
             }
         }
     }
@@ -446,7 +446,11 @@ pub fn plan(
             who: reason
                 .as_ref()
                 .map(|reason| reason.code.responsible())
-                .map(|it| if it == Responsible::Itself && blocked { Responsible::You } else { it })
+                .map(
+                    |it| {
+                        if it == Responsible::Automatic && blocked { Responsible::You } else { it }
+                    },
+                )
                 .or(away),
             remedy: reason.map(|reason| reason.remedy).unwrap_or_default(),
             takes_ms: (!hosts.is_empty()).then_some(takes_ms),

@@ -107,9 +107,9 @@ pub fn unmatched_approval(state: &State, strategy: &Strategy) -> Option<String> 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FailureBlame {
     /// The new version: no other cluster should get it before an operator has investigated.
-    AgainstVersion,
+    Version,
     /// The site: other clusters are not affected.
-    AgainstSite,
+    Site,
 }
 
 /// Attributes a rollout's halt to the new version or to the site. `started` is whether the new version may have been
@@ -142,11 +142,7 @@ pub const fn assign_blame(code: Code, started: bool) -> FailureBlame {
             | Code::CanaryDown
             | Code::LossUnacknowledged
     );
-    if version || started && !site {
-        FailureBlame::AgainstVersion
-    } else {
-        FailureBlame::AgainstSite
-    }
+    if version || started && !site { FailureBlame::Version } else { FailureBlame::Site }
 }
 
 /// A node of an upgraded host that has been down this long did not merely restart.
@@ -178,7 +174,7 @@ pub fn decide(state: &State, view: &View, now_ms: u64) -> FleetDecision {
     if fleet_rollout.against.is_none()
         && let Some((cluster, reason)) = look.find_failed_node()
     {
-        let against = FleetCmd::Against { fleet_rollout: id(), cluster, reason };
+        let against = FleetCmd::VersionFailed { fleet_rollout: id(), cluster, reason };
         return FleetDecision { commands: vec![Cmd::Fleet(against)], wanted: Vec::new() };
     }
     if let Some(to) = look.next_stage() {
@@ -366,7 +362,7 @@ impl FleetRolloutView<'_> {
                     || it.is_in_progress()
                     || it.state == ClusterState::Soaking && !self.has_soaked(cluster, it)
             };
-            (!fleet_rollout.members.iter().any(open)).then_some(FleetRolloutStage::Over)
+            (!fleet_rollout.members.iter().any(open)).then_some(FleetRolloutStage::Finished)
         };
         let soaks = |it: &FleetRolloutMember| it.state == ClusterState::Soaking;
         match fleet_rollout.stage {
@@ -390,7 +386,7 @@ impl FleetRolloutView<'_> {
                 let next = || after(wave).unwrap_or(FleetRolloutStage::Wave { wave });
                 (over && well && self.is_reachability_known(wave)).then(next)
             }
-            FleetRolloutStage::Over => None,
+            FleetRolloutStage::Finished => None,
         }
     }
 
@@ -400,7 +396,7 @@ impl FleetRolloutView<'_> {
         self.fleet_rollout.members.iter().all(|(cluster, member)| {
             member.state != ClusterState::Waiting
                 || member.found.supplied
-                || self.reachability(cluster) == Reachability::Away
+                || self.reachability(cluster) == Reachability::Unreachable
         })
     }
 
@@ -411,7 +407,7 @@ impl FleetRolloutView<'_> {
         let passed_over = |cluster: &ClusterId, member: &FleetRolloutMember| {
             member.has_failed()
                 || member.state == ClusterState::Waiting
-                    && self.reachability(cluster) == Reachability::Away
+                    && self.reachability(cluster) == Reachability::Unreachable
                 || self.is_cut_off(cluster, member)
         };
         let is_approved = self.fleet_rollout.is_approved(wave);
@@ -481,7 +477,7 @@ impl FleetRolloutView<'_> {
         (unknown || member.found.blocked)
             && self.wall_ms() >= member.again_ms
             && !self.fleet_rollout.paused
-            && self.reachability(cluster) == Reachability::There
+            && self.reachability(cluster) == Reachability::Reachable
     }
 }
 

@@ -113,7 +113,7 @@ impl FleetRolloutView<'_> {
             state == ClusterState::Waiting
                 && found.blocked
                 && !found.supplied
-                && self.reachability(cluster) != Reachability::Away
+                && self.reachability(cluster) != Reachability::Unreachable
         };
         let (cluster, member) = self.fleet_rollout.members.iter().find(waits)?;
         let why = member.found.reason.as_ref()?;
@@ -167,7 +167,7 @@ impl FleetRolloutView<'_> {
                     fleet_rollout.target
                 )
             }
-            (_, FleetRolloutStage::Over) => "ended".to_owned(),
+            (_, FleetRolloutStage::Finished) => "ended".to_owned(),
         }
     }
 
@@ -195,7 +195,7 @@ impl FleetRolloutView<'_> {
             }
             FleetRolloutStage::Checking
             | FleetRolloutStage::Wave { .. }
-            | FleetRolloutStage::Over => 0,
+            | FleetRolloutStage::Finished => 0,
         };
         let FleetRollout { strategy, terms, .. } = self.fleet_rollout;
         let from_ms = self.wall_ms().max(soaked_ms);
@@ -236,7 +236,7 @@ impl FleetRolloutView<'_> {
             .collect();
         let done = fleet_rollout.wave_members(wave).filter(|(_, it)| it.is_settled()).count();
         let state = match fleet_rollout.stage {
-            FleetRolloutStage::Checking => WaveState::ToCome,
+            FleetRolloutStage::Checking => WaveState::Pending,
             FleetRolloutStage::Wave { wave: now }
                 if now == wave && !fleet_rollout.is_approved(wave) =>
             {
@@ -247,11 +247,11 @@ impl FleetRolloutView<'_> {
             FleetRolloutStage::Wave { wave: now } | FleetRolloutStage::Soaking { wave: now }
                 if now < wave =>
             {
-                WaveState::ToCome
+                WaveState::Pending
             }
             FleetRolloutStage::Wave { .. }
             | FleetRolloutStage::Soaking { .. }
-            | FleetRolloutStage::Over => WaveState::Over,
+            | FleetRolloutStage::Finished => WaveState::Finished,
         };
         let text = format!("{done} of {} done", pluralize(clusters.len(), "cluster"));
         WaveStatus { name: wave_name(fleet_rollout, wave), state, text, clusters }

@@ -609,11 +609,11 @@ fn report_missing_package(
         Reason::new(Code::PackageTravels, subject.clone(), evidence, remedy)
     };
     match arrival {
-        TransferState::Coming { bytes } => verdict.wait(travels(
+        TransferState::InTransit { bytes } => verdict.wait(travels(
             format!("{} of {} MiB are there", bytes / MIB, added.bytes.div_ceil(MIB)),
             "it comes automatically; `grayfin package list` shows how far it is",
         )),
-        TransferState::There => verdict.wait(travels(
+        TransferState::Present => verdict.wait(travels(
             "it has just arrived and is read through next".to_owned(),
             "check again in a moment",
         )),

@@ -166,7 +166,8 @@ pub enum Cmd {
         report: Report,
     },
     /// The decision on a host agent's request for a permit to stop nodes.
-    Go(PermitDecision),
+    #[serde(rename = "go")]
+    Permit(PermitDecision),
     /// The checks passed after a host: its lock is to be closed.
     Close {
         rollout: RolloutId,
@@ -301,7 +302,7 @@ kinds! {
     Grant => "grant",
     OrderAnswered => "order_answered",
     Reported => "reported",
-    Go => "go",
+    Permit => "go",
     Close => "close",
     CloseBroken => "close_broken",
     SkipDone => "skip_done",
@@ -483,7 +484,8 @@ pub enum Response {
         position: u64,
     },
     /// The final decision on a permit request.
-    Go {
+    #[serde(rename = "go")]
+    Permit {
         /// True if the nodes may be stopped now.
         allowed: bool,
         /// The reasons for a denial.
@@ -543,7 +545,8 @@ pub enum NoticeAction {
         since_ms: u64,
     },
     /// These notifications were delivered, or given up on.
-    Told { ids: Vec<String> },
+    #[serde(rename = "told")]
+    Delivered { ids: Vec<String> },
 }
 
 /// A host agent's hello.

@@ -100,7 +100,8 @@ pub enum FleetRolloutStage {
         wave: usize,
     },
     /// The fleet rollout has ended.
-    Over,
+    #[serde(rename = "over")]
+    Finished,
 }
 
 /// A fleet rollout: one upgrade across many clusters.
@@ -309,7 +310,7 @@ impl FleetRollout {
         match self.stage {
             FleetRolloutStage::Checking => None,
             FleetRolloutStage::Wave { wave } | FleetRolloutStage::Soaking { wave } => Some(wave),
-            FleetRolloutStage::Over => Some(self.strategy.waves.len().saturating_sub(1)),
+            FleetRolloutStage::Finished => Some(self.strategy.waves.len().saturating_sub(1)),
         }
     }
 
@@ -377,7 +378,8 @@ impl FleetRollout {
 #[serde(rename_all = "snake_case")]
 pub enum FleetCmd {
     /// An operator's request.
-    Wish(FleetChangeRequest),
+    #[serde(rename = "wish")]
+    Request(FleetChangeRequest),
     /// A cluster was checked, and no rollout was started.
     Checked {
         #[serde(rename = "campaign")]
@@ -395,7 +397,8 @@ pub enum FleetCmd {
         hosts_ms: Vec<u64>,
     },
     /// Something was observed on an upgraded host that counts against the new version.
-    Against {
+    #[serde(rename = "against")]
+    VersionFailed {
         #[serde(rename = "campaign")]
         fleet_rollout: FleetRolloutId,
         /// The cluster of that host.
@@ -476,7 +479,8 @@ pub enum FleetAction {
     /// A fleet rollout starts.
     Launch(Box<FleetRolloutSpec>),
     /// An action on a fleet rollout.
-    Steer {
+    #[serde(rename = "steer")]
+    Control {
         /// Its id; `None` for the unfinished one.
         #[serde(rename = "campaign")]
         fleet_rollout: Option<FleetRolloutId>,

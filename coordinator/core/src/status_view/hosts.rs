@@ -44,13 +44,13 @@ pub(super) fn summarize(run: &HostStatus, status: &RolloutStatus) -> HostSummary
 
 pub(super) const fn host_group(run: &HostStatus) -> HostGroup {
     match run.phase {
-        HostPhase::Waiting | HostPhase::Staged => HostGroup::ToCome,
+        HostPhase::Waiting | HostPhase::Staged => HostGroup::Pending,
         HostPhase::Granting
         | HostPhase::Working { .. }
         | HostPhase::Recovering
-        | HostPhase::Closing => HostGroup::InTurn,
+        | HostPhase::Closing => HostGroup::InProgress,
         HostPhase::Done => HostGroup::Done,
-        HostPhase::Skipped => HostGroup::LeftOut,
+        HostPhase::Skipped => HostGroup::Skipped,
         HostPhase::Failed => HostGroup::Failed,
     }
 }
@@ -146,13 +146,13 @@ fn describe_failure(run: &HostStatus) -> String {
 /// operator skipped.
 pub(super) fn annotate_staging(rollout: &Rollout, lines: &mut [HostSummary]) {
     let idle =
-        |line: &&mut HostSummary| matches!(line.group, HostGroup::ToCome | HostGroup::LeftOut);
+        |line: &&mut HostSummary| matches!(line.group, HostGroup::Pending | HostGroup::Skipped);
     for line in lines.iter_mut().filter(idle) {
         match rollout.host(&line.host).map(|run| &run.staging) {
             Some(StagingProgress::NotNeeded) => {
                 line.step = format!("already on {}", rollout.plan.target);
             }
-            Some(StagingProgress::Failed { .. }) if line.group == HostGroup::ToCome => {
+            Some(StagingProgress::Failed { .. }) if line.group == HostGroup::Pending => {
                 line.group = HostGroup::Failed;
                 "could not be prepared".clone_into(&mut line.step);
             }

@@ -374,7 +374,7 @@ fn describe_check(finding: &Finding, same: Option<&Finding>) -> Check {
     let first = reasons.first();
     let result = match (&finding.decision, &finding.overridden) {
         (Decision::Pass, _) => CheckResult::Pass,
-        (_, Some(_)) => CheckResult::SetAside,
+        (_, Some(_)) => CheckResult::Overridden,
         (Decision::Wait { .. }, None) => CheckResult::Wait,
         (Decision::Block { .. }, None) => CheckResult::Block,
     };
@@ -405,11 +405,12 @@ fn describe_check(finding: &Finding, same: Option<&Finding>) -> Check {
         who: first.map(|first| match result {
             CheckResult::Wait => first.code.responsible(),
             // A block does not clear automatically, whatever else the code is used for.
-            CheckResult::Block | CheckResult::SetAside | CheckResult::Pass | CheckResult::Other => {
-                Some(first.code.responsible())
-                    .filter(|it| *it != Responsible::Itself)
-                    .unwrap_or(Responsible::You)
-            }
+            CheckResult::Block
+            | CheckResult::Overridden
+            | CheckResult::Pass
+            | CheckResult::Other => Some(first.code.responsible())
+                .filter(|it| *it != Responsible::Automatic)
+                .unwrap_or(Responsible::You),
         }),
         remedy: remedy.unwrap_or_default(),
     }

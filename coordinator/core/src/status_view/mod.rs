@@ -78,7 +78,7 @@ pub fn build(
     }
     now.leader = seen.leader().map(|(alias, _)| alias);
     // Nobody knows when an operator acts, or how long it is until a window opens. An abort ends the rollout early.
-    let goes_on = matches!(now.standing, RolloutHealth::Works | RolloutHealth::Waits)
+    let goes_on = matches!(now.standing, RolloutHealth::Working | RolloutHealth::Waiting)
         && !matches!(rollout.state, RolloutState::Halted | RolloutState::Aborting)
         && !now.waits.iter().any(|wait| is_postponement(wait.code));
     if goes_on && rollout.plan.turn.is_none() {
@@ -130,7 +130,7 @@ fn rollout_waits(state: RolloutState, reasons: &[Reason]) -> Vec<Wait> {
 }
 
 const fn require_person(who: Responsible) -> Responsible {
-    if matches!(who, Responsible::Itself) { Responsible::You } else { who }
+    if matches!(who, Responsible::Automatic) { Responsible::You } else { who }
 }
 
 /// Builds the view for an explanation, which names neither hosts nor the canary.
@@ -145,9 +145,9 @@ pub fn from_reasons(
     } else if state.is_final() {
         RolloutHealth::Ended
     } else if reasons.is_empty() {
-        RolloutHealth::Works
+        RolloutHealth::Working
     } else {
-        RolloutHealth::Waits
+        RolloutHealth::Waiting
     };
     StatusView {
         at_ms: wall_ms,
@@ -174,12 +174,12 @@ fn rollout_health(status: &RolloutStatus, waits: &[Wait]) -> RolloutHealth {
         RolloutHealth::Ended
     } else if status.state == RolloutState::Halted && !busy {
         RolloutHealth::Halted
-    } else if waits.iter().any(|wait| wait.who != Responsible::Itself) {
-        RolloutHealth::NeedsPerson
+    } else if waits.iter().any(|wait| wait.who != Responsible::Automatic) {
+        RolloutHealth::NeedsOperator
     } else if waits.is_empty() {
-        RolloutHealth::Works
+        RolloutHealth::Working
     } else {
-        RolloutHealth::Waits
+        RolloutHealth::Waiting
     }
 }
 
@@ -189,7 +189,7 @@ fn current_host(status: &RolloutStatus) -> Option<(usize, &HostStatus)> {
     let run = status
         .hosts
         .iter()
-        .find(|run| hosts::host_group(run) == HostGroup::InTurn || fails(run))?;
+        .find(|run| hosts::host_group(run) == HostGroup::InProgress || fails(run))?;
     let ended = |run: &&HostStatus| matches!(run.phase, HostPhase::Done | HostPhase::Skipped);
     Some((status.hosts.iter().filter(ended).count().saturating_add(1), run))
 }
@@ -416,7 +416,7 @@ impl LeadersView<'_> {
         let busy = |run: &&HostRun| run.is_current() && operator_actions::is_busy(run);
         let Some(run) = self.rollout.hosts.iter().find(busy) else { return };
         for wait in waits.iter_mut().filter(|wait| wait.code == halted.code) {
-            wait.who = Responsible::Itself;
+            wait.who = Responsible::Automatic;
             wait.remedy =
                 format!("when the work on {} has ended, you decide what comes next", run.host);
         }
@@ -481,9 +481,9 @@ impl LeadersView<'_> {
             let Some(host) = plan.host(&line.host) else { continue };
             let all_ms = forecast.host_ms(host);
             match line.group {
-                HostGroup::ToCome if pauses || host.already_done => continue,
-                HostGroup::ToCome => line.left_ms = Some(all_ms),
-                HostGroup::InTurn => {
+                HostGroup::Pending if pauses || host.already_done => continue,
+                HostGroup::Pending => line.left_ms = Some(all_ms),
+                HostGroup::InProgress => {
                     let own_ms = line.started_ms.map_or(0, |at| self.wall_ms.saturating_sub(at));
                     let left_ms = all_ms.saturating_sub(own_ms);
                     if left_ms == 0 {
@@ -493,7 +493,7 @@ impl LeadersView<'_> {
                     passed_ms = own_ms;
                     line.left_ms = Some(left_ms);
                 }
-                HostGroup::Done | HostGroup::LeftOut | HostGroup::Failed | HostGroup::Other => {
+                HostGroup::Done | HostGroup::Skipped | HostGroup::Failed | HostGroup::Other => {
                     continue;
                 }
             }
@@ -533,7 +533,7 @@ fn group_waits(
         });
     }
     // Somebody who has to act wants to know that first.
-    waits.sort_by_key(|wait| wait.who == Responsible::Itself);
+    waits.sort_by_key(|wait| wait.who == Responsible::Automatic);
     waits
 }
 

@@ -84,7 +84,7 @@ fn site() -> (State, View) {
     {
         let (request_id, by) = (commands.len().to_string(), "ann".to_owned());
         let request = FleetChangeRequest { request_id, act, reason: reason.to_owned(), by };
-        commands.push(Cmd::Fleet(FleetCmd::Wish(request)));
+        commands.push(Cmd::Fleet(FleetCmd::Request(request)));
     }
     for command in commands {
         let hasher = |bytes: &[u8]| bytes.len().to_string();

@@ -23,7 +23,7 @@ pub(super) fn render_page(markdown: &str, width: usize) -> Text {
 enum MarkdownBlock {
     None,
     /// A paragraph or an item of a list: its label and its text.
-    Words(String, String),
+    Paragraph(String, String),
     Rows(Vec<TableRow>),
     Code,
 }
@@ -58,13 +58,13 @@ impl MarkdownRenderer {
         } else if let Some((label, text)) = split_list_item(text) {
             self.flush_block();
             let label = format!("{:indent$}{label}", "");
-            self.block = MarkdownBlock::Words(label, text.to_owned());
-        } else if let MarkdownBlock::Words(_, words) = &mut self.block {
+            self.block = MarkdownBlock::Paragraph(label, text.to_owned());
+        } else if let MarkdownBlock::Paragraph(_, words) = &mut self.block {
             words.push(' ');
             words.push_str(text);
         } else {
             self.flush_block();
-            self.block = MarkdownBlock::Words(" ".repeat(indent), text.to_owned());
+            self.block = MarkdownBlock::Paragraph(" ".repeat(indent), text.to_owned());
         }
     }
 
@@ -89,7 +89,7 @@ impl MarkdownRenderer {
     fn flush_block(&mut self) {
         match std::mem::replace(&mut self.block, MarkdownBlock::None) {
             MarkdownBlock::None | MarkdownBlock::Code => {}
-            MarkdownBlock::Words(label, words) => {
+            MarkdownBlock::Paragraph(label, words) => {
                 self.out.paragraph(Tone::Plain, &label, &strip_markup(&words), self.width);
             }
             MarkdownBlock::Rows(rows) => {

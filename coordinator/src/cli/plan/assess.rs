@@ -59,7 +59,7 @@ fn assessment_exit_code(assessment: &Assessment) -> Exit {
     } else if assessment.complete {
         Exit::Done
     } else {
-        Exit::Held
+        Exit::Waiting
     }
 }
 

@@ -25,7 +25,7 @@ fn what_a_person_must_fix_goes_before_what_clears_by_itself() {
     let error = not_started_error(&asked, &findings);
     assert_eq!((error.code, error.exit), (Some(Code::NodeDown), Exit::Refused));
     let error = not_started_error(&asked, &findings[..1]);
-    assert_eq!((error.code, error.exit), (Some(Code::FactStale), Exit::Held));
+    assert_eq!((error.code, error.exit), (Some(Code::FactStale), Exit::Waiting));
 }
 
 #[test]
@@ -47,7 +47,7 @@ fn a_verdict_is_done_refused_or_held() {
     };
     assert_eq!(plan_exit_code(&answer(true, vec![finding(false, Code::FactStale)])), Exit::Done);
     assert_eq!(plan_exit_code(&answer(false, vec![finding(true, Code::NodeDown)])), Exit::Refused);
-    assert_eq!(plan_exit_code(&answer(false, vec![finding(false, Code::NodeDown)])), Exit::Held);
+    assert_eq!(plan_exit_code(&answer(false, vec![finding(false, Code::NodeDown)])), Exit::Waiting);
     let mut plan = sample_plan();
     plan.hosts.iter_mut().for_each(|host| host.already_done = true);
     let refused = answer(false, vec![finding(true, Code::PackageMissing)]);

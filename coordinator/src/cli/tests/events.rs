@@ -55,7 +55,7 @@ pub(super) fn events() -> Vec<Event> {
         (2_000, report(Step::Stop, ReportKind::Started, "")),
         (
             2_500,
-            EventBody::Go {
+            EventBody::Permit {
                 host: db2(),
                 token: Token(7),
                 action: "controller ctl2".to_owned(),

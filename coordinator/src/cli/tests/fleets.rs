@@ -60,7 +60,7 @@ pub(crate) fn fleet() -> FleetRolloutStatus {
     };
     let waits = "no maintenance window is open; the next one that fits opens Sat 2023-11-18 22:00 (Asia/Shanghai)";
     let second = stands(
-        (Code::WindowClosed, Responsible::Itself),
+        (Code::WindowClosed, Responsible::Automatic),
         "it continues when one opens",
         cluster("risk", ClusterState::Waiting, waits),
     );
@@ -80,7 +80,7 @@ pub(crate) fn fleet() -> FleetRolloutStatus {
         remedy: String::new(),
         ends_ms: Some(START_MS + 6_000 * MINUTE_MS),
         waves: vec![
-            wave("first", WaveState::Over, "1 of 1 cluster done", vec![first]),
+            wave("first", WaveState::Finished, "1 of 1 cluster done", vec![first]),
             wave("others", WaveState::Running, "0 of 2 clusters done", vec![second, third]),
         ],
         acts: vec![
@@ -128,7 +128,7 @@ pub(crate) fn halted() -> FleetRolloutStatus {
         ends_ms: None,
         waves: vec![
             wave("first", WaveState::Running, "0 of 1 cluster done", vec![halted]),
-            wave("others", WaveState::ToCome, "0 of 2 clusters done", others.to_vec()),
+            wave("others", WaveState::Pending, "0 of 2 clusters done", others.to_vec()),
         ],
         ..fleet()
     }
@@ -167,7 +167,7 @@ pub(crate) fn large() -> FleetRolloutStatus {
             _ => {
                 let text = format!("the next window that fits opens on day {}", number % 30);
                 stands(
-                    (Code::WindowClosed, Responsible::Itself),
+                    (Code::WindowClosed, Responsible::Automatic),
                     "",
                     cluster(&name, ClusterState::Waiting, &text),
                 )
@@ -179,7 +179,7 @@ pub(crate) fn large() -> FleetRolloutStatus {
     FleetRolloutStatus {
         text: "wave `others`: 4 under way; 179 of 500 clusters on 2.00.8.12".to_owned(),
         waves: vec![
-            wave("first", WaveState::Over, "20 of 20 clusters done", first.to_vec()),
+            wave("first", WaveState::Finished, "20 of 20 clusters done", first.to_vec()),
             wave("others", WaveState::Running, "159 of 480 clusters done", others.to_vec()),
         ],
         ..fleet()

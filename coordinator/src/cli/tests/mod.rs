@@ -138,13 +138,13 @@ fn host_now(host: &str, group: HostGroup, step: &str) -> HostSummary {
 pub(crate) fn running() -> RolloutStatus {
     let mut done = host_now("db2", HostGroup::Done, "done");
     (done.started_ms, done.ended_ms) = (Some(START_MS + 70_000), Some(START_MS + 320_000));
-    let mut turn = host_now("db3", HostGroup::InTurn, "backing up, 1.2 of 3.4 GiB");
+    let mut turn = host_now("db3", HostGroup::InProgress, "backing up, 1.2 of 3.4 GiB");
     (turn.started_ms, turn.left_ms) = (Some(START_MS + 330_000), Some(130_000));
-    let mut last = host_now("db1", HostGroup::ToCome, "prepared, waits for its turn");
+    let mut last = host_now("db1", HostGroup::Pending, "prepared, waits for its turn");
     (last.left_ms, last.leads) = (Some(250_000), true);
     let now = StatusView {
         at_ms: START_MS + 450_000,
-        standing: RolloutHealth::Works,
+        standing: RolloutHealth::Working,
         now: "upgrading db3, host 2 of 3".to_owned(),
         since_ms: Some(START_MS + 388_000),
         limit_ms: Some(1_860_000),
@@ -176,14 +176,14 @@ fn changed(status: RolloutStatus, change: impl FnOnce(&mut StatusView)) -> Rollo
 fn waiting() -> RolloutStatus {
     changed(running(), |now| {
         "checking the cluster after db3, host 2 of 3".clone_into(&mut now.now);
-        now.standing = RolloutHealth::Waits;
+        now.standing = RolloutHealth::Waiting;
         (now.since_ms, now.limit_ms) = (Some(START_MS + 440_000), Some(3_600_000));
         "up, being checked".clone_into(&mut now.hosts[1].step);
         now.waits.push(Wait {
             code: Code::NotCaughtUp,
             text: "Waiting for a stable DolphinDB leader: 6 of 16 s".to_owned(),
             progress: Some(Progress { done: 6_000, total: 16_000, unit: "ms".to_owned() }),
-            who: Responsible::Itself,
+            who: Responsible::Automatic,
             remedy: "it catches up automatically".to_owned(),
         });
     })
@@ -226,18 +226,18 @@ pub(crate) fn hundred() -> RolloutStatus {
         .map(|number| {
             let (group, step) = match number {
                 ..62 => (HostGroup::Done, "done"),
-                62 => (HostGroup::InTurn, "stopping the data nodes"),
-                _ => (HostGroup::ToCome, "prepared, waits for its turn"),
+                62 => (HostGroup::InProgress, "stopping the data nodes"),
+                _ => (HostGroup::Pending, "prepared, waits for its turn"),
             };
             let mut host = host_now(&format!("db{number}"), group, step);
             match group {
                 HostGroup::Done => {
                     (host.started_ms, host.ended_ms) = (Some(START_MS), Some(START_MS + 250_000));
                 }
-                HostGroup::InTurn => {
+                HostGroup::InProgress => {
                     (host.started_ms, host.left_ms) = (Some(START_MS + 330_000), Some(130_000));
                 }
-                HostGroup::ToCome | HostGroup::LeftOut | HostGroup::Failed | HostGroup::Other => {
+                HostGroup::Pending | HostGroup::Skipped | HostGroup::Failed | HostGroup::Other => {
                     host.left_ms = Some(250_000);
                 }
             }

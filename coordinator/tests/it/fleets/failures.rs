@@ -38,14 +38,12 @@ fn only_what_the_new_version_did_stops_every_cluster() {
         Code::PoweredOff,
     ];
     for started in [false, true] {
-        assert!(
-            version.iter().all(|code| assign_blame(*code, started) == FailureBlame::AgainstVersion)
-        );
-        assert!(site.iter().all(|code| assign_blame(*code, started) == FailureBlame::AgainstSite));
+        assert!(version.iter().all(|code| assign_blame(*code, started) == FailureBlame::Version));
+        assert!(site.iter().all(|code| assign_blame(*code, started) == FailureBlame::Site));
     }
     // Before the new version has run, something strange is hardly its fault.
-    assert_eq!(assign_blame(Code::NodeDown, false), FailureBlame::AgainstSite);
-    assert_eq!(assign_blame(Code::NodeDown, true), FailureBlame::AgainstVersion);
+    assert_eq!(assign_blame(Code::NodeDown, false), FailureBlame::Site);
+    assert_eq!(assign_blame(Code::NodeDown, true), FailureBlame::Version);
 }
 
 #[test]

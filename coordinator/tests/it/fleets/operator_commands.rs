@@ -55,11 +55,11 @@ fn a_cluster_that_is_skipped_makes_the_campaign_incomplete() {
     assert_eq!(world.of("b"), ClusterState::Waiting);
     let request = FleetChangeRequest {
         request_id: "without a reason".to_owned(),
-        act: FleetAction::Steer { fleet_rollout: None, steer: skip("b") },
+        act: FleetAction::Control { fleet_rollout: None, steer: skip("b") },
         reason: String::new(),
         by: "ann".to_owned(),
     };
-    assert_eq!(world.apply(Cmd::Fleet(FleetCmd::Wish(request))), Response::Done);
+    assert_eq!(world.apply(Cmd::Fleet(FleetCmd::Request(request))), Response::Done);
     assert_eq!(world.status().waves[1].clusters[0].text, "left out by ann");
     world.until("the end", |it| it.status().state == FleetRolloutState::Incomplete);
     assert_eq!(world.of("c"), ClusterState::Succeeded);

@@ -168,11 +168,11 @@ impl World {
         self.wishes += 1;
         let (request_id, by) = (self.wishes.to_string(), "lab".to_owned());
         let wish = FleetChangeRequest { request_id, act, reason: "because".to_owned(), by };
-        self.apply(Cmd::Fleet(FleetCmd::Wish(wish)))
+        self.apply(Cmd::Fleet(FleetCmd::Request(wish)))
     }
 
     pub(crate) fn steer(&mut self, steer: FleetRolloutAction) -> Response {
-        self.wish(FleetAction::Steer { fleet_rollout: None, steer })
+        self.wish(FleetAction::Control { fleet_rollout: None, steer })
     }
 
     /// Applies settings as somebody writes them.

@@ -25,7 +25,7 @@ fn failed(first_start: bool) -> Driver {
                 Some(ActionOutcome::Undid(Step::Start, Err(failure(Step::Start))))
             }
             NextAction::Run { .. }
-            | NextAction::Rest
+            | NextAction::Idle
             | NextAction::Write(_)
             | NextAction::Check(_)
             | NextAction::Undo { .. } => None,
@@ -37,7 +37,7 @@ fn failed(first_start: bool) -> Driver {
                 Some(ActionOutcome::Undid(Step::Stop, Err(failure(Step::Stop))))
             }
             NextAction::Undo { .. }
-            | NextAction::Rest
+            | NextAction::Idle
             | NextAction::Write(_)
             | NextAction::Check(_)
             | NextAction::Run { .. } => broken(action),
@@ -145,7 +145,7 @@ fn a_start_of_which_nothing_came_leaves_both_ways_open() {
                 Some(ActionOutcome::Ran(Step::Start, Err(failure(Step::Start))))
             }
             NextAction::Run { .. }
-            | NextAction::Rest
+            | NextAction::Idle
             | NextAction::Write(_)
             | NextAction::Check(_)
             | NextAction::Undo { .. } => None,
@@ -186,7 +186,7 @@ fn whether_a_start_changed_anything_is_asked_until_it_is_answered_but_not_for_ev
                 Some(ActionOutcome::Ran(Step::Start, Err(failure(Step::Start))))
             }
             NextAction::Run { .. }
-            | NextAction::Rest
+            | NextAction::Idle
             | NextAction::Write(_)
             | NextAction::Check(_)
             | NextAction::Undo { .. } => None,

@@ -36,7 +36,7 @@ fn staging_is_begun_again_after_a_crash_and_ends_once() {
         unreachable!()
     };
     driver.write(body(1, event.clone()));
-    assert_eq!(staging::next_action(staged(&driver), None), StagingAction::Rest);
+    assert_eq!(staging::next_action(staged(&driver), None), StagingAction::Idle);
     assert!(!driver.try_write(body(1, event)), "it ends once");
     let told =
         entries::entry_report(&common::HOST.parse().unwrap(), 4, "c", &driver.entries[3]).unwrap();

@@ -340,7 +340,7 @@ impl FakeHostAgent {
     ) {
         let Some(permit) = self.permit.take_if(|it| it.request == request) else { return };
         if !allowed {
-            self.core.finish(Err((Code::NoGo, "it failed")));
+            self.core.finish(Err((Code::NoPermit, "it failed")));
         } else if self.core.record_going_down(&permit.nodes) {
             permit.nodes.iter().for_each(|node| model.set_up(node, false, now_ms));
         }
@@ -429,7 +429,7 @@ impl FakeHostAgent {
             return failed(Code::Aborted);
         }
         if let Some(permit) = &self.permit {
-            return failed(Code::NoGo).filter(|_| now_ms - permit.asked_ms > PERMIT_MS);
+            return failed(Code::NoPermit).filter(|_| now_ms - permit.asked_ms > PERMIT_MS);
         }
         match self.fault {
             Some(Fault::Refuse) if step == Step::Guard => return failed(Code::GuardRefused),
@@ -459,7 +459,7 @@ impl FakeHostAgent {
             return Some(Ok(()));
         }
         if !connected {
-            return failed(Code::NoGo);
+            return failed(Code::NoPermit);
         }
         self.requests += 1;
         let (host, request) = (self.host.clone(), self.requests);

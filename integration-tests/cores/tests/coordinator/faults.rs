@@ -85,7 +85,7 @@ fn a_link_that_breaks_before_a_go_makes_the_host_undo_and_the_rollout_halt() {
     assert!(world.model.of_host(&host(2)).all(|n| n.up));
     world.connect(&host(2));
     world.until_state(RolloutState::Halted);
-    assert_eq!(codes(&world), [Code::NoGo]);
+    assert_eq!(codes(&world), [Code::NoPermit]);
     assert_eq!(world.held(), Some(host(2)));
 }
 
@@ -208,7 +208,7 @@ fn a_controller_that_dies_while_a_data_node_stops_denies_the_next_go() {
     world.until_state(RolloutState::Halted);
     assert!(world.model.of_host(&host(2)).all(|n| n.up), "what was stopped is brought back");
     let denied = world.bodies().find_map(|b| match b {
-        EventBody::Go { allowed: false, reasons, .. } => Some(reasons.clone()),
+        EventBody::Permit { allowed: false, reasons, .. } => Some(reasons.clone()),
         _ => None,
     });
     assert_eq!(denied.unwrap()[0].code, Code::QuorumAtRisk);

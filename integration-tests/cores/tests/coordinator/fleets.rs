@@ -40,7 +40,7 @@ pub(crate) fn wish(world: &mut World, act: FleetAction) {
 
 /// What an operator wishes at a time, as a command.
 pub(crate) fn wished(act: FleetAction, at_ms: u64) -> Cmd {
-    Cmd::Fleet(FleetCmd::Wish(FleetChangeRequest {
+    Cmd::Fleet(FleetCmd::Request(FleetChangeRequest {
         request_id: format!("{act:?} at {at_ms}"),
         act,
         reason: "because".to_owned(),
@@ -118,7 +118,7 @@ fn no_wave_begins_before_every_cluster_has_the_package_or_is_left_out() {
         assert!(told.remedy.contains(way), "{way}: {told:?}");
     }
     let steer = FleetRolloutAction::Skip { cluster: cluster() };
-    wish(&mut world, FleetAction::Steer { fleet_rollout: None, steer });
+    wish(&mut world, FleetAction::Control { fleet_rollout: None, steer });
     assert_eq!(next_stage(&mut world), Some(FleetRolloutStage::Wave { wave: 0 }));
 }
 
@@ -174,7 +174,7 @@ fn nothing_follows_a_wave_that_nobody_has_approved() {
     assert_eq!(go_on(&mut world), FleetRolloutStage::Wave { wave: 0 });
     wish(
         &mut world,
-        FleetAction::Steer { fleet_rollout: None, steer: FleetRolloutAction::Approve },
+        FleetAction::Control { fleet_rollout: None, steer: FleetRolloutAction::Approve },
     );
     assert_eq!(go_on(&mut world), FleetRolloutStage::Wave { wave: 1 });
 }
@@ -184,7 +184,7 @@ fn a_cluster_that_is_taken_up_again_after_its_wave_can_be_approved() {
     let mut world = to_be_approved();
     wish(
         &mut world,
-        FleetAction::Steer {
+        FleetAction::Control {
             fleet_rollout: None,
             steer: FleetRolloutAction::Skip { cluster: far() },
         },
@@ -192,7 +192,7 @@ fn a_cluster_that_is_taken_up_again_after_its_wave_can_be_approved() {
     assert_eq!(go_on(&mut world), FleetRolloutStage::Wave { wave: 1 });
     wish(
         &mut world,
-        FleetAction::Steer {
+        FleetAction::Control {
             fleet_rollout: None,
             steer: FleetRolloutAction::Retry { cluster: far() },
         },
@@ -202,7 +202,7 @@ fn a_cluster_that_is_taken_up_again_after_its_wave_can_be_approved() {
     assert_eq!(told.code, Some(Code::ApprovalMissing), "{told:?}");
     wish(
         &mut world,
-        FleetAction::Steer { fleet_rollout: None, steer: FleetRolloutAction::Approve },
+        FleetAction::Control { fleet_rollout: None, steer: FleetRolloutAction::Approve },
     );
     assert!(world.state.fleet.active().unwrap().is_approved(0));
 }

@@ -69,10 +69,7 @@ fn a_wait_beyond_the_recovery_timeout_halts_and_blames_the_version() {
     (world.policy.recover_timeout_ms, world.reads) = (30_000, Some(ReadProber::new(new_is_slow)));
     assert!(world.start(&request(CANARY)).ready);
     let why = world.until_halted();
-    assert_eq!(
-        (why.code, assign_blame(why.code, false)),
-        (Code::NodeSlow, FailureBlame::AgainstVersion)
-    );
+    assert_eq!((why.code, assign_blame(why.code, false)), (Code::NodeSlow, FailureBlame::Version));
 }
 
 #[test]

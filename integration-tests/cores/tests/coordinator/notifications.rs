@@ -27,7 +27,7 @@ fn pending(world: &World) -> Vec<(NoticeKind, Option<RolloutState>)> {
 fn told(world: &mut World) -> Notice {
     let notice = world.state.notices.pending[0].clone();
     let ids = vec![notice.id.clone()];
-    assert_eq!(world.apply(Cmd::Notice(NoticeAction::Told { ids })), Response::Done);
+    assert_eq!(world.apply(Cmd::Notice(NoticeAction::Delivered { ids })), Response::Done);
     notice
 }
 

@@ -54,16 +54,16 @@ fn a_host_without_the_package_waits_while_it_travels() {
     assert_eq!(add(&mut bench.world, FILE, "ab"), Response::Done);
     // Its agent is too old to ask.
     bench.holds(Gate::Package, Code::AgentMissing, "db2");
-    says(&mut bench, 2, FILE, TransferState::Coming { bytes: 100 << 20 });
+    says(&mut bench, 2, FILE, TransferState::InTransit { bytes: 100 << 20 });
     bench.holds(Gate::Package, Code::PackageTravels, FILE);
     let found = bench.ask(Gate::Package);
     assert!(found.reasons()[0].evidence.contains("100 of 400 MiB"), "{found:?}");
     assert_eq!(
         describe_waits(found.reasons())[0].who,
-        Responsible::Itself,
+        Responsible::Automatic,
         "nobody has to do anything"
     );
-    says(&mut bench, 2, FILE, TransferState::There);
+    says(&mut bench, 2, FILE, TransferState::Present);
     bench.holds(Gate::Package, Code::PackageTravels, "db2");
     says(&mut bench, 2, FILE, TransferState::Stuck { why: "the disk is full".to_owned() });
     bench.stops(Gate::Package, Code::PackageMissing, "db2");
@@ -80,7 +80,7 @@ fn a_plan_can_be_seen_before_any_host_has_the_package() {
     assert_eq!(add(&mut bench.world, FILE, "cd"), Response::Done);
     for number in 1..=3 {
         bench.host(number).packages.clear();
-        says(&mut bench, number, FILE, TransferState::Coming { bytes: 0 });
+        says(&mut bench, number, FILE, TransferState::InTransit { bytes: 0 });
     }
     let answer = bench.world.plan(&request(CanarySpec::Off));
     assert!(!answer.ready, "no rollout starts before it is there");

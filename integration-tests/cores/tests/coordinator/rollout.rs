@@ -46,7 +46,8 @@ fn the_log_tells_everything_in_order() {
     let allotted =
         position(&|b| matches!(b, EventBody::TokenAllotted { host, .. } if *host == db2));
     let granted = position(&|b| matches!(b, EventBody::Granted { host, .. } if *host == db2));
-    let go = position(&|b| matches!(b, EventBody::Go { host, allowed: true, .. } if *host == db2));
+    let go =
+        position(&|b| matches!(b, EventBody::Permit { host, allowed: true, .. } if *host == db2));
     let verified = position(&|b| matches!(b, EventBody::HostVerified { host, .. } if *host == db2));
     let released = position(&|b| matches!(b, EventBody::Released { host, .. } if *host == db2));
     assert!(allotted < granted && granted < go && go < verified && verified < released);

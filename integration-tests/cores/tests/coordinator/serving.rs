@@ -58,7 +58,7 @@ fn a_version_that_serves_nobody_halts_after_one_host_however_short_the_soak() {
         let why = world.until_halted();
         assert_eq!((why.code, why.subject.as_str()), (Code::NotServing, "node2"));
         assert_eq!(why.evidence, "queries through this upgraded data node fail: no such table");
-        assert_eq!(assign_blame(why.code, false), FailureBlame::AgainstVersion);
+        assert_eq!(assign_blame(why.code, false), FailureBlame::Version);
         assert_eq!(world.granted(), [host(2)]);
         let rollout = &world.state.rollouts[&world.id];
         assert!(impact::for_rollout(&world.state, &world.view, rollout, world.now_ms).urgent);

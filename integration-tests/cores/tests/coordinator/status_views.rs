@@ -52,7 +52,7 @@ fn a_rollout_says_at_every_moment_what_happens_and_how_far_it_is() {
         assert!(!now.now.is_empty() && now.hosts.len() == 3, "{now:?}");
         assert!(now.waits.iter().all(|wait| !wait.remedy.is_empty()), "{now:?}");
         assert!(now.since_ms.is_none_or(|since| since <= now.at_ms), "{now:?}");
-        assert!(now.hosts.iter().filter(|host| host.group == HostGroup::InTurn).count() <= 1);
+        assert!(now.hosts.iter().filter(|host| host.group == HostGroup::InProgress).count() <= 1);
         waits.extend(texts(&now));
         steps.extend(now.hosts.iter().map(|host| host.step.clone()));
         if said.last() != Some(&now.now) {
@@ -145,7 +145,7 @@ fn a_halted_rollout_names_the_commands_that_are_accepted_and_what_they_do() {
         let now = now(&world);
         assert_eq!(now.standing, RolloutHealth::Halted, "{now:?}");
         assert!(now.now.starts_with("halted, db2 "), "{}", now.now);
-        assert_ne!(now.waits[0].who, Responsible::Itself, "{:?}", now.waits);
+        assert_ne!(now.waits[0].who, Responsible::Automatic, "{:?}", now.waits);
         let explained = hosts::explain(&world.state, &world.view, &world.id, world.now_ms).unwrap();
         let commands: Vec<_> = now.actions.iter().map(|action| action.command.clone()).collect();
         assert_eq!(commands, explained.commands);
@@ -197,7 +197,7 @@ fn a_host_that_gets_its_old_version_back_is_not_said_to_be_upgraded() {
     assert_eq!(back.hosts[0].step, "undoing: backing up");
     assert_ne!(back.standing, RolloutHealth::Halted, "its agent is at work");
     let halted = back.waits.iter().find(|wait| wait.code == Code::UndoFailed).unwrap();
-    assert!(halted.who == Responsible::Itself && halted.remedy.contains("db2"), "{halted:?}");
+    assert!(halted.who == Responsible::Automatic && halted.remedy.contains("db2"), "{halted:?}");
 
     // The host agent does the same by itself when a step fails.
     let mut world = World::started(3, CanarySpec::Off);
@@ -247,7 +247,7 @@ fn a_host_agent_that_is_away_needs_a_person_and_a_pause_too() {
     world.control(ControlAction::Pause);
     world.step();
     let paused = now(&world);
-    assert_eq!(paused.standing, RolloutHealth::NeedsPerson, "{paused:?}");
+    assert_eq!(paused.standing, RolloutHealth::NeedsOperator, "{paused:?}");
     assert_eq!(paused.actions[0].command, "grayfin rollout resume r1");
     world.control(ControlAction::Resume);
     world.until_at_work(2);
@@ -255,7 +255,7 @@ fn a_host_agent_that_is_away_needs_a_person_and_a_pause_too() {
     world.until("it is missed", |w| !w.state.rollouts[&w.id].waiting.is_empty());
     let now = now(&world);
     let wait = now.waits.iter().find(|wait| wait.code == Code::AgentMissing).unwrap();
-    assert_eq!((now.standing, wait.who), (RolloutHealth::NeedsPerson, Responsible::HostAdmin));
+    assert_eq!((now.standing, wait.who), (RolloutHealth::NeedsOperator, Responsible::HostAdmin));
     assert!(wait.remedy.contains("`systemctl start grayfin-agent` on db2"), "{}", wait.remedy);
     let at_last = format!("`grayfin lock break trade --token {}`", world.token());
     assert!(wait.remedy.ends_with(&at_last), "{}", wait.remedy);

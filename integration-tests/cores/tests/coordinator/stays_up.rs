@@ -48,7 +48,7 @@ fn a_quick_restart_of_any_role_halts_a_paused_rollout_under_the_next_coordinator
         let why = world.until_halted();
         assert_eq!((why.code, why.subject.as_str()), (Code::NodeExited, node));
         assert!(why.evidence.ends_with("of db2, and was started again"), "{why:?}");
-        assert_eq!(assign_blame(why.code, false), FailureBlame::AgainstVersion);
+        assert_eq!(assign_blame(why.code, false), FailureBlame::Version);
         assert_eq!(world.granted(), [host(2)]);
         assert_eq!(world.screen().hosts[0].step, "done, node exits: 1");
     }

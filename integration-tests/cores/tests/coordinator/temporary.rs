@@ -232,7 +232,7 @@ fn nothing_more_of_a_failed_host_goes_down_before_they_are_there_again() {
     world.now_ms += 10_000_000;
     world.until("they are given up", is_restored);
     let permits = |w: &World| {
-        w.bodies().filter(|body| matches!(body, EventBody::Go { allowed: true, .. })).count()
+        w.bodies().filter(|body| matches!(body, EventBody::Permit { allowed: true, .. })).count()
     };
     let before = permits(&world);
     all(&mut world, true);

@@ -76,7 +76,7 @@ fn a_host_of_which_a_node_dies_while_files_are_copied_goes_down_only_beside_whol
         world.until_state(RolloutState::Halted);
         let names = |why: &Reason| why.code == Code::NodeDown && why.subject == "agent3";
         let denied = world.bodies().any(|body| match body {
-            EventBody::Go { allowed: false, reasons, .. } => reasons.iter().any(names),
+            EventBody::Permit { allowed: false, reasons, .. } => reasons.iter().any(names),
             _ => false,
         });
         assert!(denied, "tried before: {tried_before}");
@@ -148,7 +148,7 @@ fn a_host_that_was_late_and_may_go_after_all_is_not_tried_again_when_it_fails() 
         allowed: false,
         reasons: vec![why],
     };
-    world.apply(Cmd::Go(denied));
+    world.apply(Cmd::Permit(denied));
     world.until_state(RolloutState::Halted);
     assert_eq!(world.granted(), [host(2)], "it failed once, and a person decides");
 }

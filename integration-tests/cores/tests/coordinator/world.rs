@@ -359,7 +359,9 @@ impl World {
             }
             let allowed = match answer.record {
                 None => false,
-                Some(record) => matches!(self.apply(record), Response::Go { allowed: true, .. }),
+                Some(record) => {
+                    matches!(self.apply(record), Response::Permit { allowed: true, .. })
+                }
             };
             let agent = self.agents.get_mut(&ask.host).unwrap();
             agent.go_answered(ask.request, allowed, &mut self.model, self.now_ms);

@@ -33,7 +33,7 @@ fn a_node_that_reads_but_refuses_writes_halts_after_one_host_under_any_coordinat
     assert_eq!((why.code, why.subject.as_str()), (Code::WritesRefused, "node2"));
     assert_eq!(
         (assign_blame(why.code, false), world.granted()),
-        (FailureBlame::AgainstVersion, vec![host(2)])
+        (FailureBlame::Version, vec![host(2)])
     );
     assert_eq!(world.screen().comparison.unwrap().rows[0].result, "refuses writes");
     world.writes.as_mut().unwrap().refusing.clear();

@@ -73,7 +73,7 @@ fn what_a_newer_host_agent_says_of_a_package_is_unknown_and_no_error() {
     let said = r#"{"cluster":"trade","file":"f","arrival":"beamed","by":"whom"}"#;
     let said: PackageTransfer = serde_json::from_str(said).unwrap();
     assert_eq!(said.arrival, TransferState::Unknown);
-    let coming = PackageTransfer { arrival: TransferState::Coming { bytes: 7 }, ..said };
+    let coming = PackageTransfer { arrival: TransferState::InTransit { bytes: 7 }, ..said };
     let text = serde_json::to_string(&coming).unwrap();
     assert_eq!(serde_json::from_str::<PackageTransfer>(&text).unwrap(), coming, "{text}");
 }

@@ -542,7 +542,7 @@ impl<W: World> Agent<W> {
             if is_allowed && self.disk.lock().await.core.record_going_down(&aliases) {
                 self.world.with_host(&self.host, |m| m.down.extend(aliases.iter().cloned()));
             } else if self.yields.load(Ordering::SeqCst) {
-                return Err((Code::NoGo, ""));
+                return Err((Code::NoPermit, ""));
             } else {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }

@@ -73,7 +73,7 @@ async fn a_package_goes_from_the_desk_to_every_host_and_nobody_has_to_watch() {
         ensure!(added.code == Some(0), "{}", suite::combined_output(&added));
         let lines: Vec<PackageLine> = serde_json::from_str(&added.out)?;
         let line = lines.first().context("the package is listed")?;
-        ensure!(line.hosts.iter().all(|host| host.arrival == TransferState::There), "{line:?}");
+        ensure!(line.hosts.iter().all(|host| host.arrival == TransferState::Present), "{line:?}");
         lab.wait_ready(TO, &CANARY).await?;
 
         let observer = lab.observer()?;

@@ -220,7 +220,7 @@ pub(crate) fn command(state: &State, deed: OperatorAction) -> Option<Cmd> {
         | OperatorAction::Report { .. } => agent_command(deed)?,
         OperatorAction::Go(of, by) => {
             let held = held(of)?;
-            Cmd::Go(PermitDecision {
+            Cmd::Permit(PermitDecision {
                 rollout: held.rollout.clone(),
                 host: host(by),
                 token: held.token,

@@ -368,7 +368,7 @@ impl Agents {
             let seen = SequenceInput { boot_id: &boot_id, outcome: outcome.take() };
             let (down, is_turn) = (lock.is_disturbed(), lock.is_turn());
             match host_sequence::next_action(lock, &seen) {
-                NextAction::Rest => return,
+                NextAction::Idle => return,
                 NextAction::Write(event) => {
                     if !life.event(event, self.exact) {
                         return;

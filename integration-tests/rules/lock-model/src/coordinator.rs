@@ -176,7 +176,7 @@ impl Coordinators {
             } else {
                 match command(&state, deed).map(|cmd| run(&mut state, cmd)) {
                     None | Some(Response::Ignored { .. } | Response::Refused { .. }) => false,
-                    Some(Response::Go { allowed, .. }) => allowed,
+                    Some(Response::Permit { allowed, .. }) => allowed,
                     Some(
                         Response::Done
                         | Response::Enrolled { .. }

@@ -106,13 +106,13 @@ impl World {
     /// Commitment and S9: what an operator's request must not do.
     pub(crate) fn check_control(&mut self, g: usize, cmd: &Cmd, answer: &Response) {
         match (cmd, answer) {
-            (Cmd::Go(decided), Response::Go { allowed, .. }) => {
+            (Cmd::Permit(decided), Response::Permit { allowed, .. }) => {
                 let state = self.groups[g].state.rollouts.get(&decided.rollout).map(|r| r.state);
                 let stopped = state == Some(RolloutState::Paused)
                     && decided
                         .reasons
                         .iter()
-                        .any(|r| r.code == Code::NoGo && r.evidence.contains("paused"));
+                        .any(|r| r.code == Code::NoPermit && r.evidence.contains("paused"));
                 self.truth.expect("Commitment", !stopped, || {
                     "a pause takes the permit away from a held host".to_owned()
                 });

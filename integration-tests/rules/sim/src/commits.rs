@@ -47,7 +47,7 @@ impl World {
         {
             self.check_lock_ended(cmd, *token, host);
         }
-        if let (Cmd::Go(decided), Response::Go { allowed: true, .. }) = (cmd, answer) {
+        if let (Cmd::Permit(decided), Response::Permit { allowed: true, .. }) = (cmd, answer) {
             let state = self.groups[g].state.rollouts.get(&decided.rollout).map(|r| r.state);
             let drives = matches!(state, Some(RolloutState::Running | RolloutState::Paused));
             self.truth.expect("Commitment", drives, || format!("a permit while it is {state:?}"));
@@ -99,7 +99,7 @@ impl World {
             | Cmd::RecordPromise(_)
             | Cmd::OrderAnswered(_)
             | Cmd::Reported { .. }
-            | Cmd::Go(_)
+            | Cmd::Permit(_)
             | Cmd::SkipDone { .. }
             | Cmd::SetBaseline { .. }
             | Cmd::CanaryStart { .. }

@@ -35,7 +35,7 @@ fn is_broadcast(cmd: &Cmd) -> bool {
             | Cmd::Admission(_)
             | Cmd::Package(_)
             | Cmd::Notice(_)
-            | Cmd::Fleet(FleetCmd::Wish(_))
+            | Cmd::Fleet(FleetCmd::Request(_))
     ) || matches!(cmd, Cmd::Control(control) if readmits(&control.action))
 }
 
@@ -87,7 +87,7 @@ impl World {
             | Cmd::Control(_)
             | Cmd::RecordPromise(_)
             | Cmd::OrderAnswered(_)
-            | Cmd::Go(_)
+            | Cmd::Permit(_)
             | Cmd::Former {} => return true,
         };
         state.rollouts.get(rollout).is_some_and(|it| it.cluster == self.cluster.id)
@@ -148,7 +148,7 @@ impl World {
         self.truth.expect("S1", now == before || is_broadcast(cmd), || {
             format!("{cmd:?} is about one cluster and changed another: {before:?}, now {now:?}")
         });
-        if let Cmd::Fleet(FleetCmd::Advance { to: FleetRolloutStage::Over, .. }) = cmd
+        if let Cmd::Fleet(FleetCmd::Advance { to: FleetRolloutStage::Finished, .. }) = cmd
             && *answer == Response::Done
         {
             self.tally.record("fleet rollout ended on its own");
@@ -166,7 +166,8 @@ impl World {
 
     /// Counts the hosts that are turned back because their window has closed, although clients miss them already.
     fn count_turned_back(&mut self, cmd: &Cmd, answer: &Response) {
-        let (Cmd::Go(decided), Response::Go { allowed: false, reasons }) = (cmd, answer) else {
+        let (Cmd::Permit(decided), Response::Permit { allowed: false, reasons }) = (cmd, answer)
+        else {
             return;
         };
         let Some(h) = self.host_index(&decided.host) else { return };

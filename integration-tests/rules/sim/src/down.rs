@@ -113,7 +113,7 @@ impl World {
         match ask.answer {
             None if self.now_ms >= ask.until_ms => {
                 self.tally.record("no permit in time");
-                fail(Code::NoGo, "no coordinator that leads answered in time")
+                fail(Code::NoPermit, "no coordinator that leads answered in time")
             }
             None => {
                 if self.now_ms >= ask.sent_ms + ASK_AGAIN_MS {
@@ -127,11 +127,11 @@ impl World {
             }
             Some(false) => {
                 self.tally.record("go refused");
-                fail(Code::NoGo, "the coordinator gave no permit")
+                fail(Code::NoPermit, "the coordinator gave no permit")
             }
             Some(true) if self.now_ms > ask.answered_ms + PERMIT_OLD_MS => {
                 self.tally.record("go too old when it was to be used");
-                fail(Code::NoGo, "the permit is too old")
+                fail(Code::NoPermit, "the permit is too old")
             }
             Some(true) => {
                 call.ask = None;

@@ -169,7 +169,7 @@ impl World {
             reason: "because".to_owned(),
             by: "ann".to_owned(),
         };
-        let done = self.propose(0, Cmd::Fleet(FleetCmd::Wish(request))) == Some(Response::Done);
+        let done = self.propose(0, Cmd::Fleet(FleetCmd::Request(request))) == Some(Response::Done);
         if done {
             self.tally.record(what);
         }
@@ -203,7 +203,7 @@ impl World {
         } else {
             (FleetRolloutAction::Retry { cluster }, "cluster taken up again by its fleet rollout")
         };
-        self.request_fleet_action(FleetAction::Steer { fleet_rollout: None, steer }, what);
+        self.request_fleet_action(FleetAction::Control { fleet_rollout: None, steer }, what);
     }
 
     /// Tells whether a fleet rollout upgrades this cluster, or is about to.

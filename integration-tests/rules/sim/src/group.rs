@@ -268,7 +268,7 @@ impl World {
                         | Response::Started { .. }
                         | Response::Allotted { .. }
                         | Response::Committed { .. }
-                        | Response::Go { .. },
+                        | Response::Permit { .. },
                     ) => progress = true,
                 }
             }
@@ -365,7 +365,7 @@ impl World {
             let allowed = match answer.record {
                 None => false,
                 Some(record) => match self.propose(g, record) {
-                    Some(Response::Go { allowed, .. }) => allowed,
+                    Some(Response::Permit { allowed, .. }) => allowed,
                     Some(
                         Response::Done
                         | Response::Ignored { .. }

@@ -95,7 +95,7 @@ impl World {
         let write =
             |event| EntryBody::Staging { cluster: cluster.clone(), number: now.number, event };
         match action {
-            staging::StagingAction::Rest => false,
+            staging::StagingAction::Idle => false,
             staging::StagingAction::Write(event) => {
                 self.append(h, write(event));
                 true
@@ -122,7 +122,7 @@ impl World {
         let token = lock.token;
         let action = host_sequence::next_action(lock, &SequenceInput { boot_id: &boot, outcome });
         match action {
-            NextAction::Rest => {}
+            NextAction::Idle => {}
             NextAction::Write(event) => {
                 if self.append(h, EntryBody::Sequence { token, event }) == WriteOutcome::Illegal {
                     self.wake(h, 1);

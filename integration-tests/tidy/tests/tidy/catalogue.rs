@@ -92,8 +92,8 @@ fn bare(line: &str) -> &str {
 /// Returns a template without the names of its facts, and without the capital of a sentence.
 fn shape(template: &str) -> String {
     let parts = parse_template(template).into_iter().map(|piece| match piece {
-        TemplateSegment::Letters(letters) => letters,
-        TemplateSegment::Fact(..) => "§".to_owned(),
+        TemplateSegment::Literal(letters) => letters,
+        TemplateSegment::Placeholder(..) => "§".to_owned(),
     });
     let mut shape: String = parts.collect();
     if shape
@@ -171,8 +171,10 @@ fn the_catalogue_has_each_text_of_the_product_once_and_no_other() {
 
 fn named(template: &str) -> BTreeSet<String> {
     let facts = parse_template(template).into_iter().filter_map(|piece| match piece {
-        TemplateSegment::Fact(PlaceholderKind::Grammar, _) | TemplateSegment::Letters(_) => None,
-        TemplateSegment::Fact(_, name) => Some(name),
+        TemplateSegment::Placeholder(PlaceholderKind::Grammar, _) | TemplateSegment::Literal(_) => {
+            None
+        }
+        TemplateSegment::Placeholder(_, name) => Some(name),
     });
     facts.collect()
 }
@@ -186,22 +188,21 @@ fn quoted(text: &str) -> BTreeSet<String> {
 /// often empty, and is so here.
 fn filled(template: &str, english: &[TemplateSegment], language: Language) -> String {
     let value = |wanted: &str| {
-        let is_it =
-            |it: &TemplateSegment| matches!(it, TemplateSegment::Fact(_, name) if name == wanted);
+        let is_it = |it: &TemplateSegment| matches!(it, TemplateSegment::Placeholder(_, name) if name == wanted);
         let at = english.iter().position(is_it)?;
         Some(match english.get(at.saturating_sub(1)..=at)? {
-            [.., TemplateSegment::Fact(PlaceholderKind::Grammar, _)] => "s".to_owned(),
-            [TemplateSegment::Fact(..), _] => String::new(),
-            [.., TemplateSegment::Fact(PlaceholderKind::Number, _)] => format!("7{at}"),
-            [.., TemplateSegment::Fact(PlaceholderKind::Words, _)] => {
+            [.., TemplateSegment::Placeholder(PlaceholderKind::Grammar, _)] => "s".to_owned(),
+            [TemplateSegment::Placeholder(..), _] => String::new(),
+            [.., TemplateSegment::Placeholder(PlaceholderKind::Number, _)] => format!("7{at}"),
+            [.., TemplateSegment::Placeholder(PlaceholderKind::Nested, _)] => {
                 language.translate(&format!("{at}m 10s")).into_owned()
             }
             _ => format!("x{at}"),
         })
     };
     let fill = |piece| match piece {
-        TemplateSegment::Letters(letters) => letters,
-        TemplateSegment::Fact(_, name) => value(&name).unwrap_or_default(),
+        TemplateSegment::Literal(letters) => letters,
+        TemplateSegment::Placeholder(_, name) => value(&name).unwrap_or_default(),
     };
     parse_template(template).into_iter().map(fill).collect()
 }

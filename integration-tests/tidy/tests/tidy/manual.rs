@@ -66,15 +66,23 @@ fn members(file: &str, head: &str) -> Vec<String> {
     names_in(rest)
 }
 
-/// Returns the names up to the end of a struct or an enum.
+/// Returns the names up to the end of a struct or an enum; of a renamed member, the serialized one.
 fn names_in(rest: &str) -> Vec<String> {
     let body = rest.split("\n}\n").next().unwrap_or(rest);
-    let lines = body.lines().filter_map(|line| line.strip_prefix("    "));
-    let lines = lines.map(|line| line.strip_prefix("pub ").unwrap_or(line));
-    let names = lines.filter(|line| line.starts_with(char::is_alphabetic)).filter_map(|line| {
-        line.split(|letter: char| !letter.is_alphanumeric() && letter != '_').next()
-    });
-    names.map(str::to_owned).collect()
+    let (mut names, mut serialized) = (Vec::new(), None);
+    for line in body.lines().filter_map(|line| line.strip_prefix("    ")) {
+        let line = line.strip_prefix("pub ").unwrap_or(line);
+        if let Some(name) = line.strip_prefix("#[serde(rename = \"") {
+            serialized = Some(name);
+        } else if line.starts_with(char::is_alphabetic) {
+            let mut words = serialized
+                .take()
+                .unwrap_or(line)
+                .split(|it: char| !it.is_alphanumeric() && it != '_');
+            names.extend(words.next().map(str::to_owned));
+        }
+    }
+    names
 }
 
 /// Writes a name as JSON documents have it.

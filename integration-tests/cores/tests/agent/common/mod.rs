@@ -59,7 +59,7 @@ pub(crate) fn fails(step: Step) -> impl FnMut(&NextAction) -> Option<ActionOutco
             Some(ActionOutcome::Ran(step, Err(failure(step))))
         }
         NextAction::Run { .. }
-        | NextAction::Rest
+        | NextAction::Idle
         | NextAction::Write(_)
         | NextAction::Check(_)
         | NextAction::Undo { .. } => None,
@@ -165,7 +165,7 @@ impl Driver {
         self.state
             .lock
             .as_ref()
-            .map_or(NextAction::Rest, |lock| host_sequence::next_action(lock, &seen))
+            .map_or(NextAction::Idle, |lock| host_sequence::next_action(lock, &seen))
     }
 
     /// Crash of the process: what was not written is forgotten.
@@ -183,7 +183,7 @@ impl Driver {
         let given = world(&action);
         self.outcome = None;
         match action {
-            NextAction::Rest => return false,
+            NextAction::Idle => return false,
             NextAction::Write(event) => self.event(event),
             NextAction::Check(step) => {
                 self.outcome = given.or(Some(ActionOutcome::Checked(step, PrecheckResult::Ready)));

@@ -192,11 +192,11 @@ impl Shared {
 
 fn judged(response: &Response) -> Ret {
     match response {
-        Response::Done | Response::Committed { .. } | Response::Go { allowed: true, .. } => {
+        Response::Done | Response::Committed { .. } | Response::Permit { allowed: true, .. } => {
             Ret::Done
         }
         Response::Allotted { token } => Ret::Token(token.0),
-        Response::Go { .. } | Response::Ignored { .. } | Response::Refused { .. } => Ret::No,
+        Response::Permit { .. } | Response::Ignored { .. } | Response::Refused { .. } => Ret::No,
         Response::Enrolled { .. } | Response::Started { .. } => {
             panic!("this answers something else: {response:?}")
         }
@@ -441,7 +441,7 @@ impl Agent {
             reasons: Vec::new(),
         };
         let (op, tag) = (Op::Go(self.host, token), format!("go {tag}"));
-        if self.shared.once(op, Cmd::Go(go), tag).await {
+        if self.shared.once(op, Cmd::Permit(go), tag).await {
             self.shared.history.record_instant(Op::Down(self.host, token));
             let down_ms = rand::rng().random_range(5..60);
             tokio::time::sleep(Duration::from_millis(down_ms)).await;

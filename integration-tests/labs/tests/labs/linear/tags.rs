@@ -52,7 +52,7 @@ impl Tags {
         for event in all.values().flatten() {
             match &event.body {
                 EventBody::Granted { reason, .. } => drop(words.insert(reason.clone())),
-                EventBody::Go { action, .. } => drop(words.insert(action.clone())),
+                EventBody::Permit { action, .. } => drop(words.insert(action.clone())),
                 EventBody::HostVerified { soaked_ms, .. } => {
                     words.insert(soaked_ms.to_string());
                 }
