@@ -13,7 +13,7 @@ use crate::{
     config::Installation,
     process::{LaunchSpec, Owner, launch::Program, launch_spec::with_login_env},
     step_context::{Context, StepError, process_error},
-    steps::quiesce::launch_specs,
+    steps::records::launch_specs,
 };
 
 /// The account for one of the site's commands in this lock.

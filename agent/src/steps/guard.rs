@@ -1,38 +1,19 @@
 //! Step `guard`: may this host go down, as seen from here, now (S4)? It changes nothing.
 
-pub(super) mod config_drift;
-
-use std::time::Duration;
-
-use grayfin_types::{
-    Code, NodeAlias,
-    rule::mutant_active,
-    step::Step,
-    text::{format_duration, millis},
-};
-use tokio::time::Instant;
+use grayfin_types::Code;
 
 use crate::{
-    step_context::{Context, PERMIT_FRESH_MAX, StepError, StepSummary, StopPermit},
+    step_context::{Context, StepError, StepSummary},
     steps::{
-        HostStep, HostSteps, Precheck,
-        backup::{ensure_backup_exists, is_backed_up},
-        guard::config_drift::ensure_no_drift,
-        installation_interlock, installation_processes,
-        interlock::InterlockState,
-        memory::judge_before_stop,
+        common::installation_processes,
+        copying::ensure_backup_exists,
+        host::{HostStep, HostSteps, Precheck},
+        interlock::{InterlockState, installation_interlock},
         node_identity::wait_for_volumes,
-        start::log_excerpt,
+        permit::{acquire_permit, all_nodes, check_host},
+        records::is_backed_up,
     },
 };
-
-/// The check that an operator overrides to accept that nodes are down.
-const NODES_GATE: &str = "nodes-up";
-/// A failed check is retried for this long. DolphinDB takes 8 s by default to notice that a node is back; the host
-/// itself may be down for longer than that.
-const NO_PATIENCE: Duration = Duration::from_secs(10);
-/// The delay between retries: each denied permit is an event in the log.
-const NO_PAUSE: Duration = Duration::from_secs(1);
 
 /// The step `guard`. Checks that this host may go down and can come back.
 pub(super) struct GuardStep;
@@ -97,179 +78,4 @@ async fn precheck_stopped_host(ctx: &Context) -> Result<Precheck, StepError> {
     // Before any means of rollback is given up: a difference may only be an unmounted volume.
     wait_for_volumes(ctx).await?;
     Ok(Precheck::AlreadyDone)
-}
-
-/// Checks the host itself: every node to be stopped is running, and could start again.
-pub(super) async fn check_host(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
-    ensure_all_running(host, ctx).await?;
-    ensure_restartable(host, ctx).await?;
-    ensure_no_drift(host, ctx).await
-}
-
-/// Requests a permit to take `nodes` down, and checks from here as if this whole host were down. A node may be
-/// unresponsive for a moment, or a chunk between two versions, so a refusal is retried, with a new permit, before it
-/// counts. So is one that came while the chunks were still being scanned.
-pub(super) async fn acquire_permit(
-    host: &HostSteps,
-    ctx: &Context,
-    nodes: &[NodeAlias],
-) -> Result<(StopPermit, StepSummary), StepError> {
-    let mut until = ctx.now() + NO_PATIENCE;
-    loop {
-        let no = match try_acquire_permit(host, ctx, nodes).await {
-            Ok(may) => return Ok(may),
-            Err(no) if no.code == Code::MemoryLoss => return Err(no),
-            Err(no) => no,
-        };
-        if ctx.with_deadline(host.nodes(ctx).await_chunk_scan(ctx)).await? {
-            until = ctx.now() + NO_PATIENCE;
-        } else if ctx.now() >= until {
-            return Err(no);
-        }
-        // This also ends the step if it has to stop.
-        ctx.with_deadline(tokio::time::sleep(NO_PAUSE)).await?;
-    }
-}
-
-async fn try_acquire_permit(
-    host: &HostSteps,
-    ctx: &Context,
-    nodes: &[NodeAlias],
-) -> Result<(StopPermit, StepSummary), StepError> {
-    let permit = ctx.request_permit(nodes).await?;
-    if ctx.step() != Step::Guard && mutant_active("guard-before-each-stop") {
-        return Ok((permit, StepSummary::default()));
-    }
-    // The cluster's check comes last: nothing slow may lie between it and the signal (S4).
-    judge_before_stop(host, ctx).await?;
-    let began = ctx.now();
-    let seen = ctx.with_deadline(host.nodes(ctx).guard(ctx, &all_nodes(ctx))).await??;
-    Ok((renew_if_stale(ctx, nodes, permit, began).await?, seen))
-}
-
-/// A node that has exited since the rollout was planned may be unable to start again. No other node is stopped, unless
-/// an operator accepted that it is down.
-pub(super) async fn ensure_all_running(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
-    let plan = ctx.plan();
-    let any = plan.down.is_none() && plan.is_overridden(NODES_GATE);
-    let accepted = plan.down.as_deref().unwrap_or_default();
-    let here = host.local_nodes(ctx, |_| true).await?;
-    let ended = here
-        .into_iter()
-        .find(|it| it.process.is_none() && !any && !accepted.contains(&it.spec.alias));
-    let Some(node) = ended else { return Ok(()) };
-    let (alias, said) = (&node.spec.alias, log_excerpt(host, ctx, &node.spec).await);
-    let text = if ctx.nodes_left_down().is_some_and(|down| down.contains(alias)) {
-        format!(
-            "`{alias}` was still down since the attempt before, and other nodes of this host run. So the old \
-                 version is started first: retry when all of them run. If one cannot start any more, end all \
-                 nodes of this host and retry: then the upgrade continues{said}"
-        )
-    } else {
-        format!(
-            "`{alias}` has ended, and nobody was to stop it: start it before anything else is stopped{said}"
-        )
-    };
-    Err(StepError::new(Code::NodeDown, text))
-}
-
-/// S14: what is stopped must be able to restart. Checked before the first node goes down, because much may have changed
-/// since the rollout began.
-pub(super) async fn ensure_restartable(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
-    let until = ctx.now() + NO_PATIENCE;
-    let found = loop {
-        let found = ctx.with_deadline(host.nodes(ctx).restart_blockers(ctx)).await?;
-        let unknown = found.iter().any(|problem| problem.code == Code::FactUnknown);
-        if !unknown || ctx.now() >= until {
-            break found;
-        }
-        ctx.with_deadline(tokio::time::sleep(NO_PAUSE)).await?;
-    };
-    let first = found.first().filter(|_| !mutant_active("next-start-proven"));
-    let Some(first) = first else { return Ok(()) };
-    let more = match found.len() {
-        1 => String::new(),
-        count => format!(" ({} more)", count - 1),
-    };
-    Err(StepError::new(first.code, format!("`{}`: {}{more}", first.subject, first.detail)))
-}
-
-/// Every node of this host: each down action is judged as if all of them were gone.
-pub(super) fn all_nodes(ctx: &Context) -> Vec<NodeAlias> {
-    ctx.host_plan().nodes.iter().map(|node| node.alias.clone()).collect()
-}
-
-/// Renews a permit that has aged during the probe that started at `began`: otherwise slow controllers would keep a host
-/// from ever going down. The probe has the same maximum age as any other fact.
-async fn renew_if_stale(
-    ctx: &Context,
-    nodes: &[NodeAlias],
-    permit: StopPermit,
-    began: Instant,
-) -> Result<StopPermit, StepError> {
-    if permit.age() <= PERMIT_FRESH_MAX / 2 {
-        return Ok(permit);
-    }
-    let permit = ctx.request_permit(nodes).await?;
-    let (age, max) = (millis(began.elapsed()), ctx.plan().policy.fact_age_max_ms);
-    if age <= max {
-        return Ok(permit);
-    }
-    let text = format!(
-        "probing the cluster took {}, more than {}: see why its controllers answer so slowly",
-        format_duration(age),
-        format_duration(max)
-    );
-    Err(StepError::new(Code::NoPermit, text))
-}
-
-#[cfg(test)]
-mod tests {
-    use std::sync::Arc;
-
-    use super::{
-        config_drift::{SettingDigests, describe_changes, digest_values},
-        *,
-    };
-    use crate::testing::{FakeEnvironment, step_input};
-
-    #[tokio::test(start_paused = true)]
-    async fn a_permit_that_grew_old_during_a_slow_look_is_asked_for_again() {
-        let double = Arc::new(FakeEnvironment::default());
-        let ctx = double.context(step_input(), Step::Stop);
-        let nodes: [NodeAlias; 1] = ["node43".parse().unwrap()];
-        for (look_s, asked) in [(1, 1), (8, 3)] {
-            let permit = ctx.request_permit(&nodes).await.unwrap();
-            let began = ctx.now();
-            tokio::time::advance(Duration::from_secs(look_s)).await;
-            let permit = renew_if_stale(&ctx, &nodes, permit, began).await.unwrap();
-            ctx.record_going_down(permit, Vec::new()).unwrap();
-            assert_eq!(double.permit_requests().len(), asked, "{look_s} s");
-        }
-        let permit = ctx.request_permit(&nodes).await.unwrap();
-        let began = ctx.now();
-        tokio::time::advance(Duration::from_secs(16)).await;
-        let no = renew_if_stale(&ctx, &nodes, permit, began).await.unwrap_err();
-        assert_eq!(no.code, Code::NoPermit);
-        assert!(no.message.contains("more than 15 s"), "{}", no.message);
-    }
-
-    #[test]
-    fn what_was_saved_is_named_by_file_and_key_without_its_value() {
-        let pair = |key: &str, value: &str| (key.to_owned(), value.to_owned());
-        let file = |name: &str, pairs: &[(String, String)]| (name.to_owned(), digest_values(pairs));
-        let old = SettingDigests::from([
-            file("a.cfg", &[pair("x", "1"), pair("gone", "2")]),
-            file("b.cfg", &[pair("y", "1")]),
-            file("c.cfg", &[]),
-        ]);
-        assert!(describe_changes(&old, &old).is_empty());
-        let now = SettingDigests::from([
-            file("a.cfg", &[pair("x", "hunter2"), pair("new", "3")]),
-            file("b.cfg", &[pair("y", " 1 ")]),
-            file("d.cfg", &[pair("z", "1")]),
-        ]);
-        assert_eq!(describe_changes(&old, &now), ["`gone`, `new`, `x` in a.cfg"]);
-        assert!(!serde_json::to_string(&now).unwrap().contains("hunter2"));
-    }
 }

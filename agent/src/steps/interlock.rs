@@ -8,6 +8,7 @@
 //! started or changed, and the interlock stays on, until that restore has been repeated.
 
 mod restore;
+pub use self::restore::{RestoreContext, restore_in_place};
 
 use std::{
     io::{self, Read},
@@ -16,18 +17,21 @@ use std::{
 };
 
 use grayfin_proto::client::error_chain;
-use grayfin_types::{Code, rule::mutant_active};
+use grayfin_types::{
+    Code,
+    rule::{check_rule, mutant_active},
+};
 use serde::{Deserialize, Serialize};
 
-pub use self::restore::{RestoreContext, restore_in_place};
 use crate::{
     config::Installation,
     files::{
         Disk, Error as FilesError, PathExt, create_dir_durably, open_file, remove_tree,
         rename_durably, sync_rename, write_durably,
     },
-    process::installation::HELD,
-    step_context::StepError,
+    process::installation::{HELD, InstallationProcess},
+    step_context::{Context, StepError},
+    steps::common::installation_processes,
 };
 
 const NOTE_NAME: &str = "README";
@@ -263,6 +267,22 @@ fn is_shell_safe(name: &str) -> bool {
     let is_plain =
         |letter: char| letter.is_ascii_alphanumeric() || ['-', '_', '.'].contains(&letter);
     name.starts_with(|first: char| first.is_ascii_alphanumeric()) && name.chars().all(is_plain)
+}
+
+/// Fails if any process of the installation runs (S6), or if a restore in place was interrupted.
+pub(super) fn ensure_nothing_runs(ctx: &Context) -> Result<(), StepError> {
+    installation_interlock(ctx).ensure_no_partial_restore()?;
+    let members = installation_processes(ctx)?;
+    if check_rule("nothing-runs", members.is_empty()) {
+        return Ok(());
+    }
+    let shown: Vec<String> = members.iter().map(InstallationProcess::describe).collect();
+    let text = format!("{} run while none may: end them", shown.join(", "));
+    Err(StepError::new(Code::ProcessAppeared, text))
+}
+
+pub(super) fn installation_interlock(ctx: &Context) -> Interlock {
+    Interlock::for_installation(ctx.installation())
 }
 
 #[cfg(test)]

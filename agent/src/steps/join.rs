@@ -1,8 +1,6 @@
 //! Step `join`: verifies that every node of the host runs the new version and is ready, and that no memory-only object
 //! is missing unless its loss was accepted.
 
-pub(super) mod hooks;
-
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
@@ -23,17 +21,15 @@ use crate::{
     probe::node_control::{LocalNode, NodeSelfReport},
     step_context::{Context, Key, Poller, StepError, StepSummary},
     steps::{
-        HostStep, HostSteps, Precheck, is_worker_role,
-        join::hooks::put_into_service,
+        common::{is_worker_role, join_summaries, with_remedy},
+        hooks::put_into_service,
+        host::{HostStep, HostSteps, Precheck},
         memory::{
             TELLS_MEMORY, expected_objects, format_names, is_memory_overridden, memory_objects,
         },
         node_identity::{ensure_same_nodes, unacknowledged},
-        quiesce::join_summaries,
-        start::{
-            StartProgress, describe_waiting, is_version_match, log_excerpt, log_marks,
-            runs_installed_executable,
-        },
+        start_logs::{StartProgress, describe_waiting, log_excerpt, log_marks},
+        starting::{is_version_match, runs_installed_executable},
         systemd::{move_into_scopes, start_dependent_units},
     },
 };
@@ -301,10 +297,6 @@ fn unless_vouched(
     (!ctx.is_vouched(fact)).then(|| with_remedy(ctx, fact, &missing))
 }
 
-pub(super) fn with_remedy(ctx: &Context, fact: VouchedFact, missing: &str) -> String {
-    format!("{missing}; {}", fact.remedy(&ctx.input().rollout, &ctx.input().host))
-}
-
 /// Objects that are missing and whose loss nobody accepted, as `node/kind/name`.
 fn unaccepted_losses(
     before: &[MemoryObject],
@@ -318,10 +310,10 @@ fn unaccepted_losses(
 
 #[cfg(test)]
 mod tests {
-    use crate::checks::why_not_runnable;
     use std::{fs, os::unix::fs::PermissionsExt};
 
     use super::*;
+    use crate::checks::why_not_runnable;
 
     #[test]
     fn a_server_that_does_not_name_its_build_may_be_the_right_one() {

@@ -17,10 +17,9 @@ use grayfin_types::{
 use crate::{
     step_context::{Context, Key, Poller, StepError},
     steps::{
-        HostSteps, is_worker_role,
-        join::with_remedy,
-        quiesce::join_summaries,
-        stop::{DOWN, is_signalled},
+        common::{is_worker_role, join_summaries, with_remedy},
+        host::HostSteps,
+        records::{DOWN, is_signalled},
     },
 };
 

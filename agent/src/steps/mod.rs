@@ -41,70 +41,68 @@
 
 mod account;
 mod backup;
+mod backup_volume;
+mod common;
+mod config_drift;
+mod copying;
 mod guard;
+mod hooks;
+mod host;
 mod interlock;
 mod join;
 mod memory;
 mod node_identity;
+mod permit;
 mod quiesce;
+mod records;
+mod replacement;
+mod software;
 mod stage;
 mod start;
+mod start_logs;
+mod starting;
 mod stop;
+mod stopping;
 mod systemd;
 mod turn;
+mod unpacking;
 mod upgrade;
 
-use std::{
-    collections::BTreeMap,
-    path::{Path, PathBuf},
-    sync::Arc,
-    time::Duration,
-};
+use std::path::Path;
 
-use grayfin_proto::client::error_chain;
 use grayfin_types::{
-    ClusterId, Code, NodeAlias, Token,
-    ids::NodeRole,
-    rule::check_rule,
+    Code,
     step::{Rollback, Step},
 };
-use parking_lot::Mutex;
-use tokio::time::Instant;
 
-use self::{interlock::Interlock, start::add_accepted_down_hint, stop::DOWN};
+use self::{host::HostStep, start::add_accepted_down_hint};
 use crate::{
     config::Installation,
-    files::{self, Disk, IoControl, RealDisk},
-    io_tracker::TrackedDisk,
-    packages::{self, StagedPackage},
-    probe::node_control::{LocalNode, NodeControl},
-    process::{
-        Helper, Scope,
-        installation::{InstallationProcess, server_processes},
-        launch::Launcher,
-        units::Systemctl,
-    },
-    step_context::{Context, Poller, StepError, StepSummary, process_error},
+    process::{Helper, Scope},
+    step_context::{Context, StepError, StepSummary, process_error},
 };
 
-pub use guard::config_drift::snapshot_settings;
-pub use interlock::{RestoreContext, restore_in_place};
+pub use self::{
+    common::FAIL_POINTS,
+    config_drift::snapshot_settings,
+    host::{HostSteps, Precheck},
+    interlock::{RestoreContext, restore_in_place},
+};
 
-/// The result of a step's precheck.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Precheck {
-    /// The step's entire effect is there already, and verified.
-    AlreadyDone,
-    /// It can begin, or resume where it stopped.
-    Ready,
-    /// It must not begin. Also when the check itself failed: unknown blocks (S9).
-    Refused(StepError),
-}
-
-impl From<StepError> for Precheck {
-    fn from(error: StepError) -> Self {
-        Self::Refused(error)
-    }
+/// Calls a method of [`HostStep`] on the type that implements `$step`.
+macro_rules! dispatch {
+    ($step:expr, $method:ident $arguments:tt) => {
+        match $step {
+            Step::Stage => stage::StageStep::$method $arguments.await,
+            Step::Guard => guard::GuardStep::$method $arguments.await,
+            Step::Quiesce => quiesce::QuiesceStep::$method $arguments.await,
+            Step::Stop => stop::StopStep::$method $arguments.await,
+            Step::Backup => backup::BackupStep::$method $arguments.await,
+            Step::Upgrade => upgrade::UpgradeStep::$method $arguments.await,
+            Step::Start => start::StartStep::$method $arguments.await,
+            Step::Join => join::JoinStep::$method $arguments.await,
+        }
+    };
 }
 
 /// Executes steps. See the module's rules.
@@ -146,200 +144,6 @@ pub trait Executor: Send + Sync + 'static {
     /// Cleans up after the lock was closed, or after a rollout's staging is not needed any more:
     /// retention of backups, unpacked packages. Failures are logged and change nothing.
     fn clean_up(&self, ctx: &Context) -> impl Future<Output = Result<(), StepError>> + Send;
-}
-
-/// The implementation of one row of the step table. The methods are those of [`Executor`].
-trait HostStep {
-    async fn precheck(host: &HostSteps, ctx: &Context) -> Result<Precheck, StepError>;
-
-    async fn execute(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError>;
-
-    async fn verify(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError>;
-
-    /// A step whose row has a rollback must override this: otherwise its rollback fails.
-    async fn undo(_: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
-        let step = ctx.step();
-        if step.spec().rollback == Rollback::None {
-            return Ok(format!("step `{step}` has nothing to undo").into());
-        }
-        Err(StepError::new(Code::Internal, format!("step `{step}` has nothing to undo")))
-    }
-}
-
-/// Calls a method of [`HostStep`] on the type that implements `$step`.
-macro_rules! dispatch {
-    ($step:expr, $method:ident $arguments:tt) => {
-        match $step {
-            Step::Stage => stage::StageStep::$method $arguments.await,
-            Step::Guard => guard::GuardStep::$method $arguments.await,
-            Step::Quiesce => quiesce::QuiesceStep::$method $arguments.await,
-            Step::Stop => stop::StopStep::$method $arguments.await,
-            Step::Backup => backup::BackupStep::$method $arguments.await,
-            Step::Upgrade => upgrade::UpgradeStep::$method $arguments.await,
-            Step::Start => start::StartStep::$method $arguments.await,
-            Step::Join => join::JoinStep::$method $arguments.await,
-        }
-    };
-}
-
-/// How long it may stay unclear which process is which node. A process that was just forked looks like its parent, for
-/// milliseconds, or for longer if the machine has no free memory.
-const UNCLEAR_MAX: Duration = Duration::from_secs(2);
-
-/// The same once nodes were stopped: giving up could keep the host down. A duplicate process of a node, started by a
-/// site's watchdog, exits on its own; so does a script that is run with the server's executable.
-const UNCLEAR_DOWN_MAX: Duration = Duration::from_secs(60);
-
-/// Fail points inside steps, at which a test can kill the process, besides those of the runner and the ledger: one
-/// before and after each kind of effect.
-pub const FAIL_POINTS: [&str; 21] = [
-    "step.quiesce.copied",
-    "step.quiesce.kept_down",
-    "step.quiesce.going_down",
-    "step.quiesce.agent_down",
-    "step.quiesce.stopped",
-    "step.stop.going_down",
-    "step.stop.stopped",
-    "step.backup.locked",
-    "step.backup.taken",
-    "step.upgrade.listed",
-    "step.upgrade.operation",
-    "step.upgrade.script_ran",
-    "step.upgrade.taken_back",
-    "step.start.unlocked",
-    "step.start.controlling_up",
-    "step.start.working_up",
-    "step.stop.started_again",
-    "step.backup.unlocked",
-    "restore.beside",
-    "restore.locked",
-    "restore.swapped",
-];
-
-/// Kills the process if a test has enabled this fail point; see [`FAIL_POINTS`].
-fn fail_point(name: &'static str) {
-    debug_assert!(FAIL_POINTS.contains(&name), "{name} is not listed");
-    grayfin_proto::failpoint::hit_fail_point(&[name]);
-}
-
-/// The real [`Executor`]. It holds what all steps need: the node clients, the disk and the process launcher.
-#[derive(Clone)]
-pub struct HostSteps {
-    nodes: BTreeMap<ClusterId, Arc<dyn NodeControl>>,
-    disk: Arc<dyn Disk>,
-    launcher: Launcher,
-    /// The staged package that was verified last; see [`VerifiedStage`].
-    proven: Arc<Mutex<Option<VerifiedStage>>>,
-    hashed: Arc<upgrade::DigestCache>,
-}
-
-/// A staged package that the precheck has just verified. The step's own verification reuses this: reading a gigabyte
-/// again takes a second, under the lock.
-#[derive(Debug)]
-struct VerifiedStage {
-    place: PathBuf,
-    pub(crate) token: Token,
-    files: u64,
-    at: Instant,
-}
-
-impl std::fmt::Debug for HostSteps {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("HostSteps").field("disk", &self.disk).finish_non_exhaustive()
-    }
-}
-
-impl HostSteps {
-    /// Takes the node control of every installation.
-    pub fn new(nodes: BTreeMap<ClusterId, Arc<dyn NodeControl>>) -> Self {
-        Self {
-            nodes,
-            disk: Arc::new(RealDisk),
-            launcher: Launcher::default(),
-            proven: Arc::default(),
-            hashed: Arc::default(),
-        }
-    }
-
-    /// Uses another disk, for tests.
-    #[must_use]
-    pub fn with_disk(self, disk: Arc<dyn Disk>) -> Self {
-        Self { disk, ..self }
-    }
-
-    /// Uses another launcher, for tests: see [`Launcher::from_executable`].
-    #[must_use]
-    pub fn with_launcher(self, launcher: Launcher) -> Self {
-        Self { launcher, ..self }
-    }
-
-    /// A copy whose disk rejects changes once this call is over.
-    fn for_call(&self, ctx: &Context) -> Self {
-        let (work, installation) = (ctx.io_tracker().clone(), Arc::clone(ctx.installation()));
-        let disk = Arc::new(TrackedDisk { disk: Arc::clone(&self.disk), work, installation });
-        Self { disk, ..self.clone() }
-    }
-
-    /// The nodes of the installation that is worked on.
-    pub(crate) fn nodes(&self, ctx: &Context) -> &dyn NodeControl {
-        let nodes = self.nodes.get(&ctx.installation().cluster);
-        &**nodes.expect("each installation of the configuration has its nodes")
-    }
-
-    fn helper(&self, ctx: &Context) -> Helper {
-        let scope = Scope::new(&ctx.input().state_dir, ctx.installation().cluster.as_str());
-        Helper::new(self.launcher.clone(), scope)
-    }
-
-    /// Opens the staged package of the plan.
-    fn open_staged(&self, ctx: &Context) -> Result<Option<StagedPackage>, StepError> {
-        let place = stage_dir(ctx);
-        let staged =
-            StagedPackage::open(&*self.disk, &place).map_err(|e| package_error(ctx, &e))?;
-        let wanted = &ctx.plan().package.sha256;
-        Ok(staged.filter(|staged| staged.sha256.eq_ignore_ascii_case(wanted)))
-    }
-
-    /// The nodes of this host whose role matches `wanted`. A process that was just forked matches no node, or looks
-    /// like its parent, so only a lasting ambiguity is an error.
-    async fn local_nodes(
-        &self,
-        ctx: &Context,
-        wanted: impl Fn(NodeRole) -> bool,
-    ) -> Result<Vec<LocalNode>, StepError> {
-        let was_stopped = ctx.captured(&DOWN)?.is_some();
-        let deadline = ctx.now() + if was_stopped { UNCLEAR_DOWN_MAX } else { UNCLEAR_MAX };
-        let mut poller = Poller::default();
-        loop {
-            match ctx.with_deadline(self.nodes(ctx).local_nodes(ctx)).await? {
-                Ok(all) => {
-                    return Ok(all.into_iter().filter(|node| wanted(node.spec.role)).collect());
-                }
-                Err(e) if ctx.now() >= deadline => return Err(e),
-                Err(e) if matches!(e.code, Code::FactUnknown | Code::NodeUnclaimed) => {
-                    poller.pause(ctx).await?;
-                }
-                Err(e) => return Err(e),
-            }
-        }
-    }
-
-    /// A poller that wakes when a node of this host writes to its log.
-    async fn log_poller(&self, ctx: &Context) -> Result<Poller, StepError> {
-        let here = self.local_nodes(ctx, |_| true).await?;
-        Ok(Poller::with_log_wakeup(here.iter().filter_map(|node| node.log.as_deref())))
-    }
-
-    /// The matching nodes of this host that have a process.
-    async fn running_nodes(
-        &self,
-        ctx: &Context,
-        wanted: impl Fn(NodeRole) -> bool,
-    ) -> Result<Vec<LocalNode>, StepError> {
-        let mut here = self.local_nodes(ctx, wanted).await?;
-        here.retain(|node| node.process.is_some());
-        Ok(here)
-    }
 }
 
 impl Executor for HostSteps {
@@ -386,88 +190,4 @@ impl Executor for HostSteps {
     async fn clean_up(&self, ctx: &Context) -> Result<(), StepError> {
         stage::clean_up(&self.for_call(ctx), ctx).await
     }
-}
-
-/// Every process of the installation, known node or not.
-fn installation_processes(ctx: &Context) -> Result<Vec<InstallationProcess>, StepError> {
-    let installation = ctx.installation();
-    server_processes(&installation.server_dir, &installation.executable)
-        .map_err(|e| process_error(&e, "look for processes of the installation"))
-}
-
-/// Fails if any process of the installation runs (S6), or if a restore in place was interrupted.
-fn ensure_nothing_runs(ctx: &Context) -> Result<(), StepError> {
-    installation_interlock(ctx).ensure_no_partial_restore()?;
-    let members = installation_processes(ctx)?;
-    if check_rule("nothing-runs", members.is_empty()) {
-        return Ok(());
-    }
-    let shown: Vec<String> = members.iter().map(InstallationProcess::describe).collect();
-    let text = format!("{} run while none may: end them", shown.join(", "));
-    Err(StepError::new(Code::ProcessAppeared, text))
-}
-
-fn installation_interlock(ctx: &Context) -> Interlock {
-    Interlock::for_installation(ctx.installation())
-}
-
-fn installation_systemctl(ctx: &Context) -> Systemctl {
-    Systemctl::new(&ctx.installation().units.systemctl)
-}
-
-fn stage_dir(ctx: &Context) -> PathBuf {
-    let (installation, state_dir) = (ctx.installation(), &ctx.input().state_dir);
-    let (cluster, sha256) = (installation.cluster.as_str(), &ctx.plan().package.sha256);
-    packages::staging_dir(&installation.server_dir, state_dir, cluster, sha256)
-}
-
-/// A control for blocking work, cancelled when the step has to stop.
-fn cancellable_control(ctx: &Context) -> IoControl {
-    let ctx = ctx.clone();
-    IoControl::default().with_cancel(move || ctx.check_cancelled().is_err())
-}
-
-/// The same, and it reports progress in bytes out of `total`.
-fn reporting_control(ctx: &Context, total: u64) -> IoControl {
-    let watched = ctx.clone();
-    cancellable_control(ctx)
-        .with_progress(move |done| watched.report_progress(done, total, "bytes"))
-}
-
-/// Converts a file error; for a cancellation, gives its reason.
-fn file_error(ctx: &Context, code: Code, error: &files::Error) -> StepError {
-    if matches!(error, files::Error::Stopped) {
-        return cancellation_error(ctx);
-    }
-    let code = if error.is_no_space() { Code::DiskTooSmall } else { code };
-    StepError::new(code, error_chain(error))
-}
-
-fn package_error(ctx: &Context, error: &packages::Error) -> StepError {
-    if matches!(error, packages::Error::Files(files::Error::Stopped)) {
-        return cancellation_error(ctx);
-    }
-    StepError::new(error.code(), error_chain(error))
-}
-
-fn backup_error(ctx: &Context, error: &crate::backup::Error) -> StepError {
-    if matches!(error, crate::backup::Error::Files(files::Error::Stopped)) {
-        return cancellation_error(ctx);
-    }
-    StepError::new(error.code(), error_chain(error))
-}
-
-fn cancellation_error(ctx: &Context) -> StepError {
-    ctx.check_cancelled().err().unwrap_or_else(|| {
-        StepError::new(Code::Internal, "work was stopped though nobody asked for it")
-    })
-}
-
-/// Formats node aliases for a message.
-fn format_aliases<'a>(nodes: impl IntoIterator<Item = &'a NodeAlias>) -> String {
-    nodes.into_iter().map(|alias| format!("`{alias}`")).collect::<Vec<_>>().join(", ")
-}
-
-fn is_worker_role(role: NodeRole) -> bool {
-    matches!(role, NodeRole::DataNode | NodeRole::ComputeNode)
 }

@@ -23,7 +23,11 @@ use crate::{
     files::{PathExt, decode_path, encode_path},
     host::state_dirs::{BackupSource, CHUNKS, NodeSource, volumes},
     step_context::{Context, Key, Poller, StepError},
-    steps::{HostSteps, backup::is_backed_up, quiesce::backup_sources, stage::select_parts},
+    steps::{
+        backup_volume::select_parts,
+        host::HostSteps,
+        records::{backup_sources, is_backed_up},
+    },
 };
 
 /// The nodes' identities before they were stopped.

@@ -8,7 +8,6 @@ use grayfin_types::{
     host::{NodeSpec, ProcessIdentity},
     ids::NodeRole,
     reason::Observed,
-    rule::mutant_active,
     vouch::VouchedFact,
 };
 use serde_json::Value;
@@ -17,40 +16,38 @@ use crate::{
     checks::account::{check_no_su, check_root_command},
     config::StopMethod,
     files::write_durably,
-    host::state_dirs::BackupSource,
     probe::node_control::LocalNode,
-    process::{LaunchSpec, boot_id, units::UnitState},
-    step_context::{Context, Key, Poller, StepError, StepSummary, StopPermit, process_error},
+    process::{LaunchSpec, boot_id},
+    step_context::{Context, Poller, StepError, StepSummary, StopPermit, process_error},
     steps::{
-        HostStep, HostSteps, Precheck,
         account::{choose_account, reject_guessed_root},
-        backup::{precopy, remove_precopy},
-        fail_point, file_error, format_aliases,
-        guard::{acquire_permit, ensure_all_running},
-        installation_systemctl, is_worker_role,
-        join::hooks::{is_out_of_service, return_to_service, take_out_of_service},
+        backup_volume::select_parts,
+        common::{
+            fail_point, file_error, format_aliases, installation_systemctl, is_control_role,
+            is_worker_role, join_summaries,
+        },
+        copying::{precopy, remove_precopy},
+        hooks::{is_out_of_service, return_to_service, take_out_of_service},
+        host::{HostStep, HostSteps, Precheck},
         memory::{describe_losses, is_before_first_stop, wait_for_jobs},
         node_identity::capture_identities,
-        stage::select_parts,
-        start::{
+        permit::{acquire_permit, ensure_all_running},
+        records::{BACKUP_SOURCES, DOWN, LAUNCH_SPECS, UNITS, captured_units, launch_specs},
+        starting::{
             environment_file, start_command, start_controlling_nodes, start_worker_nodes,
             wait_for_old_version,
         },
-        stop::{
-            DOWN, ROUNDS_MAX, UndoWait, hold_executable, is_control_role, persist_stop_intent,
+        stopping::{
+            ROUNDS_MAX, UndoWait, hold_executable, is_untouched, persist_stop_intent,
             record_stop_intent, release_executable, signal_to_stop, stop_nodes, stop_units,
             wait_for_exit, wait_for_signalled,
         },
-        systemd::{capture_dependent_units, move_into_scopes, start_dependent_units},
+        systemd::{
+            capture_dependent_units, move_into_scopes, node_units, start_dependent_units,
+            unmask_units,
+        },
     },
 };
-
-/// How the nodes ran before anything was touched.
-const LAUNCH_SPECS: Key<Vec<LaunchSpec>> = Key::new("how-run");
-/// The units' original states.
-const UNITS: Key<Vec<UnitState>> = Key::new("units");
-/// What a backup consists of, by the configuration that ran.
-const BACKUP_SOURCES: Key<Vec<BackupSource>> = Key::new("backup-parts");
 
 const NOTHING_RUNS: &str = "no data node, no compute node and no DolphinDB agent runs here";
 
@@ -294,21 +291,6 @@ async fn restart_nodes(host: &HostSteps, ctx: &Context) -> Result<StepSummary, S
     wait_for_old_version(host, ctx).await
 }
 
-/// Tells whether there is nothing to start again: nothing was stopped in this lock, and nothing
-/// has gone down for another reason (a reboot, in which masked units did not start).
-pub(super) async fn is_untouched(host: &HostSteps, ctx: &Context) -> Result<bool, StepError> {
-    if mutant_active("stopped-is-started-again") {
-        return Ok(true);
-    }
-    if ctx.captured(&DOWN)?.is_some() {
-        return Ok(false);
-    }
-    if ctx.captured(&LAUNCH_SPECS)?.is_none() {
-        return Ok(true);
-    }
-    Ok(host.local_nodes(ctx, |_| true).await?.iter().all(|node| node.process.is_some()))
-}
-
 /// Captures everything that cannot be determined once the nodes are down (S10).
 async fn capture_all(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
     if ctx.captured(&LAUNCH_SPECS)?.is_none() {
@@ -400,20 +382,6 @@ fn save_environment(host: &HostSteps, ctx: &Context, spec: &LaunchSpec) -> Resul
         .map_err(|e| file_error(ctx, Code::FactUnknown, &e))
 }
 
-/// How the nodes ran, as captured.
-pub(super) fn launch_specs(ctx: &Context) -> Result<Vec<LaunchSpec>, StepError> {
-    ctx.captured(&LAUNCH_SPECS)?.ok_or_else(|| {
-        StepError::new(Code::Internal, "how the nodes ran was not captured in this lock")
-    })
-}
-
-/// What a backup consists of, as captured.
-pub(super) fn backup_sources(ctx: &Context) -> Result<Vec<BackupSource>, StepError> {
-    ctx.captured(&BACKUP_SOURCES)?.ok_or_else(|| {
-        StepError::new(Code::Internal, "the parts of a backup were not captured in this lock")
-    })
-}
-
 async fn mask_units(ctx: &Context) -> Result<(), StepError> {
     let failed = |e: crate::process::Error| process_error(&e, "keep a systemd unit down");
     let systemctl = installation_systemctl(ctx);
@@ -436,10 +404,6 @@ async fn mask_units(ctx: &Context) -> Result<(), StepError> {
     Ok(())
 }
 
-pub(super) fn captured_units(ctx: &Context) -> Result<Vec<UnitState>, StepError> {
-    Ok(ctx.captured(&UNITS)?.unwrap_or_default())
-}
-
 /// Tells whether no unit can bring a node back.
 async fn are_units_masked(ctx: &Context) -> Result<bool, StepError> {
     let Some(units) = ctx.captured(&UNITS)? else { return Ok(false) };
@@ -451,30 +415,6 @@ async fn are_units_masked(ctx: &Context) -> Result<bool, StepError> {
         }
     }
     Ok(true)
-}
-
-/// Lets units be started again, as they could be before.
-pub(super) async fn unmask_units(ctx: &Context) -> Result<(), StepError> {
-    for before in captured_units(ctx)? {
-        let released = ctx.with_deadline(installation_systemctl(ctx).unmask(&before)).await?;
-        released.map_err(|e| process_error(&e, "release a systemd unit"))?;
-    }
-    Ok(())
-}
-
-/// Joins the non-empty summaries into one.
-pub(super) fn join_summaries(seen: impl IntoIterator<Item = String>) -> StepSummary {
-    let seen: Vec<String> = seen.into_iter().filter(|words| !words.is_empty()).collect();
-    seen.join("; ").into()
-}
-
-/// The nodes' units, deduplicated.
-pub(super) fn node_units(how: &[LaunchSpec]) -> Vec<String> {
-    let mut units: Vec<String> =
-        how.iter().map(|one| one.unit.clone()).filter(|unit| !unit.is_empty()).collect();
-    units.sort();
-    units.dedup();
-    units
 }
 
 /// All but the controllers go down in this step.

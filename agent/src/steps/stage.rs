@@ -10,38 +10,33 @@ use std::{
 use grayfin_types::{
     Code,
     host::BackupClass,
-    packages,
     plan::{C_LIBRARY, UpgradeMode},
     text::format_bytes,
 };
 use rustix::fs::{IFlags, Mode, OFlags, StatVfsMountFlags, ioctl_getflags};
 
 use crate::{
-    backup::{BackupStore, create_backup_dir, required_space},
+    backup::{BackupStore, required_space},
     config::Installation,
-    files::{
-        self, PathExt, SpaceRequirement, display_path, find_shortages, is_responsive, open_file,
-        remove_tree, sync_rename,
-    },
-    host::state_dirs::{BackupSource, InstallationSource, find_parts, measure_sizes},
-    packages::{Inspection, StagedPackage, UnpackOptions},
-    process::Owner,
-    step_context::{Boxed, Context, StepError, StepSummary, process_error},
+    files::{self, PathExt, display_path, open_file, remove_tree, sync_rename},
+    host::state_dirs::{BackupSource, measure_sizes},
+    packages::StagedPackage,
+    step_context::{Context, StepError, StepSummary},
     steps::{
-        HostStep, HostSteps, Precheck, VerifiedStage,
-        backup::has_backup,
-        backup_error, cancellable_control, file_error,
-        guard::config_drift::snapshot_settings,
-        installation_interlock, installation_systemctl,
-        interlock::Interlock,
-        package_error, reporting_control, stage_dir,
-        upgrade::{OLD_PREFIX, dry_run_native, old_tree, script::dry_run_script},
+        backup_volume::{ensure_volume_responsive, select_parts},
+        common::{
+            backup_error, cancellable_control, file_error, package_error, reporting_control,
+            stage_dir,
+        },
+        config_drift::snapshot_settings,
+        copying::has_backup,
+        host::{HostStep, HostSteps, Precheck, VerifiedStage},
+        software::{OLD_PREFIX, dry_run_native, dry_run_script},
+        unpacking::{
+            ensure_package, ensure_space, inspect_package, space_requirement, unpack_package,
+        },
     },
 };
-
-/// Rate limit for unpacking while nodes are serving, in bytes per second. The slowest kind of disk that databases run
-/// on does twice that.
-const UNPACK_PACE: u64 = 64 << 20;
 
 /// Disk space for the ledger and the small files of a sequence. A sequence writes some hundred lines of a kilobyte;
 /// this is a thousand times that.
@@ -49,9 +44,6 @@ const LEDGER_BYTES: u64 = 16 << 20;
 
 /// How long `verify` may reuse the precheck's result. Only one ledger entry is written between the two.
 const PROVEN_MAX: Duration = Duration::from_secs(5);
-
-/// The override that omits backup parts of class *should*.
-const WITHOUT_SHOULD: &str = "backup-should";
 
 /// The step `stage`. Verifies and unpacks the package, and checks disk space.
 pub(super) struct StageStep;
@@ -145,113 +137,6 @@ fn take_cached_verification(host: &HostSteps, ctx: &Context) -> Option<u64> {
     (same && fresh).then_some(proven.files)
 }
 
-/// Unpacks the package once more while the host is down.
-pub(super) async fn unpack_again(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
-    let package = ensure_package(host, ctx).await?;
-    let this = host.clone();
-    let unpacked = ctx.run_blocking(move |ctx| {
-        let bytes = inspect_package(&this, ctx, &package)?.unpacked_bytes;
-        let server = &ctx.installation().server_dir;
-        ensure_space(&this, ctx, &[space_requirement(server, "unpacked package", bytes)])?;
-        unpack_package(&this, ctx, &package, bytes).map(drop)
-    });
-    unpacked.await
-}
-
-/// Finds the package, or fetches it from the coordinator.
-async fn ensure_package(host: &HostSteps, ctx: &Context) -> Result<PathBuf, StepError> {
-    let folder = &ctx.installation().package_dir;
-    let wanted = &ctx.plan().package;
-    let plain = Path::new(&wanted.file).file_name().is_some_and(|n| *n == *wanted.file);
-    if !plain
-        || wanted.file != packages::file_name(&ctx.plan().target, crate::packages::local_platform())
-    {
-        let text = format!(
-            "the plan's package `{}` is not the one of {} for this machine",
-            wanted.file,
-            ctx.plan().target
-        );
-        return Err(StepError::new(Code::PackageMissing, text));
-    }
-    let path = folder.join(&wanted.file);
-    if path.is_regular_file() {
-        return Ok(path);
-    }
-    files::create_dirs_durably(&*host.disk, folder, 0o755)
-        .map_err(|e| file_error(ctx, Code::PackageMissing, &e))?;
-    let needs = [space_requirement(&path, "package", wanted.bytes)];
-    ensure_space(host, ctx, &needs)?;
-    ctx.fetch_package(&path).await?;
-    Ok(path)
-}
-
-fn inspect_package(host: &HostSteps, ctx: &Context, path: &Path) -> Result<Inspection, StepError> {
-    let control = reporting_control(ctx, ctx.plan().package.bytes);
-    let failed = |e: crate::packages::Error| package_error(ctx, &e);
-    let (target, expected) = (&ctx.plan().target, &ctx.plan().package.sha256);
-    let known = host.nodes(ctx).cached_inspection(path, target);
-    // A preflight has already inspected the package. If the SHA-256 is unchanged, so is the result.
-    let inspection = match known.filter(|it| it.sha256.eq_ignore_ascii_case(expected)) {
-        Some(known) => {
-            let hashed = files::hash_file(&*host.disk, path, &control);
-            let (sha256, _) = hashed.map_err(|e| file_error(ctx, Code::PackageCorrupt, &e))?;
-            Inspection { sha256, ..known }
-        }
-        None => crate::packages::inspect(&*host.disk, path, target, &control).map_err(failed)?,
-    };
-    if !inspection.sha256.eq_ignore_ascii_case(expected) {
-        let (path, found, expected) = (path.to_path_buf(), inspection.sha256, expected.clone());
-        return Err(failed(crate::packages::Error::Differs { path, found, expected }));
-    }
-    Ok(inspection)
-}
-
-fn unpack_package(
-    host: &HostSteps,
-    ctx: &Context,
-    package: &Path,
-    total: u64,
-) -> Result<StagedPackage, StepError> {
-    let Interlock { open, held } = installation_interlock(ctx);
-    // If the host agent exited while swapping executables, the only one may be in the old tree.
-    let kept = old_tree(ctx).join(&ctx.installation().executable);
-    let executable = [held, kept].into_iter().find(|path| path.is_regular_file()).unwrap_or(open);
-    let owner = Owner::from_file(&executable)
-        .map_err(|e| process_error(&e, "find the installation's owner"))?;
-    let control = reporting_control(ctx, total).with_rate_limit(UNPACK_PACE);
-    let how = UnpackOptions { disk: &*host.disk, control: &control, owner: (owner.uid, owner.gid) };
-    let (target, sha256) = (&ctx.plan().target, &ctx.plan().package.sha256);
-    StagedPackage::create(&how, package, sha256, target, &stage_dir(ctx))
-        .map_err(|e| package_error(ctx, &e))
-}
-
-/// Selects the parts of this host's backup from the running configuration.
-pub(super) async fn select_parts(
-    host: &HostSteps,
-    ctx: &Context,
-) -> Result<Vec<BackupSource>, StepError> {
-    let sources = ctx.with_deadline(host.nodes(ctx).node_sources(ctx)).await??;
-    let installation = ctx.installation();
-    let mut unit_files = Vec::new();
-    for unit in installation.units.names.values() {
-        let shown = installation_systemctl(ctx).unit_files(unit).await;
-        unit_files.extend(shown.map_err(|e| process_error(&e, "ask for a unit"))?);
-    }
-    let source = InstallationSource {
-        server_dir: installation.server_dir.clone(),
-        executable: installation.executable.clone(),
-        work_dir: installation.work_dir.clone(),
-        apart: vec![installation.package_dir.clone(), installation.backup_dir.clone()],
-        unit_files,
-    };
-    let without_should = ctx.plan().is_overridden(WITHOUT_SHOULD);
-    let least = if without_should { BackupClass::Must } else { BackupClass::Should };
-    ctx.run_blocking(move |_| {
-        Ok(find_parts(&source, &sources).into_iter().filter(|part| part.class <= least).collect())
-    })
-    .await
-}
-
 /// Fails if a volume is too small for what is still to come. `unpacked` is none once the package
 /// is unpacked.
 async fn check_disk_space(
@@ -287,25 +172,6 @@ async fn check_disk_space(
         ))
     })
     .await
-}
-
-fn space_requirement(path: &Path, purpose: &str, bytes: u64) -> SpaceRequirement {
-    SpaceRequirement { path: path.to_path_buf(), purpose: purpose.to_owned(), bytes }
-}
-
-fn ensure_space(
-    host: &HostSteps,
-    ctx: &Context,
-    needs: &[SpaceRequirement],
-) -> Result<(), StepError> {
-    let floor = ctx.plan().policy.free_floor_bytes;
-    let short = find_shortages(&*host.disk, needs, floor)
-        .map_err(|e| file_error(ctx, Code::DiskTooSmall, &e))?;
-    if short.is_empty() {
-        return Ok(());
-    }
-    let text: Vec<String> = short.iter().map(ToString::to_string).collect();
-    Err(StepError::new(Code::DiskTooSmall, text.join("; ")))
 }
 
 /// Removes unpacked packages, old trees and old backups once the host is up.
@@ -344,11 +210,6 @@ pub(super) async fn clean_up(host: &HostSteps, ctx: &Context) -> Result<(), Step
         Ok(())
     })
     .await
-}
-
-pub(super) fn prepare_backup_dir(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
-    let folder = &ctx.installation().backup_dir;
-    create_backup_dir(&*host.disk, folder).map_err(|e| backup_error(ctx, &e))
 }
 
 /// S14: fails if this system is too old for the new version. After its first start it would be too late to find out.
@@ -423,65 +284,8 @@ fn dir_entry_names(folder: &Path) -> Vec<String> {
     all.flatten().filter_map(|entry| entry.file_name().into_string().ok()).collect()
 }
 
-/// Rate limit for an early copy while nodes are serving, in bytes per second; each byte is written and read back. The
-/// slowest kind of disk that databases run on does as much.
-pub(super) const COPY_PACE: u64 = 128 << 20;
-
-/// Timeout for a probe of the backup volume.
-const SILENT: Duration = Duration::from_secs(30);
-/// How many consecutive probes may time out while nodes are down. A restarting file server is back by then, and no host
-/// stays down for hours because of its backup.
-const SILENT_TIMES: u64 = 4;
-
-/// Fails if the backup volume is unresponsive, since any access to it would block.
-pub(super) fn ensure_volume_responsive(ctx: &Context) -> Result<(), StepError> {
-    let folder = &ctx.installation().backup_dir;
-    let _looking = ctx.io_tracker().begin_read(folder);
-    if is_responsive(folder, SILENT) { Ok(()) } else { Err(unresponsive_volume_error(ctx)) }
-}
-
-pub(super) fn unresponsive_volume_error(ctx: &Context) -> StepError {
-    let text = format!(
-        "the volume of `{}`, where backups go, does not answer: see whether its server runs and it is mounted. If it \
-         never comes back, set `backup_dir` in `agent.toml` to a directory elsewhere and start the host agent again",
-        ctx.installation().backup_dir.display()
-    );
-    StepError::new(Code::BackupIncomplete, text)
-}
-
-/// Whether a backup would also time out with the nodes down: less than half was copied within `limit`, and the volume
-/// was the bottleneck, not the rate limit.
-pub(super) const fn is_too_slow(copied: u64, total: u64, limit: Duration) -> bool {
-    let moved = copied.saturating_mul(2);
-    moved < COPY_PACE.saturating_mul(limit.as_secs()) / 2 && moved < total
-}
-
-pub(super) fn slow_backup_error(ctx: &Context, copied: u64, total: u64) -> StepError {
-    let text = format!(
-        "copying to `{}` is too slow: {} of {} MiB were copied in the time that a backup may take, and with the nodes \
-         down it would not be ready in time either. Set `backup_dir` in `agent.toml` to a faster volume, start the \
-         host agent again and retry. Or end the rollout, set a larger `backup_timeout_ms` in `coordinator.toml`, \
-         restart the coordinators, and start it again",
-        ctx.installation().backup_dir.display(),
-        copied >> 20,
-        total >> 20
-    );
-    StepError::new(Code::BackupIncomplete, text)
-}
-
-/// Waits until several consecutive probes of a volume have failed.
-pub(super) async fn wait_until_unresponsive(answers: &(dyn Fn() -> Boxed<'static, bool> + Sync)) {
-    let mut missed = 0;
-    while missed < SILENT_TIMES {
-        tokio::time::sleep(SILENT).await;
-        missed = if answers().await { 0 } else { missed + 1 };
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::{AtomicU64, Ordering};
-
     use rustix::fs::ioctl_setflags;
 
     use super::*;
@@ -520,24 +324,5 @@ mod tests {
         let refused = ensure_replaceable(&site);
         ioctl_setflags(&file, before).unwrap();
         assert!(refused.unwrap_err().message.contains("chattr -R -i"));
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_backup_is_given_up_when_its_volume_is_silent_for_long() {
-        let asked = AtomicU64::new(0);
-        let ask = || -> Boxed<'static, bool> {
-            let number = asked.fetch_add(1, Ordering::Relaxed);
-            Box::pin(std::future::ready(number == 2))
-        };
-        wait_until_unresponsive(&ask).await;
-        assert_eq!(asked.load(Ordering::Relaxed), 3 + SILENT_TIMES, "one answer counts");
-    }
-
-    #[test]
-    fn nothing_is_stopped_for_a_backup_that_its_volume_cannot_take_in_time() {
-        let (gib, limit) = (1_u64 << 30, Duration::from_secs(1_800));
-        assert!(is_too_slow(25 * gib, 100 * gib, limit), "a busy file server");
-        assert!(!is_too_slow(55 * gib, 100 * gib, limit), "the rest takes less time");
-        assert!(!is_too_slow(110 * gib, 300 * gib, limit), "it was held up by us");
     }
 }

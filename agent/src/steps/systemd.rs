@@ -9,13 +9,32 @@ use grayfin_proto::client::error_chain;
 use grayfin_types::ids::NodeRole;
 
 use crate::{
-    process::scopes::Scopes,
+    process::{LaunchSpec, scopes::Scopes},
     step_context::{Context, Key, StepError, process_error},
     steps::{
-        HostSteps, installation_systemctl,
-        quiesce::{launch_specs, node_units},
+        common::installation_systemctl,
+        host::HostSteps,
+        records::{captured_units, launch_specs},
     },
 };
+
+/// Lets units be started again, as they could be before.
+pub(super) async fn unmask_units(ctx: &Context) -> Result<(), StepError> {
+    for before in captured_units(ctx)? {
+        let released = ctx.with_deadline(installation_systemctl(ctx).unmask(&before)).await?;
+        released.map_err(|e| process_error(&e, "release a systemd unit"))?;
+    }
+    Ok(())
+}
+
+/// The nodes' units, deduplicated.
+pub(super) fn node_units(how: &[LaunchSpec]) -> Vec<String> {
+    let mut units: Vec<String> =
+        how.iter().map(|one| one.unit.clone()).filter(|unit| !unit.is_empty()).collect();
+    units.sort();
+    units.dedup();
+    units
+}
 
 /// The units that were running and that systemd stops together with a node.
 const DEPENDENT_UNITS: Key<Vec<String>> = Key::new("tied-units");

@@ -7,8 +7,8 @@ use serde_json::Value;
 use crate::{
     step_context::{Context, Poller, StepError, StepSummary},
     steps::{
-        HostSteps,
-        guard::{acquire_permit, all_nodes},
+        host::HostSteps,
+        permit::{acquire_permit, all_nodes},
     },
 };
 

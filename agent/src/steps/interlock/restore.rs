@@ -9,14 +9,16 @@ use std::path::PathBuf;
 use grayfin_proto::client::error_chain;
 use grayfin_types::{Code, Token};
 
-use super::{Interlock, InterlockState, RestoreMarker};
 use crate::{
     backup::{Backup, BackupStore, Error, RestorePreconditions, RestoredCopy},
     config::Installation,
     files::{Disk, IoControl},
     process::installation::{InstallationProcess, server_processes},
     step_context::StepError,
-    steps::fail_point,
+    steps::{
+        common::fail_point,
+        interlock::{Interlock, InterlockState, RestoreMarker},
+    },
 };
 
 /// What `backup restore` needs to put a backup back into its installation.

@@ -1,47 +1,39 @@
 //! Step `upgrade`: replaces the software while nothing runs, and verifies the result on disk.
 
-mod operations;
-mod plan;
-pub(super) mod script;
+mod script;
 
-use std::{
-    collections::BTreeSet,
-    os::unix::fs::MetadataExt,
-    path::{Path, PathBuf},
-};
+use std::{collections::BTreeSet, os::unix::fs::MetadataExt, path::Path};
 
 use grayfin_proto::client::error_chain;
 use grayfin_types::{Code, plan::UpgradeMode, rule::mutant_active, step::Step};
 use serde::{Deserialize, Serialize};
 
-pub(super) use self::plan::DigestCache;
-use self::{
-    operations::{
-        Operation, OperationError, UpgradePaths, apply, is_fully_applied, placed_files, roll_back,
-    },
-    plan::{DiffError, DiffInput, DiffNotes},
-};
 use crate::{
-    backup::Backup,
     files::{
         CompareOptions, ManifestError, PathExt, TreeEntry, create_dir_durably, display_path,
-        downtime_workers, encode_path, read_manifest, remove_tree, temp_path,
-        volumes::nested_mounts, write_manifest,
+        downtime_workers, encode_path, read_manifest, remove_tree, temp_path, write_manifest,
     },
     host::state_dirs::BackupSource,
-    packages::{self, Error, StagedPackage, adjacent_dir},
+    packages::{Error, StagedPackage},
     process::installation::InstallationProcess,
     step_context::{Context, Key, StepError, StepSummary},
     steps::{
-        HostStep, HostSteps, Precheck,
-        backup::{back_up_again, changed_metadata, open_manifest},
-        backup_error, cancellable_control, ensure_nothing_runs, fail_point, file_error,
-        installation_interlock, installation_processes,
-        interlock::InterlockState,
-        package_error,
-        stage::unpack_again,
-        stage_dir,
-        stop::wait_for_server_volume,
+        common::{
+            cancellable_control, fail_point, file_error, installation_processes, package_error,
+            stage_dir,
+        },
+        copying::{back_up_again, changed_metadata, open_manifest},
+        host::{HostStep, HostSteps, Precheck},
+        interlock::{InterlockState, ensure_nothing_runs, installation_interlock},
+        replacement::{
+            operations::{
+                Operation, OperationError, apply, is_fully_applied, placed_files, roll_back,
+            },
+            plan::{DiffNotes, expected_entries},
+        },
+        software::{compare_with_backup, old_tree, plan_operations, upgrade_paths},
+        stopping::wait_for_server_volume,
+        unpacking::unpack_again,
         upgrade::script::{
             has_script_started, is_script_done, run_script, sync_software, undo_script,
         },
@@ -196,7 +188,7 @@ fn check_installed(
     let installation = ctx.installation();
     let lock = installation_interlock(ctx);
     let executable = if lock.state() == InterlockState::On { lock.held } else { lock.open };
-    let expected = plan::expected_entries(&staged.entries, &installation.executable, kept);
+    let expected = expected_entries(&staged.entries, &installation.executable, kept);
     let (mut binary, mut others) = (Vec::new(), Vec::new());
     for (path, entry) in expected {
         if path.as_os_str() == installation.executable.as_str() {
@@ -278,32 +270,6 @@ fn verify_rollback(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
     compare_with_backup(host, ctx, &backup, &BackupSource::is_metadata, Code::UndoImpossible)
 }
 
-/// Fails with `code` if parts on the host differ from the backup.
-pub(super) fn compare_with_backup(
-    host: &HostSteps,
-    ctx: &Context,
-    backup: &Backup,
-    wanted: &dyn Fn(&BackupSource) -> bool,
-    code: Code,
-) -> Result<(), StepError> {
-    let lock = installation_interlock(ctx);
-    let moved = if lock.state() == InterlockState::On {
-        vec![("executable".to_owned(), lock.held)]
-    } else {
-        Vec::new()
-    };
-    let differences = backup
-        .compare_sources(&*host.disk, &cancellable_control(ctx), wanted, &moved)
-        .map_err(|e| backup_error(ctx, &e))?;
-    let Some(first) = differences.first() else { return Ok(()) };
-    let text = format!(
-        "{} things differ from the backup `{}`, the first is {first}",
-        differences.len(),
-        backup.header.name
-    );
-    Err(StepError::new(code, text))
-}
-
 /// Whether Grayfin replaces anything in this part. Configuration and scripts belong to the site, which may change them,
 /// and write logs next to them, while the host is down.
 fn is_replaced(part: &BackupSource) -> bool {
@@ -361,9 +327,6 @@ fn is_stage_intact(host: &HostSteps, ctx: &Context) -> Result<bool, StepError> {
     }
 }
 
-/// The name prefix of old trees.
-pub(super) const OLD_PREFIX: &str = ".grayfin-old-";
-
 /// The list of operations, in the old tree.
 const OPERATIONS: &str = "OPERATIONS.jsonl";
 
@@ -390,18 +353,6 @@ struct OperationsRecord {
 struct OperationList {
     notes: DiffNotes,
     operations: Vec<Operation>,
-}
-
-/// Plans the operations without changing anything, so that obstacles are found before anything is stopped.
-pub(super) fn dry_run_native(
-    host: &HostSteps,
-    ctx: &Context,
-    staged: &StagedPackage,
-) -> Result<String, StepError> {
-    // Each attempt rehashes all files, whatever went wrong in the previous one.
-    host.hashed.clear();
-    let change = plan_operations(host, ctx, staged)?;
-    Ok(format!("{} operations; {}", change.operations.len(), change.notes.summary()))
 }
 
 /// Whether the software is already replaced.
@@ -498,22 +449,6 @@ fn has_retired_files(ctx: &Context) -> Result<bool, StepError> {
     Ok(found.iter().any(|f| !f.metadata.is_dir() && !is_list(&old.join(&f.relative))))
 }
 
-pub(super) fn old_tree(ctx: &Context) -> PathBuf {
-    let token = ctx.token().to_string();
-    adjacent_dir(&ctx.installation().server_dir, OLD_PREFIX, &token)
-}
-
-fn upgrade_paths(ctx: &Context) -> UpgradePaths {
-    let installation = ctx.installation();
-    UpgradePaths {
-        server: installation.server_dir.clone(),
-        stage: stage_dir(ctx),
-        old: old_tree(ctx),
-        executable: installation.executable.clone(),
-        held: installation_interlock(ctx).held,
-    }
-}
-
 /// Reads the list recorded in the ledger; `None` if there is none yet, or none any more.
 fn load_operations(host: &HostSteps, ctx: &Context) -> Result<Option<OperationList>, StepError> {
     let lines: Vec<OperationsRecord> = ctx.read_journal(Step::Upgrade, &JOURNAL)?;
@@ -570,51 +505,6 @@ fn record_operations(
     Ok(OperationList { notes: change.notes, operations: change.operations })
 }
 
-fn plan_operations(
-    host: &HostSteps,
-    ctx: &Context,
-    staged: &StagedPackage,
-) -> Result<plan::UpgradeDiff, StepError> {
-    let installation = ctx.installation();
-    let paths = upgrade_paths(ctx);
-    let lock = installation_interlock(ctx);
-    let executable = if lock.state() == InterlockState::On { &lock.held } else { &lock.open };
-    let old_names = old_package_names(host, ctx)?;
-    let comparing = DiffInput {
-        disk: &*host.disk,
-        control: &cancellable_control(ctx),
-        hashed: &host.hashed,
-        paths: &paths,
-        executable,
-        entries: &staged.entries,
-        quick: &staged.quick,
-        old_names: old_names.as_ref(),
-        work_dir: &installation.work_dir,
-        mounts: &nested_mounts(&installation.server_dir),
-    };
-    comparing.diff().map_err(|e| match &e {
-        DiffError::Files(e) => file_error(ctx, Code::UpgradeFailed, e),
-        DiffError::InTheWay { .. } => StepError::new(Code::UpgradeFailed, e.to_string()),
-    })
-}
-
-/// The file names in the package of the installed version, if it is in the package directory.
-fn old_package_names(
-    host: &HostSteps,
-    ctx: &Context,
-) -> Result<Option<BTreeSet<PathBuf>>, StepError> {
-    let Some(from) = &ctx.host_plan().from else { return Ok(None) };
-    let Ok(file) = packages::find(&ctx.installation().package_dir, from) else {
-        return Ok(None);
-    };
-    // A damaged old package only means that less is known.
-    match packages::list_names(&*host.disk, &file.path) {
-        Ok(names) => Ok(Some(names)),
-        Err(Error::Files(e)) => Err(package_error(ctx, &Error::Files(e))),
-        Err(Error::Missing { .. } | Error::Invalid(_) | Error::Differs { .. }) => Ok(None),
-    }
-}
-
 fn operation_error(ctx: &Context, error: &OperationError, code: Code) -> StepError {
     match error {
         OperationError::Files(e) => file_error(ctx, code, e),
@@ -627,6 +517,3 @@ fn operation_error(ctx: &Context, error: &OperationError, code: Code) -> StepErr
         }
     }
 }
-
-#[cfg(test)]
-mod tests;

@@ -29,14 +29,16 @@ use crate::{
     process::{Error as ProcessError, launch::Program},
     step_context::{Context, Key, StepError, StepSummary, process_error},
     steps::{
-        HostSteps,
         account::{script_account, site_program},
-        backup::{open_backup, open_manifest},
-        cancellable_control, ensure_nothing_runs, fail_point, file_error, installation_interlock,
-        interlock::{Interlock, InterlockState},
+        common::{cancellable_control, fail_point, file_error},
+        copying::{open_backup, open_manifest},
+        host::HostSteps,
+        interlock::{Interlock, InterlockState, ensure_nothing_runs, installation_interlock},
+        replacement::plan::expected_entries,
+        software::{dry_run_script, old_tree, script_dir},
         upgrade::{
-            InstallCheck, check_installed, old_tree, plan::expected_entries, remove_empty_old_tree,
-            require_staged, staged_for_upgrade,
+            InstallCheck, check_installed, remove_empty_old_tree, require_staged,
+            staged_for_upgrade,
         },
     },
 };
@@ -62,29 +64,6 @@ const SAID_BYTES_MAX: u64 = 4 * SAID_MAX as u64;
 struct ScriptRecord {
     /// The package was there already.
     package_was_there: bool,
-}
-
-/// Finds anything that would prevent running the script, before any node is stopped.
-pub(in crate::steps) fn dry_run_script(ctx: &Context) -> Result<String, StepError> {
-    let installation = ctx.installation();
-    let refused = |text: String| Err(StepError::new(Code::ScriptFailed, text));
-    if installation.executable != BINARY {
-        return refused(format!(
-            "the executable is called `{}`, but the upgrade script replaces `{BINARY}`: use native mode",
-            installation.executable
-        ));
-    }
-    if script_dir(ctx).parent() != Some(&installation.server_dir) {
-        return refused(format!(
-            "{} is not in a directory directly below {}: it would replace something else",
-            display_path(&installation.upgrade_script),
-            display_path(&installation.server_dir)
-        ));
-    }
-    if !installation.upgrade_script.is_regular_file() {
-        return refused(format!("{} is not there", display_path(&installation.upgrade_script)));
-    }
-    Ok("the site's script will replace the software".to_owned())
 }
 
 /// Whether the script has already replaced the software.
@@ -445,11 +424,6 @@ fn remove_new_files(
         }
     }
     Ok(removed)
-}
-
-fn script_dir(ctx: &Context) -> PathBuf {
-    let script = &ctx.installation().upgrade_script;
-    script.parent().unwrap_or(script).to_path_buf()
 }
 
 /// Where the script unpacks.

@@ -23,7 +23,7 @@ const BEHIND_THE_DOOR: [&str; 14] = [
 ];
 
 /// Functions there that touch no such directory, and why.
-const NO_DOOR: [(&str, &[&str], &str); 10] = [
+const NO_DOOR: [(&str, &[&str], &str); 12] = [
     ("checks/stop_script.rs", &["ps_line", "ps_lines"], "they read /proc"),
     (
         "host_sequence/staging.rs",
@@ -63,20 +63,13 @@ const NO_DOOR: [(&str, &[&str], &str); 10] = [
         &["create", "replace", "sync"],
         "the state folder is the host agent's own",
     ),
-    ("steps/start/attempts.rs", &["conflicting_sockets"], "it reads /proc"),
-    (
-        "steps/start/mod.rs",
-        &[
-            "load_environment",
-            "recorded_start_failure",
-            "last_command",
-            "log_excerpt",
-            "record_start_failure",
-            "record_start",
-        ],
-        "their notes are in the folder of a lock",
-    ),
+    ("steps/starting/attempts.rs", &["conflicting_sockets"], "it reads /proc"),
+    ("steps/starting/mod.rs", &["load_environment"], NOTES),
+    ("steps/start_logs.rs", &["last_command", "log_excerpt", "record_start"], NOTES),
+    ("steps/start.rs", &["recorded_start_failure", "record_start_failure"], NOTES),
 ];
+
+const NOTES: &str = "their notes are in the folder of a lock";
 
 /// What goes past the door. A look at what was found already is none.
 fn goes_past_the_door(line: &str) -> bool {

@@ -1,9 +1,9 @@
-//! Step `start`, and the parts of it that undo needs. Releases the interlock, then starts the controllers, the
-//! DolphinDB agent, and the data and compute nodes through the leader, each as it ran before.
+//! Starts nodes, each as it ran before: controllers and the DolphinDB agent by their commands, data and compute nodes
+//! through the leader.
 
-mod attempts;
+pub(super) mod attempts;
 
-use std::{os::unix::fs::MetadataExt, path::PathBuf, time::Duration};
+use std::{path::PathBuf, time::Duration};
 
 use grayfin_types::{
     Code, DdbVersion, NodeAlias,
@@ -11,8 +11,6 @@ use grayfin_types::{
     host_sequence::node_state,
     ids::NodeRole,
     reason::Observed,
-    rule::check_rule,
-    text::{format_duration, millis, quoted},
 };
 use serde_json::Value;
 use tokio::{
@@ -21,33 +19,23 @@ use tokio::{
 };
 use tracing::Instrument;
 
-use self::attempts::{RetrySchedule, find_port_owner};
 use crate::{
     config::Installation,
-    files::{self, PathExt, display_path},
-    host::{
-        logs::{self, LogLine},
-        state_dirs::BackupSource,
-    },
+    files::PathExt,
     probe::node_control::{LocalNode, StartRequestOutcome},
-    process::{
-        LaunchSpec, ProcessSession, installation, is_alive,
-        launch::{Program, exited_with_error},
-    },
+    process::{LaunchSpec, ProcessSession, installation, is_alive, launch::Program},
     step_context::{Context, Key, Poller, StepError, StepSummary, process_error},
     steps::{
-        HostStep, HostSteps, Precheck,
-        backup::{engage_interlock, open_manifest},
-        fail_point, format_aliases, installation_interlock, installation_processes,
-        installation_systemctl,
-        interlock::InterlockState,
-        is_worker_role,
-        node_identity::{records_start_intent, wait_for_volumes},
-        quiesce::{launch_specs, unmask_units},
-        start::attempts::start_with_retries,
-        stop::release_executable,
-        systemd::move_into_scopes,
-        upgrade::compare_with_backup,
+        common::{format_aliases, installation_processes, installation_systemctl, is_worker_role},
+        host::HostSteps,
+        interlock::installation_interlock,
+        node_identity::wait_for_volumes,
+        records::launch_specs,
+        start_logs::{
+            StartProgress, describe_waiting, has_failed, log_excerpt, log_marks, output_file,
+            record_start,
+        },
+        starting::attempts::{RetrySchedule, find_port_owner, start_with_retries},
     },
     threads::allow_blocking,
 };
@@ -82,109 +70,6 @@ const SETTLED: Duration = Duration::from_secs(5);
 
 /// How long data nodes stay down while their controller's temporary settings cannot be reapplied.
 const SET_AGAIN_MAX: Duration = Duration::from_secs(30);
-
-/// The end positions of the logs before anything was started.
-const LOG_MARKS: Key<Value> = Key::new("log-marks");
-
-/// The step `start`. Starts the nodes on the new version.
-pub(super) struct StartStep;
-
-impl HostStep for StartStep {
-    async fn precheck(host: &HostSteps, ctx: &Context) -> Result<Precheck, StepError> {
-        let here = host.local_nodes(ctx, |_| true).await?;
-        let all_run = here.iter().all(|node| runs_installed_executable(ctx, node));
-        if all_run && installation_interlock(ctx).state() == InterlockState::Off {
-            return Ok(Precheck::AlreadyDone);
-        }
-        Ok(Precheck::Ready)
-    }
-
-    async fn execute(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
-        if let Some(before) = recorded_start_failure(ctx) {
-            return Err(before);
-        }
-        let done = start_all(host, ctx).await;
-        if let Err(error) = &done {
-            record_start_failure(ctx, error);
-            // The nodes that did start may run for days, until somebody has repaired the others.
-            move_into_scopes(host, ctx).await;
-        }
-        done
-    }
-
-    async fn verify(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
-        let here = host.local_nodes(ctx, |_| true).await?;
-        let down: Vec<&LocalNode> =
-            here.iter().filter(|node| !runs_installed_executable(ctx, node)).collect();
-        if !down.is_empty() {
-            let names = format_aliases(down.iter().map(|node| &node.spec.alias));
-            let open = display_path(&installation_interlock(ctx).open);
-            let mut text = format!("did not start from {open}: {names}");
-            for node in down {
-                if let Some(process) = &node.process {
-                    let (pid, other) = (process.pid, &process.executable);
-                    text.push_str(&format!("; process {pid} runs `{other}`: end it, and retry"));
-                } else {
-                    text.push_str(&log_excerpt(host, ctx, &node.spec).await);
-                }
-            }
-            return Err(StepError::new(Code::StartFailed, text));
-        }
-        Ok(format!("{} nodes run", here.len()).into())
-    }
-
-    /// Proves that the start changed nothing, and leaves the interlock engaged. If that cannot be proven, the
-    /// executable is put back: rollback is impossible, and operators may want to start a node by hand.
-    async fn undo(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
-        let may_have_worked = !records_start_intent(ctx)? || ctx.captured(&START_INTENT)?.is_some();
-        if !check_rule("no-data-node-told", !may_have_worked) {
-            let text = "data or compute nodes were told to start in the new version";
-            return Err(StepError::new(Code::UndoImpossible, text));
-        }
-        ensure_no_data_node_ran(host, ctx).await?;
-        let this = host.clone();
-        ctx.run_blocking(move |ctx| {
-            let proven =
-                engage_interlock(&this, ctx).and_then(|()| ensure_metadata_unchanged(&this, ctx));
-            let Err(mut error) = proven else {
-                return Ok("the executable is held, and the metadata equal the backup".into());
-            };
-            let lock = installation_interlock(ctx);
-            if lock.state() == InterlockState::On
-                && let Err(stays) = lock.turn_off(&*this.disk)
-            {
-                error.message.push_str(&format!("; {}", stays.message));
-            }
-            Err(error)
-        })
-        .await
-    }
-}
-
-async fn start_all(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
-    mark_logs(host, ctx).await?;
-    release_executable(host, ctx).await?;
-
-    ctx.run_blocking(ensure_executable).await?;
-    fail_point("step.start.unlocked");
-    unmask_units(ctx).await?;
-    start_controlling_nodes(host, ctx).await?;
-    fail_point("step.start.controlling_up");
-    start_worker_nodes(host, ctx).await?;
-    fail_point("step.start.working_up");
-    Ok("every node of this host was started".into())
-}
-
-/// Without the executable bit nodes would fail to start silently, because the start scripts run them in the background.
-fn ensure_executable(ctx: &Context) -> Result<(), StepError> {
-    let path = installation_interlock(ctx).open;
-    let mode = path.stat().map_or(0, |found| found.mode());
-    if mode & 0o111 != 0 {
-        return Ok(());
-    }
-    let text = format!("{} is not executable: `chmod a+x` it and retry", display_path(&path));
-    Err(StepError::new(Code::StartFailed, text))
-}
 
 /// Whether a node runs the currently installed executable.
 pub(super) fn runs_installed_executable(ctx: &Context, node: &LocalNode) -> bool {
@@ -435,25 +320,6 @@ async fn find_node_process(
     live_process(&local_node(host, ctx, spec).await?)
 }
 
-async fn mark_logs(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
-    if ctx.captured(&LOG_MARKS)?.is_none() {
-        let here = host.local_nodes(ctx, |_| true).await?;
-        let marks = ctx.with_deadline(host.nodes(ctx).mark_logs(ctx, &here)).await?;
-        // An unreadable log must not keep a node down: a response from the node then has to suffice.
-        let marks = marks.unwrap_or_else(|error| {
-            tracing::warn!(%error, "the start marker is not looked for");
-            Value::Null
-        });
-        ctx.capture(&LOG_MARKS, &marks)?;
-    }
-    Ok(())
-}
-
-/// Where the logs ended before the first start; null if nothing was started yet.
-pub(super) fn log_marks(ctx: &Context) -> Result<Value, StepError> {
-    Ok(ctx.captured(&LOG_MARKS)?.unwrap_or(Value::Null))
-}
-
 /// After an undo, waits until every node of the host reports its old version and is ready.
 pub(super) async fn wait_for_old_version(
     host: &HostSteps,
@@ -525,60 +391,6 @@ fn live_process(node: &LocalNode) -> Result<Option<ProcessIdentity>, StepError> 
     Ok(alive.then(|| identity.clone()))
 }
 
-/// Interval between progress reports on a node that is still starting.
-const STILL: Duration = Duration::from_secs(10);
-
-/// How many trailing lines of a start command's output are quoted.
-const COMMAND_LINES: usize = 3;
-
-/// Records when a node was last started under this lock, and by which command, if the host agent ran one. Not in the
-/// ledger: a full disk must not keep a node down, and no command survives a power loss.
-fn start_record_file(ctx: &Context, alias: &NodeAlias) -> PathBuf {
-    ctx.work_dir().join(format!("start-{alias}.json"))
-}
-
-fn record_start(ctx: &Context, alias: &NodeAlias, command: Option<&ProcessSession>) {
-    let bytes = serde_json::to_vec(&command).unwrap_or_default();
-    if let Err(error) = std::fs::write(start_record_file(ctx, alias), bytes) {
-        tracing::warn!(%alias, %error, "a later life of this host agent will not know of this start");
-    }
-}
-
-/// The command that last started a node under this lock, even if the host agent has restarted since.
-fn last_command(ctx: &Context, alias: &NodeAlias) -> Option<ProcessSession> {
-    let bytes = std::fs::read(start_record_file(ctx, alias)).ok()?;
-    serde_json::from_slice(&bytes).ok()?
-}
-
-/// The file that records that starting was abandoned.
-fn start_failure_file(ctx: &Context) -> PathBuf {
-    ctx.work_dir().join("start-given-up.json")
-}
-
-/// Records that the nodes used up their start timeout, and why they did not start.
-fn record_start_failure(ctx: &Context, error: &StepError) {
-    let timed_out = matches!(error.code, Code::StartFailed | Code::StepTimeout);
-    if ctx.has_first_start() && timed_out {
-        let bytes = serde_json::to_vec(&(error.code, &error.message)).unwrap_or_default();
-        if let Err(error) = std::fs::write(start_failure_file(ctx), bytes) {
-            tracing::warn!(%error, "the nodes are retried for as long");
-        }
-    }
-}
-
-/// Returns why starting was abandoned, until an operator orders a retry. The step is repeated immediately, which helps
-/// if a node died later; here it would only add delay.
-fn recorded_start_failure(ctx: &Context) -> Option<StepError> {
-    let file = start_failure_file(ctx);
-    if ctx.is_ordered() {
-        drop(std::fs::remove_file(file));
-        return None;
-    }
-    let (code, message): (Code, String) =
-        serde_json::from_slice(&std::fs::read(file).ok()?).ok()?;
-    Some(StepError::new(code, message))
-}
-
 /// Loads the environment variables that a node ran with; empty if it did not run. The node starts even if they cannot
 /// be read.
 fn load_environment(ctx: &Context, spec: &LaunchSpec) -> Vec<(String, String)> {
@@ -591,31 +403,6 @@ fn load_environment(ctx: &Context, spec: &LaunchSpec) -> Vec<(String, String)> {
         ctx.report_node(alias, &format!("starts without the variables that it had: {error}"));
         Vec::new()
     })
-}
-
-/// Whether a node without a process has logged an error since it was started, which means that it ran and exited.
-fn has_failed(ctx: &Context, node: &LocalNode) -> bool {
-    let started = logs::mtime_ms(&start_record_file(ctx, &node.spec.alias));
-    let log = node.log.as_ref();
-    started.zip(log).is_some_and(|(started, log)| {
-        // If the clock was set back since, an error from the node's previous run may look new.
-        logs::mtime_ms(log).is_some_and(|at| at >= started) && logs::has_failed_since(log, started)
-    })
-}
-
-/// Adds a hint that the host also waits for nodes that an operator accepted as down. Accepting them lets the upgrade
-/// begin, but not finish.
-pub(super) fn add_accepted_down_hint(ctx: &Context, mut error: StepError) -> StepError {
-    let accepted = ctx.plan().down.as_deref().unwrap_or_default();
-    let nodes = ctx.host_plan().nodes.iter().map(|node| &node.alias);
-    let own = format_aliases(nodes.filter(|alias| accepted.contains(alias)));
-    if !own.is_empty() && matches!(error.code, Code::StartFailed | Code::JoinFailed) {
-        error.message.push_str(&format!(
-            "; this host is finished only when all its nodes run, also those that were accepted as down ({own}): \
-             repair what does not start, and retry"
-        ));
-    }
-    error
 }
 
 /// Runs a start command. Its process session is recorded before it runs.
@@ -651,106 +438,6 @@ async fn pending_start(
     Ok(living.map(|pid| format!("its start command continues, {}", installation::describe(pid))))
 }
 
-/// Whether a start that is no longer pending ended with an error.
-async fn has_start_failed(ctx: &Context, spec: &LaunchSpec) -> Result<bool, StepError> {
-    if spec.unit.is_empty() {
-        return Ok(exited_with_error(&output_file(ctx, &spec.spec.alias)));
-    }
-    let state = ctx.with_deadline(installation_systemctl(ctx).show(&spec.unit)).await?;
-    Ok(state.is_ok_and(|state| state.active == "failed"))
-}
-
-fn output_file(ctx: &Context, alias: &NodeAlias) -> PathBuf {
-    ctx.work_dir().join(format!("start-{alias}.log"))
-}
-
-/// The suffix of every message about a node that exited or does not start: the last error in its log since it was
-/// started here, or else the output of its start command. Empty if there is neither.
-pub(super) async fn log_excerpt(host: &HostSteps, ctx: &Context, spec: &NodeSpec) -> String {
-    let alias = &spec.alias;
-    let started = logs::mtime_ms(&start_record_file(ctx, alias));
-    let here = host.nodes(ctx).local_nodes(ctx).await.unwrap_or_default();
-    let log = here.into_iter().find(|node| node.spec.alias == *alias).and_then(|it| it.log);
-    let error = log.and_then(|log| logs::last_error(&log, started));
-    if let Some(said) = error.or_else(|| last_nohup_line(ctx, spec, started?)) {
-        return format!("; {said}");
-    }
-    let text = std::fs::read(output_file(ctx, alias)).unwrap_or_default();
-    let text = files::decode_lines(&text);
-    let mut last: Vec<String> =
-        text.lines().rev().take(COMMAND_LINES).map(logs::redact_secrets).collect();
-    last.reverse();
-    if last.is_empty() {
-        return String::new();
-    }
-    format!("; its start command said: {}", quoted(&last.join(" | ")))
-}
-
-/// Lists the awaited nodes, each with what is missing and its log excerpt.
-pub(super) async fn describe_waiting(
-    host: &HostSteps,
-    ctx: &Context,
-    waiting: &[(LocalNode, String)],
-) -> String {
-    let mut all = Vec::new();
-    for (node, missing) in waiting {
-        let said = log_excerpt(host, ctx, &node.spec).await;
-        all.push(format!("`{}`: {missing}{said}", node.spec.alias));
-    }
-    all.join("; ")
-}
-
-/// The vendor's start scripts redirect what a node prints before it has a log to a file next to them.
-fn last_nohup_line(ctx: &Context, spec: &NodeSpec, started_ms: i64) -> Option<LogLine> {
-    let name = match spec.role {
-        NodeRole::Controller => "controller.nohup",
-        NodeRole::DdbAgent => "agent.nohup",
-        NodeRole::DataNode | NodeRole::ComputeNode => return None,
-    };
-    let file = ctx.installation().work_dir.join(name);
-    let is_new = logs::mtime_ms(&file).is_some_and(|at| at >= started_ms);
-    is_new.then(|| logs::last_line(&file, None)).flatten()
-}
-
-/// Periodically reports on nodes that are still starting.
-#[derive(Debug)]
-pub(crate) struct StartProgress {
-    begun: Instant,
-    last: Instant,
-    limit: Duration,
-}
-
-impl StartProgress {
-    /// Starts the clock; `limit` is the timeout.
-    pub(crate) fn new(ctx: &Context, limit: Duration) -> Self {
-        Self { begun: ctx.now(), last: ctx.now(), limit }
-    }
-
-    /// If a report is due, reports for each node what is missing and the last line of its log.
-    pub(super) fn report_if_due<'a>(
-        &mut self,
-        ctx: &Context,
-        nodes: impl IntoIterator<Item = (&'a LocalNode, &'a str)>,
-    ) {
-        if ctx.now().duration_since(self.last) < STILL {
-            return;
-        }
-        self.last = ctx.now();
-        let passed = format_duration(millis(ctx.now().duration_since(self.begun)));
-        let limit = format_duration(millis(self.limit));
-        for (node, missing) in nodes {
-            let alias = &node.spec.alias;
-            let started = logs::mtime_ms(&start_record_file(ctx, alias));
-            let line = node.log.as_ref().and_then(|log| logs::last_line(log, started));
-            let line = line.map(|said| format!("; {said}")).unwrap_or_default();
-            ctx.report_node(
-                alias,
-                &format!("is still starting, {passed} of {limit}: {missing}{line}"),
-            );
-        }
-    }
-}
-
 // Checks whether a start that failed permanently changed anything (S12).
 //
 // A shell that may not write its log, a port in use, an expired password: often the new version never ran, and the old
@@ -759,7 +446,7 @@ impl StartProgress {
 // it must also be certain that no start of a data or compute node was requested.
 
 /// Persisted before data and compute nodes are started on the new version.
-const START_INTENT: Key<bool> = Key::new("told-to-start");
+pub(super) const START_INTENT: Key<bool> = Key::new("told-to-start");
 
 /// Durably records that data and compute nodes may start on the new version from here on.
 async fn record_start_intent(ctx: &Context) -> Result<(), StepError> {
@@ -769,40 +456,9 @@ async fn record_start_intent(ctx: &Context) -> Result<(), StepError> {
     ctx.run_blocking(|ctx| ctx.capture(&START_INTENT, &true)).await.map(drop)
 }
 
-/// Something else may have started a data node: one of the site's units, or a colleague.
-async fn ensure_no_data_node_ran(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
-    let marks = log_marks(ctx)?;
-    let mut wrote = Vec::new();
-    for node in host.local_nodes(ctx, is_worker_role).await? {
-        if ctx.with_deadline(host.nodes(ctx).has_log_grown(&node, &marks)).await? {
-            wrote.push(node.spec.alias);
-        }
-    }
-    if wrote.is_empty() {
-        return Ok(());
-    }
-    let text = format!("{} wrote to the log: somebody has started it", format_aliases(&wrote));
-    Err(StepError::new(Code::UndoImpossible, text))
-}
-
-fn ensure_metadata_unchanged(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
-    let Some(backup) = open_manifest(host, ctx)? else {
-        let text = "there is no good backup of this sequence to compare with";
-        return Err(StepError::new(Code::UndoImpossible, text));
-    };
-    let same =
-        compare_with_backup(host, ctx, &backup, &BackupSource::is_metadata, Code::UndoImpossible);
-    if check_rule("start-changed-nothing", same.is_ok()) { Ok(()) } else { same }
-}
-
 #[cfg(test)]
 mod tests {
-    use std::{
-        collections::BTreeMap,
-        fs::{self, File},
-        sync::Arc,
-        time::SystemTime,
-    };
+    use std::{collections::BTreeMap, fs, sync::Arc};
 
     use grayfin_types::step::Step;
 
@@ -813,31 +469,6 @@ mod tests {
         step_context::{Canceller, StepInput},
         testing::{FakeEnvironment, installation, step_input},
     };
-
-    #[tokio::test]
-    async fn a_node_that_has_written_nothing_since_has_not_come_and_gone() {
-        let dir = tempfile::tempdir().unwrap();
-        let work = StepInput { work_dir: dir.path().to_path_buf(), ..step_input() };
-        let ctx = Arc::new(FakeEnvironment::default()).context(work, Step::Start);
-        let log = dir.path().join("node43.log");
-        // As one that is hours ahead.
-        let words = "2100-01-01 00:00:00.000001 <ERROR> :The connection was closed.\n";
-        fs::write(&log, words).unwrap();
-        let before = SystemTime::now().checked_sub(Duration::from_secs(60)).unwrap();
-        File::options().append(true).open(&log).unwrap().set_modified(before).unwrap();
-        let spec = NodeSpec {
-            alias: "node43".parse().unwrap(),
-            role: NodeRole::DataNode,
-            address: "127.0.0.1".into(),
-            port: 8922,
-            compute_group: String::new(),
-        };
-        let node = LocalNode { spec, process: None, log: Some(log.clone()) };
-        record_start(&ctx, &node.spec.alias, None);
-        assert!(!has_failed(&ctx, &node), "it may still wait for its DolphinDB agent");
-        fs::write(&log, words).unwrap();
-        assert!(has_failed(&ctx, &node));
-    }
 
     /// As where its command returns when the node has loaded its metadata.
     #[tokio::test(start_paused = true)]

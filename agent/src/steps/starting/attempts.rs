@@ -25,11 +25,9 @@ use crate::{
     process::{self, LaunchSpec, ProcessSession, installation::describe},
     step_context::{Context, StepError},
     steps::{
-        HostSteps,
-        start::{
-            StartProgress, find_node_process, has_failed, has_start_failed, last_command,
-            launch_node, local_node, log_excerpt, pending_start,
-        },
+        host::HostSteps,
+        start_logs::{StartProgress, has_failed, has_start_failed, last_command, log_excerpt},
+        starting::{find_node_process, launch_node, local_node, pending_start},
     },
 };
 

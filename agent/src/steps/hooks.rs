@@ -19,8 +19,8 @@ use crate::{
     process::launch::Program,
     step_context::{Context, Key, StepError, StepSummary, process_error},
     steps::{
-        HostSteps,
         account::{script_account, site_program},
+        host::HostSteps,
     },
 };
 
@@ -38,7 +38,7 @@ struct HookRecord {
 }
 
 /// Tells whether nothing of `before_stop` is left to do.
-pub(in crate::steps) fn is_out_of_service(ctx: &Context) -> Result<bool, StepError> {
+pub(super) fn is_out_of_service(ctx: &Context) -> Result<bool, StepError> {
     let ran: Vec<HookRecord> = ctx.read_journal(Step::Quiesce, &HOOK)?;
     let hooks = &ctx.installation().hooks;
     let none = hooks.before_stop.is_empty() && hooks.after_join.is_empty();
@@ -46,7 +46,7 @@ pub(in crate::steps) fn is_out_of_service(ctx: &Context) -> Result<bool, StepErr
 }
 
 /// Takes the host out of service. If that fails, no node is stopped.
-pub(in crate::steps) async fn take_out_of_service(
+pub(super) async fn take_out_of_service(
     host: &HostSteps,
     ctx: &Context,
 ) -> Result<String, StepError> {
@@ -73,7 +73,7 @@ pub(super) async fn put_into_service(host: &HostSteps, ctx: &Context) -> Result<
 }
 
 /// Puts the host back into service after an undo, if it was taken out, or was about to be.
-pub(in crate::steps) async fn return_to_service(
+pub(super) async fn return_to_service(
     host: &HostSteps,
     ctx: &Context,
     seen: StepSummary,

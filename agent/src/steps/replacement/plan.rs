@@ -18,7 +18,7 @@ use crate::{
     },
     packages::{BINARY, TOP},
     process::installation::OWN_PREFIX,
-    steps::upgrade::operations::{Operation, UpgradePaths, retire_operation},
+    steps::replacement::operations::{Operation, UpgradePaths, retire_operation},
 };
 
 /// Package contents that an upgrade never touches: the site's configuration, licence and work directory.
@@ -33,18 +33,18 @@ const SHOWN_MAX: usize = 5;
 
 /// The operations that turn the installed software into the staged one.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct UpgradeDiff {
-    pub(super) operations: Vec<Operation>,
-    pub(super) notes: DiffNotes,
+pub(in crate::steps) struct UpgradeDiff {
+    pub(in crate::steps) operations: Vec<Operation>,
+    pub(in crate::steps) notes: DiffNotes,
 }
 
 /// The findings of an [`UpgradeDiff`] that are reported to the operator.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct DiffNotes {
+pub(in crate::steps) struct DiffNotes {
     /// Files that are the same in both.
     pub(super) unchanged: usize,
     /// Files of the package that were not installed, because a link or mount is in their place.
-    pub(super) kept: Vec<String>,
+    pub(in crate::steps) kept: Vec<String>,
     /// Files that only the old package had.
     pub(super) retired: Vec<String>,
     /// Other files, and entire directories, that the new package lacks: the site's own, plugins that it may use, or
@@ -56,7 +56,7 @@ pub(super) struct DiffNotes {
 
 impl DiffNotes {
     /// A human-readable line.
-    pub(super) fn summary(&self) -> String {
+    pub(in crate::steps) fn summary(&self) -> String {
         let mut text = format!("{} files unchanged", self.unchanged);
         for (what, list) in [
             ("kept because a link or mount is in their place", &self.kept),
@@ -79,7 +79,7 @@ impl DiffNotes {
 
 /// Why the file operations cannot be planned.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum DiffError {
+pub(in crate::steps) enum DiffError {
     /// A file could not be read.
     #[error(transparent)]
     Files(#[from] FilesError),
@@ -110,28 +110,28 @@ impl DigestCache {
 
 /// The installed software and the staged package, compared to plan an upgrade's file operations.
 #[derive(Debug)]
-pub(super) struct DiffInput<'a> {
-    pub(super) disk: &'a dyn Disk,
-    pub(super) control: &'a IoControl,
-    pub(super) hashed: &'a DigestCache,
-    pub(super) paths: &'a UpgradePaths,
+pub(in crate::steps) struct DiffInput<'a> {
+    pub(in crate::steps) disk: &'a dyn Disk,
+    pub(in crate::steps) control: &'a IoControl,
+    pub(in crate::steps) hashed: &'a DigestCache,
+    pub(in crate::steps) paths: &'a UpgradePaths,
     /// Where the executable is now.
-    pub(super) executable: &'a Path,
+    pub(in crate::steps) executable: &'a Path,
     /// The staged package's entries.
-    pub(super) entries: &'a [TreeEntry],
+    pub(in crate::steps) entries: &'a [TreeEntry],
     /// Their BLAKE3 digests, which are faster to compute.
-    pub(super) quick: &'a Blake3BySha256,
+    pub(in crate::steps) quick: &'a Blake3BySha256,
     /// File names in the old package, if it is available.
-    pub(super) old_names: Option<&'a BTreeSet<PathBuf>>,
+    pub(in crate::steps) old_names: Option<&'a BTreeSet<PathBuf>>,
     /// The directory of scripts, configuration and data, if it is inside the installation.
-    pub(super) work_dir: &'a Path,
+    pub(in crate::steps) work_dir: &'a Path,
     /// Mount points inside the installation.
-    pub(super) mounts: &'a [PathBuf],
+    pub(in crate::steps) mounts: &'a [PathBuf],
 }
 
 impl DiffInput<'_> {
     /// Computes the operation list. Changes nothing.
-    pub(super) fn diff(&self) -> Result<UpgradeDiff, DiffError> {
+    pub(in crate::steps) fn diff(&self) -> Result<UpgradeDiff, DiffError> {
         let mut change = UpgradeDiff::default();
         change.notes.old_known = self.old_names.is_some();
         let mut new_names = BTreeSet::new();
@@ -380,7 +380,7 @@ fn metadata_if_exists(path: &Path) -> Result<Option<Metadata>, FilesError> {
 
 /// The package's files and links as they should be installed, for comparison by hash: the path relative to the
 /// installation, and the entry.
-pub(super) fn expected_entries(
+pub(in crate::steps) fn expected_entries(
     entries: &[TreeEntry],
     executable: &str,
     kept: &[String],

@@ -14,7 +14,7 @@ use crate::{
     checks::start_command::{config_file, format_keys, read_settings},
     files::{RealDisk, read_owned_file, write_durably},
     step_context::{Context, Poller, StepError},
-    steps::{HostSteps, file_error},
+    steps::{common::file_error, host::HostSteps},
 };
 
 /// The key of the live `cluster.cfg` among the files: no path begins like this.

@@ -38,7 +38,7 @@ const SYNCED_AT_ONCE: usize = 16;
 /// One file operation. Paths are encoded and relative to the installation's directory, `from` to the staged package's.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "do", rename_all = "snake_case")]
-pub(super) enum Operation {
+pub(in crate::steps) enum Operation {
     /// Creates a directory that only the new package has.
     MakeFolder { path: String, attributes: Attributes },
     /// Moves a file of the old software into the old tree.
@@ -49,17 +49,17 @@ pub(super) enum Operation {
 
 /// The directories between which an upgrade moves files: installed, staged and old software.
 #[derive(Debug, Clone)]
-pub(super) struct UpgradePaths {
+pub(in crate::steps) struct UpgradePaths {
     /// The installation's directory.
-    pub(super) server: PathBuf,
+    pub(in crate::steps) server: PathBuf,
     /// The staged package's directory, which contains `server/`.
-    pub(super) stage: PathBuf,
+    pub(in crate::steps) stage: PathBuf,
     /// The old tree.
-    pub(super) old: PathBuf,
+    pub(in crate::steps) old: PathBuf,
     /// The executable's file name.
-    pub(super) executable: String,
+    pub(in crate::steps) executable: String,
     /// Where the executable is held while nothing may be started.
-    pub(super) held: PathBuf,
+    pub(in crate::steps) held: PathBuf,
 }
 
 /// Directories whose entries changed, and which need an fsync.
@@ -90,7 +90,7 @@ impl DirtyDirs {
 
 /// Why the operations can be neither completed nor rolled back.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum OperationError {
+pub(in crate::steps) enum OperationError {
     /// A file could not be moved.
     #[error(transparent)]
     Files(#[from] FilesError),
@@ -119,7 +119,7 @@ impl UpgradePaths {
 
 /// Applies the operations, skipping those that are done. `each` is called before each one with its index, and returns
 /// whether to continue. Everything is durable after `Ok`.
-pub(super) fn apply(
+pub(in crate::steps) fn apply(
     disk: &dyn Disk,
     paths: &UpgradePaths,
     operations: &[Operation],
@@ -201,7 +201,7 @@ fn apply_one(
 }
 
 /// Undoes the operations in reverse order, skipping those that never happened. Everything is durable after `Ok`.
-pub(super) fn roll_back(
+pub(in crate::steps) fn roll_back(
     disk: &dyn Disk,
     paths: &UpgradePaths,
     operations: &[Operation],
@@ -294,7 +294,7 @@ fn undo_one(
 }
 
 /// The files of the staged package that are in place, by their names in the package.
-pub(super) fn placed_files(
+pub(in crate::steps) fn placed_files(
     paths: &UpgradePaths,
     operations: &[Operation],
 ) -> Result<BTreeSet<String>, OperationError> {
@@ -315,7 +315,7 @@ fn is_placed(paths: &UpgradePaths, path: &str, from: &str) -> Result<bool, Opera
         && exists(&paths.current_path(&UpgradePaths::parse_relative(path)?))?)
 }
 
-pub(super) fn is_fully_applied(
+pub(in crate::steps) fn is_fully_applied(
     paths: &UpgradePaths,
     operations: &[Operation],
 ) -> Result<bool, OperationError> {

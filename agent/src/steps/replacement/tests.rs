@@ -13,7 +13,7 @@ use zip::{ZipWriter, write::SimpleFileOptions};
 use crate::{
     files::{IoControl, RealDisk, walk},
     packages::{StagedPackage, UnpackOptions},
-    steps::upgrade::{
+    steps::replacement::{
         operations::{
             Operation, OperationError, UpgradePaths, apply, is_fully_applied, retire_operation,
             roll_back,

@@ -1,0 +1,211 @@
+//! Step `start`: releases the interlock, then starts all nodes with the new version.
+
+use std::{os::unix::fs::MetadataExt, path::PathBuf};
+
+use grayfin_types::{Code, rule::check_rule};
+use serde_json::Value;
+
+use crate::{
+    files::{PathExt, display_path},
+    host::state_dirs::BackupSource,
+    probe::node_control::LocalNode,
+    step_context::{Context, StepError, StepSummary},
+    steps::{
+        common::{fail_point, format_aliases, is_worker_role},
+        copying::{engage_interlock, open_manifest},
+        host::{HostStep, HostSteps, Precheck},
+        interlock::{InterlockState, installation_interlock},
+        node_identity::records_start_intent,
+        software::compare_with_backup,
+        start_logs::{LOG_MARKS, log_excerpt, log_marks},
+        starting::{
+            START_INTENT, runs_installed_executable, start_controlling_nodes, start_worker_nodes,
+        },
+        stopping::release_executable,
+        systemd::{move_into_scopes, unmask_units},
+    },
+};
+
+/// The step `start`. Starts the nodes on the new version.
+pub(super) struct StartStep;
+
+impl HostStep for StartStep {
+    async fn precheck(host: &HostSteps, ctx: &Context) -> Result<Precheck, StepError> {
+        let here = host.local_nodes(ctx, |_| true).await?;
+        let all_run = here.iter().all(|node| runs_installed_executable(ctx, node));
+        if all_run && installation_interlock(ctx).state() == InterlockState::Off {
+            return Ok(Precheck::AlreadyDone);
+        }
+        Ok(Precheck::Ready)
+    }
+
+    async fn execute(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
+        if let Some(before) = recorded_start_failure(ctx) {
+            return Err(before);
+        }
+        let done = start_all(host, ctx).await;
+        if let Err(error) = &done {
+            record_start_failure(ctx, error);
+            // The nodes that did start may run for days, until somebody has repaired the others.
+            move_into_scopes(host, ctx).await;
+        }
+        done
+    }
+
+    async fn verify(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
+        let here = host.local_nodes(ctx, |_| true).await?;
+        let down: Vec<&LocalNode> =
+            here.iter().filter(|node| !runs_installed_executable(ctx, node)).collect();
+        if !down.is_empty() {
+            let names = format_aliases(down.iter().map(|node| &node.spec.alias));
+            let open = display_path(&installation_interlock(ctx).open);
+            let mut text = format!("did not start from {open}: {names}");
+            for node in down {
+                if let Some(process) = &node.process {
+                    let (pid, other) = (process.pid, &process.executable);
+                    text.push_str(&format!("; process {pid} runs `{other}`: end it, and retry"));
+                } else {
+                    text.push_str(&log_excerpt(host, ctx, &node.spec).await);
+                }
+            }
+            return Err(StepError::new(Code::StartFailed, text));
+        }
+        Ok(format!("{} nodes run", here.len()).into())
+    }
+
+    /// Proves that the start changed nothing, and leaves the interlock engaged. If that cannot be proven, the
+    /// executable is put back: rollback is impossible, and operators may want to start a node by hand.
+    async fn undo(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
+        let may_have_worked = !records_start_intent(ctx)? || ctx.captured(&START_INTENT)?.is_some();
+        if !check_rule("no-data-node-told", !may_have_worked) {
+            let text = "data or compute nodes were told to start in the new version";
+            return Err(StepError::new(Code::UndoImpossible, text));
+        }
+        ensure_no_data_node_ran(host, ctx).await?;
+        let this = host.clone();
+        ctx.run_blocking(move |ctx| {
+            let proven =
+                engage_interlock(&this, ctx).and_then(|()| ensure_metadata_unchanged(&this, ctx));
+            let Err(mut error) = proven else {
+                return Ok("the executable is held, and the metadata equal the backup".into());
+            };
+            let lock = installation_interlock(ctx);
+            if lock.state() == InterlockState::On
+                && let Err(stays) = lock.turn_off(&*this.disk)
+            {
+                error.message.push_str(&format!("; {}", stays.message));
+            }
+            Err(error)
+        })
+        .await
+    }
+}
+
+async fn start_all(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
+    mark_logs(host, ctx).await?;
+    release_executable(host, ctx).await?;
+
+    ctx.run_blocking(ensure_executable).await?;
+    fail_point("step.start.unlocked");
+    unmask_units(ctx).await?;
+    start_controlling_nodes(host, ctx).await?;
+    fail_point("step.start.controlling_up");
+    start_worker_nodes(host, ctx).await?;
+    fail_point("step.start.working_up");
+    Ok("every node of this host was started".into())
+}
+
+/// Without the executable bit nodes would fail to start silently, because the start scripts run them in the background.
+fn ensure_executable(ctx: &Context) -> Result<(), StepError> {
+    let path = installation_interlock(ctx).open;
+    let mode = path.stat().map_or(0, |found| found.mode());
+    if mode & 0o111 != 0 {
+        return Ok(());
+    }
+    let text = format!("{} is not executable: `chmod a+x` it and retry", display_path(&path));
+    Err(StepError::new(Code::StartFailed, text))
+}
+
+async fn mark_logs(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
+    if ctx.captured(&LOG_MARKS)?.is_none() {
+        let here = host.local_nodes(ctx, |_| true).await?;
+        let marks = ctx.with_deadline(host.nodes(ctx).mark_logs(ctx, &here)).await?;
+        // An unreadable log must not keep a node down: a response from the node then has to suffice.
+        let marks = marks.unwrap_or_else(|error| {
+            tracing::warn!(%error, "the start marker is not looked for");
+            Value::Null
+        });
+        ctx.capture(&LOG_MARKS, &marks)?;
+    }
+    Ok(())
+}
+
+/// The file that records that starting was abandoned.
+fn start_failure_file(ctx: &Context) -> PathBuf {
+    ctx.work_dir().join("start-given-up.json")
+}
+
+/// Records that the nodes used up their start timeout, and why they did not start.
+fn record_start_failure(ctx: &Context, error: &StepError) {
+    let timed_out = matches!(error.code, Code::StartFailed | Code::StepTimeout);
+    if ctx.has_first_start() && timed_out {
+        let bytes = serde_json::to_vec(&(error.code, &error.message)).unwrap_or_default();
+        if let Err(error) = std::fs::write(start_failure_file(ctx), bytes) {
+            tracing::warn!(%error, "the nodes are retried for as long");
+        }
+    }
+}
+
+/// Returns why starting was abandoned, until an operator orders a retry. The step is repeated immediately, which helps
+/// if a node died later; here it would only add delay.
+fn recorded_start_failure(ctx: &Context) -> Option<StepError> {
+    let file = start_failure_file(ctx);
+    if ctx.is_ordered() {
+        drop(std::fs::remove_file(file));
+        return None;
+    }
+    let (code, message): (Code, String) =
+        serde_json::from_slice(&std::fs::read(file).ok()?).ok()?;
+    Some(StepError::new(code, message))
+}
+
+/// Adds a hint that the host also waits for nodes that an operator accepted as down. Accepting them lets the upgrade
+/// begin, but not finish.
+pub(super) fn add_accepted_down_hint(ctx: &Context, mut error: StepError) -> StepError {
+    let accepted = ctx.plan().down.as_deref().unwrap_or_default();
+    let nodes = ctx.host_plan().nodes.iter().map(|node| &node.alias);
+    let own = format_aliases(nodes.filter(|alias| accepted.contains(alias)));
+    if !own.is_empty() && matches!(error.code, Code::StartFailed | Code::JoinFailed) {
+        error.message.push_str(&format!(
+            "; this host is finished only when all its nodes run, also those that were accepted as down ({own}): \
+             repair what does not start, and retry"
+        ));
+    }
+    error
+}
+
+/// Something else may have started a data node: one of the site's units, or a colleague.
+async fn ensure_no_data_node_ran(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
+    let marks = log_marks(ctx)?;
+    let mut wrote = Vec::new();
+    for node in host.local_nodes(ctx, is_worker_role).await? {
+        if ctx.with_deadline(host.nodes(ctx).has_log_grown(&node, &marks)).await? {
+            wrote.push(node.spec.alias);
+        }
+    }
+    if wrote.is_empty() {
+        return Ok(());
+    }
+    let text = format!("{} wrote to the log: somebody has started it", format_aliases(&wrote));
+    Err(StepError::new(Code::UndoImpossible, text))
+}
+
+fn ensure_metadata_unchanged(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
+    let Some(backup) = open_manifest(host, ctx)? else {
+        let text = "there is no good backup of this sequence to compare with";
+        return Err(StepError::new(Code::UndoImpossible, text));
+    };
+    let same =
+        compare_with_backup(host, ctx, &backup, &BackupSource::is_metadata, Code::UndoImpossible);
+    if check_rule("start-changed-nothing", same.is_ok()) { Ok(()) } else { same }
+}

@@ -1,0 +1,125 @@
+//! Verifies and unpacks the package.
+
+use std::path::{Path, PathBuf};
+
+use grayfin_types::{Code, packages};
+
+use crate::{
+    files::{self, PathExt, SpaceRequirement, find_shortages},
+    packages::{Inspection, StagedPackage, UnpackOptions},
+    process::Owner,
+    step_context::{Context, StepError, process_error},
+    steps::{
+        common::{file_error, package_error, reporting_control, stage_dir},
+        host::HostSteps,
+        interlock::{Interlock, installation_interlock},
+        software::old_tree,
+    },
+};
+
+/// Rate limit for unpacking while nodes are serving, in bytes per second. The slowest kind of disk that databases run
+/// on does twice that.
+const UNPACK_PACE: u64 = 64 << 20;
+
+/// Unpacks the package once more while the host is down.
+pub(super) async fn unpack_again(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
+    let package = ensure_package(host, ctx).await?;
+    let this = host.clone();
+    let unpacked = ctx.run_blocking(move |ctx| {
+        let bytes = inspect_package(&this, ctx, &package)?.unpacked_bytes;
+        let server = &ctx.installation().server_dir;
+        ensure_space(&this, ctx, &[space_requirement(server, "unpacked package", bytes)])?;
+        unpack_package(&this, ctx, &package, bytes).map(drop)
+    });
+    unpacked.await
+}
+
+/// Finds the package, or fetches it from the coordinator.
+pub(super) async fn ensure_package(host: &HostSteps, ctx: &Context) -> Result<PathBuf, StepError> {
+    let folder = &ctx.installation().package_dir;
+    let wanted = &ctx.plan().package;
+    let plain = Path::new(&wanted.file).file_name().is_some_and(|n| *n == *wanted.file);
+    if !plain
+        || wanted.file != packages::file_name(&ctx.plan().target, crate::packages::local_platform())
+    {
+        let text = format!(
+            "the plan's package `{}` is not the one of {} for this machine",
+            wanted.file,
+            ctx.plan().target
+        );
+        return Err(StepError::new(Code::PackageMissing, text));
+    }
+    let path = folder.join(&wanted.file);
+    if path.is_regular_file() {
+        return Ok(path);
+    }
+    files::create_dirs_durably(&*host.disk, folder, 0o755)
+        .map_err(|e| file_error(ctx, Code::PackageMissing, &e))?;
+    let needs = [space_requirement(&path, "package", wanted.bytes)];
+    ensure_space(host, ctx, &needs)?;
+    ctx.fetch_package(&path).await?;
+    Ok(path)
+}
+
+pub(super) fn inspect_package(
+    host: &HostSteps,
+    ctx: &Context,
+    path: &Path,
+) -> Result<Inspection, StepError> {
+    let control = reporting_control(ctx, ctx.plan().package.bytes);
+    let failed = |e: crate::packages::Error| package_error(ctx, &e);
+    let (target, expected) = (&ctx.plan().target, &ctx.plan().package.sha256);
+    let known = host.nodes(ctx).cached_inspection(path, target);
+    // A preflight has already inspected the package. If the SHA-256 is unchanged, so is the result.
+    let inspection = match known.filter(|it| it.sha256.eq_ignore_ascii_case(expected)) {
+        Some(known) => {
+            let hashed = files::hash_file(&*host.disk, path, &control);
+            let (sha256, _) = hashed.map_err(|e| file_error(ctx, Code::PackageCorrupt, &e))?;
+            Inspection { sha256, ..known }
+        }
+        None => crate::packages::inspect(&*host.disk, path, target, &control).map_err(failed)?,
+    };
+    if !inspection.sha256.eq_ignore_ascii_case(expected) {
+        let (path, found, expected) = (path.to_path_buf(), inspection.sha256, expected.clone());
+        return Err(failed(crate::packages::Error::Differs { path, found, expected }));
+    }
+    Ok(inspection)
+}
+
+pub(super) fn unpack_package(
+    host: &HostSteps,
+    ctx: &Context,
+    package: &Path,
+    total: u64,
+) -> Result<StagedPackage, StepError> {
+    let Interlock { open, held } = installation_interlock(ctx);
+    // If the host agent exited while swapping executables, the only one may be in the old tree.
+    let kept = old_tree(ctx).join(&ctx.installation().executable);
+    let executable = [held, kept].into_iter().find(|path| path.is_regular_file()).unwrap_or(open);
+    let owner = Owner::from_file(&executable)
+        .map_err(|e| process_error(&e, "find the installation's owner"))?;
+    let control = reporting_control(ctx, total).with_rate_limit(UNPACK_PACE);
+    let how = UnpackOptions { disk: &*host.disk, control: &control, owner: (owner.uid, owner.gid) };
+    let (target, sha256) = (&ctx.plan().target, &ctx.plan().package.sha256);
+    StagedPackage::create(&how, package, sha256, target, &stage_dir(ctx))
+        .map_err(|e| package_error(ctx, &e))
+}
+
+pub(super) fn space_requirement(path: &Path, purpose: &str, bytes: u64) -> SpaceRequirement {
+    SpaceRequirement { path: path.to_path_buf(), purpose: purpose.to_owned(), bytes }
+}
+
+pub(super) fn ensure_space(
+    host: &HostSteps,
+    ctx: &Context,
+    needs: &[SpaceRequirement],
+) -> Result<(), StepError> {
+    let floor = ctx.plan().policy.free_floor_bytes;
+    let short = find_shortages(&*host.disk, needs, floor)
+        .map_err(|e| file_error(ctx, Code::DiskTooSmall, &e))?;
+    if short.is_empty() {
+        return Ok(());
+    }
+    let text: Vec<String> = short.iter().map(ToString::to_string).collect();
+    Err(StepError::new(Code::DiskTooSmall, text.join("; ")))
+}
