@@ -106,7 +106,6 @@ mod tests {
 
     use super::*;
     use crate::{
-        backup,
         host::state_dirs::BackupSource,
         step_context::{Canceller, Key, StepInput},
         steps::copying::{back_up_again, ensure_backup_exists, open_manifest, run_cancellable},
