@@ -1,19 +1,21 @@
-//! Whether this machine's C library is new enough for a package.
+//! Whether the loader can start a package's executable: its libraries are whole, and this machine's C library is new
+//! enough.
 //!
-//! The loader refuses a binary that was built for a newer one. With the new version installed it would be too late to
-//! find that out: there is no rollback after its first start.
+//! With the new version installed it would be too late to find that out: the host is down by then.
 
 use std::{
     collections::BTreeMap,
     fs::File,
-    io::Read,
+    io::{Read, Seek},
     path::{Path, PathBuf},
 };
 
 use crate::{
-    files::{BLOCK, open_file},
+    files::{BLOCK, PathExt, open_file},
     packages::{BINARY, StagedPackage, TOP},
-    process::launch::{leading_number, read_dynstr, required_glibc_minor},
+    process::launch::{
+        is_complete, leading_number, read_dynstr, read_machine, required_glibc_minor,
+    },
 };
 
 /// The usual paths of the C library.
@@ -34,27 +36,68 @@ const DIGITS_MAX: usize = 8;
 /// that it loads. `None` if there is none, or if that cannot be determined.
 pub fn libc_incompatibility(staged: &StagedPackage) -> Option<String> {
     let has = PLACES.iter().find_map(|place| read_minor_version(File::open(place).ok()?))?;
-    let all = staged.entries.iter().filter_map(|entry| entry.relative_path());
-    let beside = all.filter(|path| path.parent() == Some(Path::new(TOP)));
-    let named = |path: PathBuf| Some((path.file_name()?.to_str()?.to_owned(), path));
-    let mut beside: BTreeMap<String, PathBuf> = beside.filter_map(named).collect();
-    let mut loaded = vec![BINARY.to_owned()];
-    let mut newest: Option<(u32, PathBuf)> = None;
-    while let Some(name) = loaded.pop() {
-        let Some(path) = beside.remove(&name) else { continue };
-        let Ok(mut file) = open_file(&staged.root.join(&path)) else { continue };
-        let names = read_dynstr(&mut file).unwrap_or_default();
-        newest = newest.max(required_glibc_minor(&names).map(|needed| (needed, path)));
-        let words = names.split(|byte| *byte == 0).flat_map(std::str::from_utf8);
-        loaded.extend(words.filter(|word| word.contains(".so")).map(str::to_owned));
-    }
-    let (needed, path) = newest?;
+    let needs = loaded_files(staged).into_iter();
+    let needs = needs.filter_map(|(path, names)| Some((required_glibc_minor(&names)?, path)));
+    let (needed, path) = needs.max()?;
     let path = path.display();
     (needed > has).then(|| {
         format!(
             "`{path}` of the package needs the C library 2.{needed}, and this machine has 2.{has}"
         )
     })
+}
+
+/// Names a library of a package that its executable needs and that cannot be loaded, with the cause.
+pub fn unloadable_library(staged: &StagedPackage, server_dir: &Path) -> Option<String> {
+    let machine = read_machine(&mut open_file(&staged.root.join(TOP).join(BINARY)).ok()?)?;
+    loaded_files(staged).into_iter().skip(1).find_map(|(path, _)| {
+        let file = staged.root.join(&path);
+        let why = match (open_file(&file), file.link_target()) {
+            (Ok(mut file), _) => why_unloadable(&mut file, machine)?,
+            // The installation may have what the package lacks.
+            (Err(_), Ok(target)) if !server_dir.join(&target).is_regular_file() => {
+                format!("it is a link to `{}`, which is missing", target.display())
+            }
+            (Err(_), _) => return None,
+        };
+        Some(format!("the executable needs `{}` of the package, but {why}", path.display()))
+    })
+}
+
+fn why_unloadable(file: &mut File, machine: u16) -> Option<String> {
+    match read_machine(file) {
+        Some(own) if own != machine => Some("it is for another processor".to_owned()),
+        Some(_) => (!is_complete(file)).then(|| "it is cut short".to_owned()),
+        None => {
+            let mut text = String::new();
+            drop(file.rewind().and_then(|()| file.take(256).read_to_string(&mut text)));
+            let is_name =
+                text.contains(".so") && text.trim().chars().all(|it| it.is_ascii_graphic());
+            Some(if is_name {
+                format!("it is a link to `{}` that became a text file", text.trim())
+            } else {
+                "it is no ELF file".to_owned()
+            })
+        }
+    }
+}
+
+/// The executable, then the libraries next to it that it loads, each with its dynamic string table.
+fn loaded_files(staged: &StagedPackage) -> Vec<(PathBuf, Vec<u8>)> {
+    let all = staged.entries.iter().filter_map(|entry| entry.relative_path());
+    let beside = all.filter(|path| path.parent() == Some(Path::new(TOP)));
+    let named = |path: PathBuf| Some((path.file_name()?.to_str()?.to_owned(), path));
+    let mut beside: BTreeMap<String, PathBuf> = beside.filter_map(named).collect();
+    let (mut needed, mut loaded) = (vec![BINARY.to_owned()], Vec::new());
+    while let Some(name) = needed.pop() {
+        let Some(path) = beside.remove(&name) else { continue };
+        let file = open_file(&staged.root.join(&path)).ok();
+        let names = file.and_then(|mut file| read_dynstr(&mut file)).unwrap_or_default();
+        let words = names.split(|byte| *byte == 0).flat_map(std::str::from_utf8);
+        needed.extend(words.filter(|word| word.contains(".so")).map(str::to_owned));
+        loaded.push((path, names));
+    }
+    loaded
 }
 
 /// Reads the minor version from the library, in blocks. It has megabytes, which the allocator would retain if it were

@@ -24,7 +24,7 @@ use grayfin_types::{
 use crate::files::{self, Disk, IoControl, hash_file};
 
 pub use download::{FetchError, FetchedPackages, PackageToFetch, PartialDownload};
-pub use libc::libc_incompatibility;
+pub use libc::{libc_incompatibility, unloadable_library};
 pub use plugins::{list_installed_plugins, read_plugin_descriptions};
 pub use unpacked::{
     STAGE_PREFIX, StagedPackage, UnpackOptions, adjacent_dir, is_staging_dir_name, staging_dir,

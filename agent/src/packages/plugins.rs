@@ -39,11 +39,17 @@ impl StagedPackage {
                 && !bundled.contains(&target)
                 && releases(server_dir.join(folder)).contains(&target)
         });
-        for folder in &skipped {
-            let folder = Path::new(TOP).join(folder);
-            self.entries
-                .retain(|it| !it.relative_path().is_some_and(|path| path.starts_with(&folder)));
-        }
+        self.skip(&skipped)
+    }
+
+    /// Skips the entries at and below these paths, which are relative to the installation. Returns the paths that had any.
+    pub fn skip(&mut self, paths: &[PathBuf]) -> Vec<PathBuf> {
+        let mut skipped = paths.to_vec();
+        skipped.retain(|path| {
+            let (path, before) = (Path::new(TOP).join(path), self.entries.len());
+            self.entries.retain(|it| !it.relative_path().is_some_and(|it| it.starts_with(&path)));
+            self.entries.len() < before
+        });
         skipped
     }
 }

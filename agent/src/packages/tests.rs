@@ -549,6 +549,59 @@ fn a_package_for_newer_systems_is_known_before_anything_is_stopped() {
 }
 
 #[test]
+fn nothing_is_unpacked_writable_for_others() {
+    let scratch =
+        Scratch::new(&good_with(&[("server/new/", 0o777, ""), ("server/a.so", 0o777, "x")]));
+    let staged = scratch.stage(&RealDisk).unwrap();
+    let mode = |path| fs::metadata(staged.root.join(path)).unwrap().permissions().mode() & 0o777;
+    let paths = ["server/new", "server/a.so", "server/web/index.html"];
+    assert_eq!(paths.map(mode), [0o755, 0o755, 0o600]);
+    assert!(!has_vendor_layout(&RealDisk, &scratch.package).unwrap(), "a script gets a repack");
+}
+
+#[test]
+fn all_names_of_a_zip_have_one_encoding() {
+    // In GBK, `系统` is also valid UTF-8, and `行情` is not.
+    let (top, module) = (b"\xcf\xb5\xcd\xb3/", b"\xd0\xd0\xc7\xe9.dos");
+    let scratch = Scratch::new(&good());
+    let mut zip = ZipWriter::new(File::create(&scratch.package).unwrap());
+    let own = good().into_iter().map(|(name, _, bytes)| (name.as_bytes().to_vec(), bytes));
+    for (name, bytes) in own.chain([([&b"server/modules/"[..], module].concat(), Vec::new())]) {
+        zip.start_file_with_options(SimpleFileOptions::default().name(&[&top[..], &name].concat()))
+            .unwrap();
+        zip.write_all(&bytes).unwrap();
+    }
+    zip.finish().unwrap();
+    // The writer marks valid UTF-8 as such; Windows marks nothing.
+    let mut bytes = fs::read(&scratch.package).unwrap();
+    for (header, flags_high) in [(b"PK\x01\x02", 9), (b"PK\x03\x04", 7)] {
+        let found: Vec<usize> =
+            (0..bytes.len()).filter(|at| bytes[*at..].starts_with(header)).collect();
+        found.into_iter().for_each(|at| bytes[at + flags_high] &= !0x08);
+    }
+    fs::write(&scratch.package, bytes).unwrap();
+    let unpacked = scratch.unpacked();
+    assert!(unpacked.contains("server/modules/行情.dos"), "{unpacked:?}");
+}
+
+#[test]
+fn implied_directories_and_the_length_of_a_name_have_limits() {
+    let scratch = Scratch::new(&good());
+    let refusal = |names: &[String]| {
+        scratch.repack(str::to_owned, &names.iter().map(String::as_bytes).collect::<Vec<_>>());
+        scratch.inspect().err().map(|error| error.to_string())
+    };
+    let long = |bytes| [format!("server/{}", "n".repeat(bytes))];
+    assert_eq!(refusal(&long(255)), None);
+    assert!(refusal(&long(256)).unwrap().contains("255 bytes"));
+    let deep = |count| {
+        (0..count).map(|at| format!("server/{at}/{}f", "d/".repeat(400))).collect::<Vec<_>>()
+    };
+    assert_eq!(refusal(&deep(2)), None);
+    assert!(refusal(&deep(60)).unwrap().contains("20000 directories"));
+}
+
+#[test]
 fn a_program_for_another_processor_is_refused_whatever_its_package_is_called() {
     let program = |machine: u8| {
         [&b"\x7fELF\x02\x01\x01"[..], &[0; 11], &[machine, 0], b" 2.00.8.12 "].concat()

@@ -1,7 +1,7 @@
 //! A package unpacked next to the installation, and the verification that it is still intact.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
 };
@@ -136,9 +136,11 @@ fn dirs_with_modes(safe: &[ArchiveEntry]) -> Vec<(PathBuf, u32)> {
             all.insert(entry.path.clone());
         }
     }
+    let named = safe.iter().filter(|e| e.kind == EntryKind::Folder);
+    let modes: BTreeMap<&Path, u32> =
+        named.filter_map(|e| Some((e.path.as_path(), e.mode?))).collect();
     let mode = |folder: &Path| {
-        let own = safe.iter().find(|e| e.kind == EntryKind::Folder && e.path == folder);
-        let mode = own.and_then(|e| e.mode).unwrap_or(FOLDER_MODE);
+        let mode = modes.get(folder).copied().unwrap_or(FOLDER_MODE);
         // Windows tools give a directory the mode of a file: add execute permission wherever there is read permission.
         mode | 0o700 | (mode & 0o044) >> 2
     };

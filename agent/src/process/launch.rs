@@ -30,7 +30,9 @@ use tokio::{
     process::Child,
 };
 
-pub(crate) use self::elf::{leading_number, read_dynstr, read_interpreter, required_glibc_minor};
+pub(crate) use self::elf::{
+    is_complete, leading_number, read_dynstr, read_interpreter, read_machine, required_glibc_minor,
+};
 use crate::process::{
     self, Error, Owner, ProcessSession, identify, installation::with_descendants,
 };

@@ -23,6 +23,16 @@ pub(super) async fn select_parts(
     host: &HostSteps,
     ctx: &Context,
 ) -> Result<Vec<BackupSource>, StepError> {
+    let without_should = ctx.plan().is_overridden(WITHOUT_SHOULD);
+    let least = if without_should { BackupClass::Must } else { BackupClass::Should };
+    Ok(all_parts(host, ctx).await?.into_iter().filter(|part| part.class <= least).collect())
+}
+
+/// The same with the parts that are not copied.
+pub(super) async fn all_parts(
+    host: &HostSteps,
+    ctx: &Context,
+) -> Result<Vec<BackupSource>, StepError> {
     let sources = ctx.with_deadline(host.nodes(ctx).node_sources(ctx)).await??;
     let installation = ctx.installation();
     let mut unit_files = Vec::new();
@@ -37,12 +47,7 @@ pub(super) async fn select_parts(
         apart: vec![installation.package_dir.clone(), installation.backup_dir.clone()],
         unit_files,
     };
-    let without_should = ctx.plan().is_overridden(WITHOUT_SHOULD);
-    let least = if without_should { BackupClass::Must } else { BackupClass::Should };
-    ctx.run_blocking(move |_| {
-        Ok(find_parts(&source, &sources).into_iter().filter(|part| part.class <= least).collect())
-    })
-    .await
+    ctx.run_blocking(move |_| Ok(find_parts(&source, &sources))).await
 }
 
 pub(super) fn prepare_backup_dir(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {

@@ -56,6 +56,7 @@ mod permit;
 mod quiesce;
 mod records;
 mod replacement;
+mod site_paths;
 mod software;
 mod stage;
 mod start;

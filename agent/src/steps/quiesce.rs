@@ -33,6 +33,7 @@ use crate::{
         node_identity::capture_identities,
         permit::{acquire_permit, ensure_all_running},
         records::{BACKUP_SOURCES, DOWN, LAUNCH_SPECS, UNITS, captured_units, launch_specs},
+        site_paths::capture_site_paths,
         starting::{
             environment_file, start_command, start_controlling_nodes, start_worker_nodes,
             wait_for_old_version,
@@ -298,6 +299,7 @@ async fn capture_all(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
         ctx.capture(&LAUNCH_SPECS, &how)?;
     }
     if ctx.captured(&BACKUP_SOURCES)?.is_none() {
+        capture_site_paths(host, ctx).await?;
         ctx.capture(&BACKUP_SOURCES, &select_parts(host, ctx).await?)?;
     }
     capture_identities(host, ctx).await?;

@@ -55,10 +55,11 @@ pub(super) fn dry_run_native(
     host: &HostSteps,
     ctx: &Context,
     staged: &StagedPackage,
+    site_paths: &[PathBuf],
 ) -> Result<String, StepError> {
     // Each attempt rehashes all files, whatever went wrong in the previous one.
     host.hashed.clear();
-    let change = plan_operations(host, ctx, staged)?;
+    let change = plan_operations(host, ctx, staged, site_paths)?;
     Ok(format!("{} operations; {}", change.operations.len(), change.notes.summary()))
 }
 
@@ -82,6 +83,7 @@ pub(super) fn plan_operations(
     host: &HostSteps,
     ctx: &Context,
     staged: &StagedPackage,
+    site_paths: &[PathBuf],
 ) -> Result<UpgradeDiff, StepError> {
     let installation = ctx.installation();
     let paths = upgrade_paths(ctx);
@@ -98,6 +100,7 @@ pub(super) fn plan_operations(
         quick: &staged.quick,
         old_names: old_names.as_ref(),
         work_dir: &installation.work_dir,
+        site_paths,
         mounts: &nested_mounts(&installation.server_dir),
     };
     comparing.diff().map_err(|e| match &e {

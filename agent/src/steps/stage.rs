@@ -31,6 +31,7 @@ use crate::{
         config_drift::snapshot_settings,
         copying::has_backup,
         host::{HostStep, HostSteps, Precheck, VerifiedStage},
+        site_paths::find_site_paths,
         software::{OLD_PREFIX, dry_run_native, dry_run_script},
         unpacking::{
             ensure_package, ensure_space, inspect_package, space_requirement, unpack_package,
@@ -85,7 +86,7 @@ impl HostStep for StageStep {
     }
 
     async fn verify(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
-        let this = host.clone();
+        let (this, site_paths) = (host.clone(), find_site_paths(host, ctx).await?);
         let seen = ctx
             .run_blocking(move |ctx| {
                 let Some(mut staged) = this.open_staged(ctx)? else {
@@ -103,8 +104,9 @@ impl HostStep for StageStep {
                 ensure_loadable(ctx, &staged)?;
                 ensure_replaceable(ctx.installation())?;
                 let skipped = staged.skip_outdated_plugins(&ctx.installation().server_dir);
+                let spared = staged.skip(&site_paths);
                 let mut change = match ctx.mode() {
-                    UpgradeMode::Native => dry_run_native(&this, ctx, &staged)?,
+                    UpgradeMode::Native => dry_run_native(&this, ctx, &staged, &site_paths)?,
                     UpgradeMode::Script => dry_run_script(ctx)?,
                 };
                 for plugin in &skipped {
@@ -112,6 +114,11 @@ impl HostStep for StageStep {
                     change.push_str(&format!(
                         "; `{plugin}` stays, since the package has an older one"
                     ));
+                }
+                if !spared.is_empty() {
+                    let names: Vec<String> = spared.iter().map(|it| display_path(it)).collect();
+                    let names = names.join(", ");
+                    change.push_str(&format!("; skipped, since they are this host's own: {names}"));
                 }
                 Ok(format!("{files} files verified; {change}"))
             })
@@ -212,8 +219,13 @@ pub(super) async fn clean_up(host: &HostSteps, ctx: &Context) -> Result<(), Step
     .await
 }
 
-/// S14: fails if this system is too old for the new version. After its first start it would be too late to find out.
+/// S14: fails if a library of the new version is damaged, or this system is too old for it. After its first start it would be too late to find out.
 fn ensure_loadable(ctx: &Context, staged: &StagedPackage) -> Result<(), StepError> {
+    if let Some(why) = crate::packages::unloadable_library(staged, &ctx.installation().server_dir) {
+        let text =
+            format!("{why}: the new version would not start. Use the vendor's zip as it came");
+        return Err(StepError::new(Code::PackageCorrupt, text));
+    }
     let (plan, input) = (ctx.plan(), ctx.input());
     let is_accepted = plan.accepts_finding(&input.host, Code::MayNotRestart, C_LIBRARY);
     let Some(why) = crate::packages::libc_incompatibility(staged).filter(|_| !is_accepted) else {

@@ -26,6 +26,7 @@ mod power;
 mod process;
 mod programs;
 mod reboot;
+mod repacked;
 mod roll_forward;
 mod script;
 mod site_interference;

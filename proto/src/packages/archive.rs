@@ -4,7 +4,7 @@
 //! backslashes, and everything outside `server/` is skipped. A name or link that could escape the directory is refused.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fmt,
     fs::File,
     io::Read,
@@ -23,6 +23,8 @@ pub const BINARY: &str = "dolphindb";
 
 /// A real package has a few thousand entries.
 const ENTRIES_MAX: usize = 200_000;
+/// Directories in a package, also those that only a path implies. A real package has a few hundred.
+const DIRS_MAX: usize = 20_000;
 /// A real package is some hundred megabytes unpacked.
 const UNPACKED_BYTES_MAX: u64 = 32 << 30;
 /// A real package compresses to a third; a zip bomb to a thousandth.
@@ -31,6 +33,8 @@ const RATIO_MAX: u64 = 100;
 const RATIO_FREE_BYTES: u64 = 64 << 20;
 /// The longest path in a package, and the longest target of a link.
 const NAME_BYTES_MAX: usize = 1024;
+/// The longest name of one file or directory that Linux takes.
+const COMPONENT_BYTES_MAX: usize = 255;
 /// Entries are read in chunks of this size.
 const BUFFER_BYTES: usize = 64 << 10;
 
@@ -42,6 +46,9 @@ const TYPE_BITS: u32 = 0o170_000;
 const TYPE_FILE: u32 = 0o100_000;
 const TYPE_FOLDER: u32 = 0o040_000;
 const TYPE_LINK: u32 = 0o120_000;
+
+/// The bit of an entry's flags that marks its name as UTF-8.
+const UTF8_FLAG: u16 = 1 << 11;
 
 /// Why a zip cannot serve as a package.
 #[derive(Debug, thiserror::Error)]
@@ -96,7 +103,7 @@ pub struct ArchiveEntry {
     pub path: PathBuf,
     /// Its type.
     pub kind: EntryKind,
-    /// Permission bits, without set-uid and the like; none if the zip has none.
+    /// Permission bits, without set-uid and without write access for group and others; none if the zip has none.
     pub mode: Option<u32>,
     /// Its size unpacked.
     pub bytes: u64,
@@ -219,12 +226,14 @@ impl Archive {
             format!("`{name}` is encrypted")
         } else if record.name.contains(char::is_control) {
             format!("the name `{name}` has a control character")
+        } else if inside.iter().any(|part| part.len() > COMPONENT_BYTES_MAX) {
+            format!("a part of the name `{name}…` has more than {COMPONENT_BYTES_MAX} bytes")
         } else if record.is_file_or_dir() {
             return Ok(entry);
         } else if record.file_type != TYPE_LINK || record.bytes > NAME_BYTES_MAX as u64 {
             format!("`{name}` is neither a file nor a directory")
         } else {
-            let target = decode_name(&self.read_to_vec(&entry)?);
+            let target = decode_name(&self.read_to_vec(&entry)?, record.is_gbk);
             if !target.contains(char::is_control) && is_contained_link(inside, Path::new(&target)) {
                 entry.kind = EntryKind::Link(target.into());
                 return Ok(entry);
@@ -254,6 +263,7 @@ struct ZipRecord {
     /// The decoded name, otherwise unchanged.
     name: String,
     path: PathBuf,
+    is_gbk: bool,
     is_folder: bool,
     is_encrypted: bool,
     /// The type's bits of its mode; 0 if the zip has none.
@@ -263,9 +273,9 @@ struct ZipRecord {
 }
 
 impl ZipRecord {
-    fn from_raw(index: usize, raw: &ZipFile<'_, File>) -> Result<Self, String> {
+    fn from_raw(index: usize, raw: &ZipFile<'_, File>, is_gbk: bool) -> Result<Self, String> {
         // Decode before splitting: the second byte of a GBK character may be that of a backslash.
-        let name = decode_name(raw.name_raw());
+        let name = decode_name(raw.name_raw(), is_gbk);
         if raw.name_raw().len() > NAME_BYTES_MAX {
             return Err(format!("the name `{}…` is too long", display_name(&name)));
         }
@@ -282,6 +292,7 @@ impl ZipRecord {
         Ok(Self {
             index,
             path: parts().collect(),
+            is_gbk,
             is_folder,
             is_encrypted: raw.encrypted(),
             file_type: raw.unix_mode().map_or(0, |mode| mode & TYPE_BITS),
@@ -306,13 +317,27 @@ impl ZipRecord {
         let is_canonical = self.path.as_os_str() == self.name.trim_end_matches('/');
         let is_printable = self.name.bytes().all(|byte| byte.is_ascii_graphic() || byte == b' ');
         let is_harmless = self.path.starts_with(root) || self.is_file_or_dir();
-        is_canonical && is_printable && is_harmless && !self.is_encrypted && !self.is_junk()
+        // `unzip` ignores the umask.
+        let is_world_writable =
+            self.is_file_or_dir() && self.mode.is_some_and(|it| it & 0o002 != 0);
+        is_canonical
+            && is_printable
+            && is_harmless
+            && !is_world_writable
+            && !self.is_encrypted
+            && !self.is_junk()
     }
 
     fn to_entry(&self, path: &Path) -> ArchiveEntry {
         let kind = if self.is_folder { EntryKind::Folder } else { EntryKind::File };
         let Self { index, mode, bytes, .. } = *self;
-        ArchiveEntry { path: path.to_path_buf(), kind, mode, bytes, index }
+        ArchiveEntry {
+            path: path.to_path_buf(),
+            kind,
+            mode: mode.map(|it| it & !0o022),
+            bytes,
+            index,
+        }
     }
 }
 
@@ -322,10 +347,11 @@ fn read_records(zip: &mut ZipArchive<File>, packed: u64) -> Result<Vec<ZipRecord
         return Err(format!("it has more than {ENTRIES_MAX} entries"));
     }
     let limit = packed.saturating_mul(RATIO_MAX).saturating_add(RATIO_FREE_BYTES);
+    let has_gbk_names = has_gbk_names(zip)?;
     let (mut all, mut total) = (Vec::new(), 0_u64);
     for index in 0..zip.len() {
-        let record =
-            ZipRecord::from_raw(index, &zip.by_index_raw(index).map_err(|e| e.to_string())?)?;
+        let raw = zip.by_index_raw(index).map_err(|e| e.to_string())?;
+        let record = ZipRecord::from_raw(index, &raw, has_gbk_names && !is_marked_utf8(&raw))?;
         total = total.saturating_add(record.bytes);
         if total > limit.min(UNPACKED_BYTES_MAX) {
             return Err(format!("it would unpack to {total} bytes or more from {packed}"));
@@ -374,7 +400,13 @@ fn find_server_root(records: &[ZipRecord]) -> Result<PathBuf, String> {
 /// Checks that the entries form a tree, so that nothing is ever written through a link.
 fn check_tree(entries: &[ArchiveEntry]) -> Result<(), String> {
     let mut kinds: BTreeMap<&Path, &EntryKind> = BTreeMap::new();
+    let mut dirs = BTreeSet::new();
     for entry in entries {
+        let above = entry.path.ancestors().skip(usize::from(entry.kind != EntryKind::Folder));
+        above.take_while(|dir| dirs.insert(dir.as_os_str())).for_each(drop);
+        if dirs.len() > DIRS_MAX {
+            return Err(format!("it has more than {DIRS_MAX} directories"));
+        }
         let earlier = kinds.insert(&entry.path, &entry.kind);
         if earlier.is_some_and(|kind| *kind != EntryKind::Folder || *kind != entry.kind) {
             return Err(format!("it has `{}` twice", entry.path.display()));
@@ -392,11 +424,25 @@ fn check_tree(entries: &[ArchiveEntry]) -> Result<(), String> {
     Ok(())
 }
 
-/// Chinese Windows writes names in GBK without flagging it.
-fn decode_name(name: &[u8]) -> String {
+fn is_marked_utf8(raw: &ZipFile<'_, File>) -> bool {
+    raw.flags().as_u16() & UTF8_FLAG != 0
+}
+
+/// Chinese Windows writes names in GBK without marking them. Some are valid UTF-8 too, so one name decides for all.
+fn has_gbk_names(zip: &mut ZipArchive<File>) -> Result<bool, String> {
+    for index in 0..zip.len() {
+        let raw = zip.by_index_raw(index).map_err(|e| e.to_string())?;
+        if !is_marked_utf8(&raw) && std::str::from_utf8(raw.name_raw()).is_err() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+fn decode_name(name: &[u8], is_gbk: bool) -> String {
     match std::str::from_utf8(name) {
-        Ok(name) => name.to_owned(),
-        Err(_) => GB18030.decode_without_bom_handling(name).0.into_owned(),
+        Ok(name) if !is_gbk => name.to_owned(),
+        Ok(_) | Err(_) => GB18030.decode_without_bom_handling(name).0.into_owned(),
     }
 }
 

@@ -55,6 +55,20 @@ pub(crate) fn read_dynstr(file: &mut (impl Read + Seek)) -> Option<Vec<u8>> {
     read_range(file, place?, length)
 }
 
+/// Reads the processor that an ELF file is for.
+pub(crate) fn read_machine(file: &mut (impl Read + Seek)) -> Option<u16> {
+    let head = read_range(file, 0, 20).filter(|head| head.starts_with(b"\x7fELF"))?;
+    Some(u16::from_le_bytes(*head.last_chunk()?))
+}
+
+/// Whether the file has all the segments that the loader maps.
+pub(crate) fn is_complete(file: &mut (impl Read + Seek)) -> bool {
+    let length = file.seek(SeekFrom::End(0)).unwrap_or(0);
+    let is_inside =
+        |it: &Segment| it.kind != LOADED || it.offset.saturating_add(it.length) <= length;
+    read_segments(file).is_some_and(|all| all.iter().all(is_inside))
+}
+
 /// Finds the newest glibc version in a dynamic string table: 28 for 2.28.
 pub(crate) fn required_glibc_minor(names: &[u8]) -> Option<u32> {
     let versions = names.split(|byte| *byte == 0).filter_map(|name| name.strip_prefix(C_LIBRARY));

@@ -22,7 +22,7 @@ use crate::{
 };
 
 /// Package contents that an upgrade never touches: the site's configuration, licence and work directory.
-const NEVER: [&str; 3] = ["clusterDemo", "dolphindb.cfg", "dolphindb.lic"];
+pub(in crate::steps) const NEVER: [&str; 3] = ["clusterDemo", "dolphindb.cfg", "dolphindb.lic"];
 
 /// Directories to which sites add their own files. Links and mounts there are kept and reported. So are files that a
 /// new package no longer ships, since a node may load them at startup.
@@ -125,6 +125,8 @@ pub(in crate::steps) struct DiffInput<'a> {
     pub(in crate::steps) old_names: Option<&'a BTreeSet<PathBuf>>,
     /// The directory of scripts, configuration and data, if it is inside the installation.
     pub(in crate::steps) work_dir: &'a Path,
+    /// The nodes' own files and directories, relative to the installation. They are never retired.
+    pub(in crate::steps) site_paths: &'a [PathBuf],
     /// Mount points inside the installation.
     pub(in crate::steps) mounts: &'a [PathBuf],
 }
@@ -261,6 +263,7 @@ impl DiffInput<'_> {
         let skip = |path: &Path| {
             NEVER.iter().any(|never| path == Path::new(never))
                 || work == Some(path)
+                || self.site_paths.iter().any(|own| own == path)
                 || path.as_os_str().as_encoded_bytes().starts_with(OWN_PREFIX.as_bytes())
                 || *path == *self.paths.executable
                 || path.parent().is_some_and(|folder| !known.contains(folder))

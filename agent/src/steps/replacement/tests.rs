@@ -146,6 +146,7 @@ impl Scene {
             quick: &self.staged.quick,
             old_names,
             work_dir: &self.path("server/clusterDemo"),
+            site_paths: &[],
             mounts,
         }
         .diff()

@@ -31,6 +31,7 @@ use crate::{
             },
             plan::{DiffNotes, expected_entries},
         },
+        site_paths::captured_site_paths,
         software::{compare_with_backup, old_tree, plan_operations, upgrade_paths},
         stopping::wait_for_server_volume,
         unpacking::unpack_again,
@@ -163,10 +164,11 @@ fn is_interlocked(host: &HostSteps, ctx: &Context) -> Result<bool, StepError> {
     })
 }
 
-/// The staged package, without the outdated plugins that are not to be installed.
+/// The staged package, without outdated plugins and without what would land on the site's own files.
 fn staged_for_upgrade(host: &HostSteps, ctx: &Context) -> Result<StagedPackage, StepError> {
     let mut staged = require_staged(host, ctx)?;
     staged.skip_outdated_plugins(&ctx.installation().server_dir);
+    staged.skip(&captured_site_paths(ctx)?);
     Ok(staged)
 }
 
@@ -490,7 +492,7 @@ fn record_operations(
         ctx.append_journal(&JOURNAL, &OperationsRecord::default())?;
     }
     remove_empty_old_tree(host, ctx)?;
-    let change = plan_operations(host, ctx, staged)?;
+    let change = plan_operations(host, ctx, staged, &captured_site_paths(ctx)?)?;
     let old = old_tree(ctx);
     create_dir_durably(disk, &old, 0o755).map_err(|e| failed(&e))?;
     let header = OperationsHeader {

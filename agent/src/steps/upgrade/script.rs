@@ -35,6 +35,7 @@ use crate::{
         host::HostSteps,
         interlock::{Interlock, InterlockState, ensure_nothing_runs, installation_interlock},
         replacement::plan::expected_entries,
+        site_paths::captured_site_paths,
         software::{dry_run_script, old_tree, script_dir},
         upgrade::{
             InstallCheck, check_installed, remove_empty_old_tree, require_staged,
@@ -164,7 +165,8 @@ fn write_script_package(
     let (disk, control) = (&*host.disk, cancellable_control(ctx));
     let failed = |e: FilesError| file_error(ctx, Code::UpgradeFailed, &e);
     let mut staged = require_staged(host, ctx)?;
-    let skipped = staged.skip_outdated_plugins(&ctx.installation().server_dir);
+    let mut skipped = staged.skip_outdated_plugins(&ctx.installation().server_dir);
+    skipped.extend(staged.skip(&captured_site_paths(ctx)?));
     // A package that can no longer be opened is copied, so that the checksum reports what is wrong.
     if !skipped.is_empty()
         || packages::has_vendor_layout(disk, source).is_ok_and(|is_plain| !is_plain)

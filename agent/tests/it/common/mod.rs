@@ -279,6 +279,22 @@ impl Host {
         self.sha256 = hash_file(&RealDisk, &path, &IoControl::default()).unwrap().0;
     }
 
+    /// Adds files to the package of a version, or replaces them. The names are relative to `server/`.
+    pub(crate) fn add_to_package(&mut self, version: &str, files: &[(&str, &[u8])]) {
+        let path = self.installation.package_dir.join(format!("DolphinDB_Linux64_V{version}.zip"));
+        let own = package(version, false).into_iter().map(|(name, bytes, _)| (name, bytes));
+        let more = files.iter().map(|(name, bytes)| (format!("server/{name}"), bytes.to_vec()));
+        let mut zip = ZipWriter::new(fs::File::create(&path).unwrap());
+        for (name, bytes) in own.chain(more).collect::<BTreeMap<_, _>>() {
+            zip.start_file(name, SimpleFileOptions::default()).unwrap();
+            zip.write_all(&bytes).unwrap();
+        }
+        zip.finish().unwrap();
+        if version == NEW {
+            self.sha256 = hash_file(&RealDisk, &path, &IoControl::default()).unwrap().0;
+        }
+    }
+
     pub(crate) fn work_file(&self, name: &str) -> PathBuf {
         self.installation.work_dir.join(name)
     }
