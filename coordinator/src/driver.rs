@@ -32,7 +32,7 @@ use crate::{
     event_text::EventLogger,
     fleet,
     raft::{Leadership, StoreRefusal, monotonic_ms},
-    windows::{self, Windows},
+    windows::{self, ClockReading, Windows},
 };
 
 /// Time alone causes changes: facts go stale, deadlines pass, responses become overdue.
@@ -109,7 +109,7 @@ async fn run_rounds(ctx: &Arc<CoordinatorContext>, term: Term) {
     let mut seen = ctx.view.changes();
     let violations = ctx.store.violations();
     let mut narrator = EventLogger::new(&ctx.store.state());
-    let mut windows = Windows::default();
+    let (mut windows, mut clock) = (Windows::default(), None);
     loop {
         changes.borrow_and_update();
         seen.borrow_and_update();
@@ -117,7 +117,7 @@ async fn run_rounds(ctx: &Arc<CoordinatorContext>, term: Term) {
         narrator.log_new(ctx.store.as_ref());
         let begun = Instant::now();
         let next = if found.is_empty() {
-            run_round(ctx, &mut windows).await
+            run_round(ctx, &mut windows, &mut clock).await
         } else {
             halt_all(ctx, &found).await
         };
@@ -170,17 +170,44 @@ async fn assume_leadership(ctx: &CoordinatorContext, term: Term) -> Result<(), S
     }
 }
 
+/// Records a jump of the wall clock or, with `None`, that this coordinator's clock counts from now on.
+async fn record_clock_change(
+    ctx: &CoordinatorContext,
+    jump_ms: Option<i64>,
+) -> Result<(), StoreRefusal> {
+    let state = ctx.store.state();
+    let matters = match jump_ms {
+        Some(jump_ms) => {
+            tracing::warn!(jump_ms, "this machine's clock has jumped");
+            state.fleet.active().is_some() || state.unfinished_rollouts().next().is_some()
+        }
+        None => !state.locks.is_empty(),
+    };
+    if matters {
+        ctx.store.propose(Cmd::ClockChanged { jump_ms }).await?;
+    }
+    Ok(())
+}
+
 /// Runs one round. Returns the longest delay until the next one; `None` for immediately.
 async fn run_round(
     ctx: &CoordinatorContext,
     windows: &mut Windows,
+    last_clock: &mut Option<ClockReading>,
 ) -> Result<Option<Duration>, StoreRefusal> {
+    let clock = ClockReading::now();
+    let jump_ms = last_clock.map(|last| clock.jump_since(last));
+    *last_clock = Some(clock);
+    if jump_ms != Some(None) {
+        *windows = Windows::default();
+        record_clock_change(ctx, jump_ms.flatten()).await?;
+    }
     let (begun, state) = (Instant::now(), ctx.store.state());
     let openings = windows.refresh_if_stale(&state);
     let look_interval = ctx.config.look_interval;
     let (Decision { commands, wanted, waiting }, tempo) = ctx.view.update_silently(|view| {
         let now = monotonic_ms();
-        windows::update_view(view, openings);
+        windows::update_view(view, clock, openings);
         view.tick(&state, now);
         view.track_down_nodes(&state, now);
         let mut decision = decide(&state, view, now);

@@ -8,6 +8,7 @@ use std::{
 
 use grayfin_coordinator_core::{
     Cmd, State, View,
+    clocks::JUMP_MIN_MS,
     state::{Fleet, SharedMap, fleet::FleetCmd},
     view::OpenWindow,
 };
@@ -176,7 +177,10 @@ impl Windows {
         if known.is_some_and(|(of, _)| of.changes == fleet.changes) {
             return None;
         }
-        let now = i64::try_from(wall_ms()).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
+        // From two days ago, for hosts whose clocks are behind.
+        let now = i64::try_from(wall_ms().saturating_sub(2 * DAY_MS))
+            .ok()
+            .and_then(|ms| Timestamp::from_millisecond(ms).ok());
         let now = now?;
         let alike =
             known.filter(|(of, _)| of.declared == fleet.declared && of.freezes == fleet.freezes);
@@ -200,8 +204,28 @@ impl Windows {
     }
 }
 
-pub(crate) fn update_view(view: &mut View, openings: Option<OpenWindows>) {
-    view.fleet.wall_ms = wall_ms();
+/// The wall clock and the monotonic one, read together.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ClockReading {
+    wall_ms: u64,
+    monotonic_ms: u64,
+}
+
+impl ClockReading {
+    pub(crate) fn now() -> Self {
+        Self { wall_ms: wall_ms(), monotonic_ms: crate::raft::monotonic_ms() }
+    }
+
+    /// By how much the wall clock has jumped since an earlier reading, if it has.
+    pub(crate) fn jump_since(self, earlier: Self) -> Option<i64> {
+        let expected_ms = earlier.wall_ms + self.monotonic_ms.saturating_sub(earlier.monotonic_ms);
+        let jump_ms = self.wall_ms.checked_signed_diff(expected_ms)?;
+        (jump_ms.unsigned_abs() >= JUMP_MIN_MS).then_some(jump_ms)
+    }
+}
+
+pub(crate) fn update_view(view: &mut View, clock: ClockReading, openings: Option<OpenWindows>) {
+    (view.fleet.wall_ms, view.fleet.wall_read_ms) = (clock.wall_ms, clock.monotonic_ms);
     if let Some(openings) = openings {
         view.fleet.openings = openings;
     }

@@ -35,6 +35,7 @@ impl SentFacts {
                 same_as: known.look,
                 look: facts.look,
                 asked_ms: facts.asked_ms,
+                wall_ms: facts.standing.wall_ms,
                 free_bytes: facts.volumes.iter().map(|volume| volume.free_bytes).collect(),
             };
             again.apply_to(known);
@@ -52,6 +53,7 @@ impl LookedAgain {
     /// Applies this delta to the previous facts.
     pub fn apply_to(&self, facts: &mut HostFacts) {
         (facts.look, facts.asked_ms) = (self.look, self.asked_ms);
+        facts.standing.wall_ms = self.wall_ms;
         for (volume, free_bytes) in facts.volumes.iter_mut().zip(&self.free_bytes) {
             volume.free_bytes = *free_bytes;
         }

@@ -453,7 +453,11 @@ impl<'a, L: FactSource> Session<'a, L> {
                 }
                 Some(found) = self.queues.looks.recv() => {
                     let message = match found {
-                        ProbeResult::Host(facts) => self.told.encode(*facts),
+                        ProbeResult::Host(mut facts) => {
+                            // Only now: a probe may take a minute.
+                            facts.standing.wall_ms = Some(grayfin_proto::clock::wall_ms());
+                            self.told.encode(*facts)
+                        }
                         ProbeResult::Cluster(facts) => from_host::Message::ClusterFacts(facts),
                     };
                     self.send(&to, message).await?;

@@ -153,6 +153,7 @@ pub fn agent_status(ledger: &Ledger, generation: Generation) -> AgentStatus {
         ledger_position: state.position,
         floor: state.floor,
         open_lock: state.open_token(),
+        wall_ms: None,
     })
 }
 

@@ -85,6 +85,7 @@ impl Applier<'_> {
         match cmd {
             Cmd::Found { group, incarnation } => self.found_group(group, *incarnation),
             Cmd::Lease { coordinator, term } => self.record_lease(*coordinator, *term),
+            Cmd::ClockChanged { jump_ms } => self.follow_clock(*jump_ms),
             Cmd::Coordinators(request) => self
                 .run_idempotent(&request.request_id, |applier| applier.apply_group_change(request)),
             Cmd::Admission(request) => self.apply_admission(request),

@@ -114,9 +114,9 @@ pub(crate) fn downtime_ms(backup: &[BackupPart]) -> u64 {
     DOWN_BASE_MS.saturating_add(bytes / BACKUP_BYTES_PER_MS)
 }
 
-/// How long a host's upgrade took. `None` for a retried host, whose time includes waiting for an operator.
+/// How long a host's upgrade took. `None` for a retried host, whose time includes waiting for an operator, and after a failover.
 fn took_ms(run: &HostRun) -> Option<u64> {
-    let smoothly = run.phase() == HostPhase::Done && run.attempt == 0;
+    let smoothly = run.phase() == HostPhase::Done && run.attempt == 0 && !run.unmeasured;
     smoothly.then(|| Some(run.ended_ms?.saturating_sub(run.started_ms?))).flatten()
 }
 

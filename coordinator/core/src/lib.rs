@@ -23,6 +23,7 @@
 pub mod apply;
 pub mod assess;
 mod canary;
+pub mod clocks;
 mod control;
 pub mod data_loss;
 pub mod decide;

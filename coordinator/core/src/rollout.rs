@@ -96,6 +96,7 @@ impl Applier<'_> {
             state: RolloutState::Staging,
             by: start.by.clone(),
             started_ms: self.at_ms,
+            jumped_ms: 0,
             ended_ms: None,
             hosts,
             baseline: None,

@@ -8,6 +8,7 @@ use grayfin_types::{
 };
 
 use crate::{
+    clocks,
     state::{Fleet, FleetRollout, FleetRolloutMember, MarketCalendar, Rollout, State},
     view::View,
 };
@@ -126,6 +127,20 @@ pub(crate) fn next_opening(
     Some(first_fit(spans, view.fleet.wall_ms, with_margin(host_ms)))
 }
 
+/// Returns a reason if most hosts' clocks disagree with the coordinator's about whether such a host may go down now.
+pub(crate) fn clock_reason(
+    state: &State,
+    view: &View,
+    cluster: &ClusterId,
+    host_ms: u64,
+) -> Option<Reason> {
+    let openings =
+        view.fleet.openings.get(cluster).filter(|_| state.fleet.has_time_limits(cluster))?;
+    clocks::disagreement(state, view, cluster, |at_ms| {
+        first_fit(openings.iter().map(|it| it.span), at_ms, with_margin(host_ms)) == WindowFit::Now
+    })
+}
+
 /// Returns why a host that takes `host_ms` may not be taken down now, and until when. `None` if it may.
 pub(crate) fn closed_reason(
     state: &State,
@@ -133,6 +148,9 @@ pub(crate) fn closed_reason(
     cluster: &ClusterId,
     host_ms: u64,
 ) -> Option<(Reason, Option<u64>)> {
+    if let Some(why) = clock_reason(state, view, cluster, host_ms) {
+        return Some((why, None));
+    }
     let opens = next_opening(state, view, cluster, host_ms);
     if opens == Some(WindowFit::Now) {
         return None;
@@ -167,7 +185,7 @@ pub(crate) fn closed_reason(
             Some(at_ms),
         ));
     }
-    if !openings.is_empty() {
+    if openings.iter().any(|opening| now_ms < opening.span.until_ms) {
         let none = "none of the next two months is long enough";
         return Some((why(format!("{closed}; {none}")), None));
     }
@@ -199,6 +217,7 @@ pub(crate) const fn is_postponement(code: Code) -> bool {
     matches!(
         code,
         Code::WindowClosed
+            | Code::ClockSkew
             | Code::FleetRolloutHeld
             | Code::PartnerBusy
             | Code::LockBroken

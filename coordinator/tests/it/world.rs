@@ -124,6 +124,7 @@ impl World {
                 ledger_position: machine.position,
                 floor: machine.floor,
                 open_lock: machine.open_lock,
+                wall_ms: None,
             },
             installed: Observed::Known(machine.version.clone()),
             nodes: specs(host).into_iter().map(|s| node(s, &machine, leader.as_ref())).collect(),

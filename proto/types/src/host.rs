@@ -299,6 +299,9 @@ pub struct AgentStatus {
     /// The fencing token of the lock that is open here.
     #[serde(rename = "open_hold")]
     pub open_lock: Option<Token>,
+    /// Its wall clock when it sent this, milliseconds since 1970. Older host agents send none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub wall_ms: Option<u64>,
 }
 
 /// What one host agent sees of its own host, for one cluster.

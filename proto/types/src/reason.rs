@@ -181,6 +181,7 @@ codes! {
     LastServing = "GF0426", You, "the next host has the last data node that answers queries";
     NodeSlow = "GF0427", You, "an upgraded node is much slower than before";
     WritesRefused = "GF0428", You, "an upgraded data node does not accept writes";
+    ClockSkew = "GF0429", HostAdmin, "the clocks of a coordinator and of hosts differ";
     StepTimeout = "GF0501", You, "a step took longer than its limit";
     StopFailed = "GF0502", You, "a process did not end";
     ProcessAppeared = "GF0503", You, "a DolphinDB process appeared while none may run";

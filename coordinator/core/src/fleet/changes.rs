@@ -196,6 +196,7 @@ impl Applier<'_> {
             packages,
             by: request.by.clone(),
             started_ms: self.at_ms,
+            jumped_ms: 0,
             ended_ms: None,
             stage: FleetRolloutStage::Checking,
             stage_ms: self.at_ms,

@@ -191,8 +191,11 @@ impl<'a> FleetRolloutView<'a> {
         if ignores_windows(&self.fleet_rollout.terms) {
             return None;
         }
-        let opens = next_opening(self.state, self.view, cluster, next_host_ms(member));
-        (opens != Some(WindowFit::Now)).then_some(Blocker::Closed)
+        let (state, view, host_ms) = (self.state, self.view, next_host_ms(member));
+        let is_open = next_opening(state, view, cluster, host_ms) == Some(WindowFit::Now);
+        // If the clocks disagree, the cluster's rollout begins: it stops no host, and its wait is notified.
+        (!is_open && windows::clock_reason(state, view, cluster, host_ms).is_none())
+            .then_some(Blocker::Closed)
     }
 
     /// Renders the result of [`Self::blocker`] as a reason, with the time until which it applies, if known.

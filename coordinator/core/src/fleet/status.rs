@@ -74,7 +74,7 @@ pub fn fleet_rollout_status(
         target: fleet_rollout.target.clone(),
         strategy: fleet_rollout.strategy_name.clone(),
         by: fleet_rollout.by.clone(),
-        started_ms: fleet_rollout.started_ms,
+        started_ms: fleet_rollout.started_ms.saturating_add_signed(fleet_rollout.jumped_ms),
         ended_ms: fleet_rollout.ended_ms,
         at_ms: view.fleet.wall_ms,
         state: fleet_rollout.state(),

@@ -171,6 +171,11 @@ pub(super) fn facts_fresh(input: &GateInput<'_>) -> GateResult {
     if let Err(why) = input.nodes() {
         verdict.wait(why);
     }
+    if input.moment == GatePhase::Start
+        && let Some(skew) = crate::clocks::cluster_skew(input.state, input.view, input.cluster)
+    {
+        verdict.set_note(format!("{skew} ({})", Code::ClockSkew));
+    }
     Ok(verdict)
 }
 

@@ -76,6 +76,8 @@ pub enum Cmd {
         /// Its Raft term.
         term: Term,
     },
+    /// The leader's wall clock has jumped by this much. `None`: it is another coordinator's clock from now on.
+    ClockChanged { jump_ms: Option<i64> },
     /// An operator changes the group of coordinators; recorded before it is done.
     Coordinators(GroupChangeRequest),
     /// A change to join tokens, or a join or leave.
@@ -282,6 +284,7 @@ macro_rules! kinds {
 kinds! {
     Found => "found",
     Lease => "lease",
+    ClockChanged => "clock_changed",
     Coordinators => "coordinators",
     Admission => "admission",
     Package => "package",

@@ -124,6 +124,9 @@ pub struct HostRun {
     pub started_ms: Option<u64>,
     /// When its lock was released.
     pub ended_ms: Option<u64>,
+    /// These two times may come from different coordinators' clocks.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unmeasured: bool,
     /// Name and bytes of its backup.
     pub backup: Option<(String, u64)>,
     /// Units that systemd had stopped together with its nodes, and that did not start again.
@@ -139,12 +142,12 @@ pub struct HostRun {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub watched: Option<WatchedProcesses>,
     /// How many of them have exited unasked.
-    #[serde(default, skip_serializing_if = "is_zero")]
+    #[serde(default, skip_serializing_if = "super::is_default")]
     pub exits: u64,
     /// When progress was recorded last, by the host's own wall clock.
     pub progress_ms: u64,
     /// The approximate size of its agent's reports that the events store, in bytes.
-    #[serde(default, skip_serializing_if = "is_zero")]
+    #[serde(default, skip_serializing_if = "super::is_default")]
     pub reported_bytes: u64,
 }
 
@@ -153,11 +156,6 @@ const REPORTS_MAX: u64 = 16 << 20;
 
 /// The size of a report apart from its texts.
 const REPORT_BYTES: u64 = 512;
-
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde calls it with a reference")]
-const fn is_zero(number: &u64) -> bool {
-    *number == 0
-}
 
 /// The operator's choice for a host whose sequence ended without an upgrade: close, or retry.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -186,6 +184,7 @@ impl HostRun {
             last_go: None,
             started_ms: None,
             ended_ms: None,
+            unmeasured: false,
             backup: None,
             units_down: Vec::new(),
             vouches: Vec::new(),

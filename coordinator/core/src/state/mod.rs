@@ -111,6 +111,10 @@ pub struct State {
     pub request_digests: BTreeMap<String, String>,
 }
 
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
 impl Default for State {
     fn default() -> Self {
         Self {

@@ -47,6 +47,9 @@ pub struct Rollout {
     pub by: String,
     /// When, milliseconds since 1970.
     pub started_ms: u64,
+    /// By how much the coordinator's clock has jumped since the start.
+    #[serde(default, skip_serializing_if = "super::is_default")]
+    pub jumped_ms: i64,
     /// When it ended.
     pub ended_ms: Option<u64>,
     /// Its hosts, in the plan's order.

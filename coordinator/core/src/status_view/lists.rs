@@ -144,7 +144,7 @@ fn build_status(
         last_seq: rollout.last_seq,
         by: rollout.by.clone(),
         turn: rollout.plan.turn.clone(),
-        started_ms: rollout.started_ms,
+        started_ms: rollout.started_ms.saturating_add_signed(rollout.jumped_ms),
         ended_ms: rollout.ended_ms,
         stale: view.is_none(),
         situation: None,
@@ -208,6 +208,8 @@ pub fn enrolled_hosts(state: &State, view: &View, now_ms: u64) -> Vec<HostLine> 
             let mut notes = facts.iter().flat_map(|f| &f.value.notes);
             problems.extend(notes.find(|it| it.code == Code::CertificateEnds).cloned());
             let own = |code, detail| Problem { code, subject: enrolment.host.to_string(), detail };
+            let skew = crate::clocks::host_skew(view, &enrolment.host);
+            problems.extend(skew.map(|it| own(Code::ClockSkew, it)));
             if let Some(why) = &enrolment.stale_ledger {
                 problems.push(own(Code::StaleLedger, why.clone()));
             }

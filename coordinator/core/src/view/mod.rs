@@ -558,9 +558,11 @@ pub struct OpenWindow {
 pub struct FleetView {
     /// The wall clock, milliseconds since 1970.
     pub wall_ms: u64,
+    /// When it was read, by the view's clock.
+    pub wall_read_ms: u64,
     /// Since when this coordinator has been observing, by the view's clock. Before that no host agent was connected.
     pub since_ms: Option<u64>,
-    /// The present and next openings of each cluster that is bounded by windows or freezes, in order. They
+    /// The recent, present and next openings of each cluster that is bounded by windows or freezes, in order. They
     /// do not overlap.
     pub openings: BTreeMap<ClusterId, Arc<Vec<OpenWindow>>>,
     /// For each cluster of a fleet rollout, one node that is down after its upgrade, and since when by the view's

@@ -13,6 +13,7 @@ mod assess;
 mod bench;
 mod canary;
 mod chunk_baseline;
+mod clocks;
 mod compat;
 mod consent;
 mod copies;

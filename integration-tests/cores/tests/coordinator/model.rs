@@ -399,5 +399,6 @@ pub(crate) fn standing(
         ledger_position: position,
         floor,
         open_lock: open,
+        wall_ms: None,
     }
 }

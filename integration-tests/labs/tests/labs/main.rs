@@ -27,6 +27,7 @@
 //! **It waits, says for what, and then succeeds**
 //!
 //! - the volume of the backups or of a ledger hangs; a reboot is planned, or a package manager works
+//! - the coordinator's clock is eight hours ahead, and so in a window
 //! - recovery does not end, or begins again; the leader moves again and again
 //! - a node of the new version is much slower; a batch job begins just before the stop
 //! - another host's controller dies when everything is stopped, and no majority is left
@@ -71,6 +72,7 @@ mod bad_versions;
 mod bench;
 mod builds;
 mod chaos;
+mod clocks;
 mod compat;
 mod consent;
 mod coordinators;

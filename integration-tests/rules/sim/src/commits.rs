@@ -85,6 +85,7 @@ impl World {
             | Cmd::Temporary { .. }
             | Cmd::Former {}
             | Cmd::Lease { .. }
+            | Cmd::ClockChanged { .. }
             | Cmd::Enrol(_)
             | Cmd::Start(_)
             | Cmd::Control(_)

@@ -31,6 +31,7 @@ fn is_broadcast(cmd: &Cmd) -> bool {
         cmd,
         Cmd::Found { .. }
             | Cmd::Lease { .. }
+            | Cmd::ClockChanged { .. }
             | Cmd::Coordinators(_)
             | Cmd::Admission(_)
             | Cmd::Package(_)

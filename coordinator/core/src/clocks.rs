@@ -1,0 +1,129 @@
+//! The coordinator's wall clock may be wrong, or jump. Hosts report theirs as a check of it, and stored times follow
+//! its jumps, so that durations do not.
+
+use grayfin_types::{
+    ClusterId, Code, HostId,
+    reason::Reason,
+    text::{format_duration, pluralize},
+};
+
+use crate::{
+    apply::Applier,
+    state::{State, commands::Response},
+    view::View,
+};
+
+/// A smaller skew is neither shown nor acted on. Facts may be seconds on their way.
+const SKEW_MIN_MS: u64 = 120_000;
+
+/// A step of the wall clock by this much is a jump.
+pub const JUMP_MIN_MS: u64 = 5_000;
+
+/// Returns by how much a host's clock is ahead of the coordinator's; `None` if its agent does not report it.
+fn skew_ms(view: &View, host: &HostId) -> Option<i64> {
+    let seen = view.hosts.get(host)?.facts.values().max_by_key(|seen| seen.at_ms)?;
+    let theirs = i128::from(seen.value.standing.wall_ms?) - i128::from(seen.at_ms);
+    let ours = i128::from(view.fleet.wall_ms) - i128::from(view.fleet.wall_read_ms);
+    i64::try_from(theirs - ours).ok().filter(|_| view.fleet.wall_ms != 0)
+}
+
+const fn is_large(skew_ms: i64) -> bool {
+    skew_ms.unsigned_abs() >= SKEW_MIN_MS
+}
+
+/// In whole minutes, so that the text stays the same from one probe to the next.
+fn describe(skew_ms: i64) -> String {
+    let time = format_duration(skew_ms.unsigned_abs().saturating_add(30_000) / 60_000 * 60_000);
+    if skew_ms > 0 {
+        format!("{time} ahead of the coordinator's")
+    } else {
+        format!("{time} behind the coordinator's")
+    }
+}
+
+/// Describes a host's clock, if it differs by minutes.
+pub(crate) fn host_skew(view: &View, host: &HostId) -> Option<String> {
+    let skew_ms = skew_ms(view, host).filter(|it| is_large(*it))?;
+    Some(format!("its clock is {}", describe(skew_ms)))
+}
+
+/// The skews of the hosts that report their time.
+fn skews(state: &State, view: &View, cluster: &ClusterId) -> Vec<i64> {
+    state.hosts_of(cluster).filter_map(|it| skew_ms(view, &it.host)).collect()
+}
+
+/// Describes skews by their median.
+fn describe_all(mut skews: Vec<i64>) -> Option<String> {
+    skews.sort_unstable();
+    let (hosts, skew) = (pluralize(skews.len(), "host"), describe(*skews.get(skews.len() / 2)?));
+    Some(format!("on {hosts} the clock is {skew}"))
+}
+
+/// Describes the clocks of a cluster that differ by minutes, if there are any.
+pub(crate) fn cluster_skew(state: &State, view: &View, cluster: &ClusterId) -> Option<String> {
+    describe_all(skews(state, view, cluster).into_iter().filter(|it| is_large(*it)).collect())
+}
+
+/// Returns a reason if, for most hosts that report their time, `is_open` is not what it is at the coordinator's time.
+pub(crate) fn disagreement(
+    state: &State,
+    view: &View,
+    cluster: &ClusterId,
+    is_open: impl Fn(u64) -> bool,
+) -> Option<Reason> {
+    let (now_ms, mut skews) = (view.fleet.wall_ms, skews(state, view, cluster));
+    let (reporting, ours) = (skews.len(), is_open(now_ms));
+    skews.retain(|skew| is_large(*skew) && is_open(now_ms.saturating_add_signed(*skew)) != ours);
+    if skews.len().saturating_mul(2) <= reporting {
+        return None;
+    }
+    let clocks = describe_all(skews)?;
+    let evidence = if ours {
+        format!("{clocks}: by their time no host may be stopped now, by the coordinator's it may")
+    } else {
+        format!(
+            "{clocks}: by their time a host may be stopped now, by the coordinator's it may not"
+        )
+    };
+    let remedy = "compare `date -u` on the hosts and on the leader in `grayfin coordinators`, and set the wrong clock; the rollout then continues automatically";
+    Some(Reason::new(Code::ClockSkew, cluster.as_str(), evidence, remedy))
+}
+
+impl Applier<'_> {
+    /// Moves the times of all that is still running along with the clock. If the jump is unknown, the hosts that are
+    /// being upgraded are only left out of forecasts.
+    pub(crate) fn follow_clock(&mut self, jump_ms: Option<i64>) -> Response {
+        let (now_ms, by_ms) = (self.at_ms, jump_ms.unwrap_or(0));
+        // What was recorded in the last moment has the new time already.
+        let is_old = |at_ms: u64| at_ms.abs_diff(now_ms) > JUMP_MIN_MS / 2;
+        let shift = |at_ms: &mut u64| {
+            if is_old(*at_ms) {
+                *at_ms = at_ms.saturating_add_signed(by_ms);
+            }
+        };
+        // A start itself stays, because it orders the rollouts.
+        let jump_since = |started_ms| if is_old(started_ms) { by_ms } else { 0 };
+        let running: Vec<_> = self.state.unfinished_rollouts().map(|it| it.id.clone()).collect();
+        for id in running {
+            let Some(rollout) = self.state.rollouts.get_mut(&id) else { continue };
+            rollout.jumped_ms = rollout.jumped_ms.saturating_add(jump_since(rollout.started_ms));
+            rollout.waiting_since_ms.iter_mut().for_each(shift);
+            self.state.notices.waits.get_mut(&id).into_iter().for_each(shift);
+            for run in &mut rollout.hosts {
+                run.unmeasured |=
+                    jump_ms.is_none() && run.started_ms.is_some() && run.ended_ms.is_none();
+                run.started_ms.iter_mut().chain(&mut run.ended_ms).for_each(shift);
+            }
+        }
+        let active = self.state.fleet.active().map(|it| it.id.clone());
+        if let Some(fleet) = active.and_then(|id| self.state.fleet.fleet_rollouts.get_mut(&id)) {
+            fleet.jumped_ms = fleet.jumped_ms.saturating_add(jump_since(fleet.started_ms));
+            shift(&mut fleet.stage_ms);
+            for member in fleet.members.values_mut() {
+                member.started_ms.iter_mut().chain(&mut member.ended_ms).for_each(shift);
+                member.again_ms = member.again_ms.saturating_add_signed(by_ms.min(0));
+            }
+        }
+        Response::Done
+    }
+}
