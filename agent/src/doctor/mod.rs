@@ -63,6 +63,7 @@ impl DoctorReport {
             ledger_position: 0,
             floor: Token(0),
             open_lock: None,
+            lent_to: None,
             wall_ms: None,
         };
         let (host, cluster) = prober.full_probe(standing).await;

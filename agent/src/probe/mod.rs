@@ -153,6 +153,7 @@ pub fn agent_status(ledger: &Ledger, generation: Generation) -> AgentStatus {
         ledger_position: state.position,
         floor: state.floor,
         open_lock: state.open_token(),
+        lent_to: state.lock.as_ref().and_then(|lock| Some(lock.plan.turn.as_ref()?.tool.clone())),
         wall_ms: None,
     })
 }

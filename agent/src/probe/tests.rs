@@ -138,6 +138,7 @@ fn standing() -> AgentStatus {
         ledger_position: 0,
         floor: Token(0),
         open_lock: None,
+        lent_to: None,
         wall_ms: None,
     }
 }

@@ -228,6 +228,13 @@ pub fn unknown_lock_remedy(cluster: &ClusterId, host: &HostId) -> String {
     )
 }
 
+/// Describes how to end a turn that the coordinators have forgotten.
+pub fn unknown_turn_remedy(cluster: &ClusterId, host: &HostId) -> String {
+    format!(
+        "when nothing of that command runs any more, on any machine, and every node is up: `grayfin host readmit {cluster}/{host}`"
+    )
+}
+
 /// Returns the command that breaks a lock.
 pub(crate) fn break_command(state: &State, lock: &HostLock) -> String {
     let rollout = state.rollouts.get(&lock.rollout);

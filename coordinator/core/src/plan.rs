@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use grayfin_types::{
     Code, DdbVersion, HostId, NodeAlias,
     cluster::{ClusterFacts, Outage},
-    host::{BackupClass, HostFacts},
+    host::{BackupClass, HostFacts, MemoryObject},
     ids::NodeRole,
     plan::{
         AcceptedFinding, HostPlan, MaintenanceTurn, Override, Package, Plan, PlanRequest,
@@ -400,7 +400,7 @@ fn host_plan(
         stays: remaining_capacity(input, host),
         backup,
         backup_dir,
-        memory: facts.known_memory().to_vec(),
+        memory: memory_objects(input, facts),
         may_kill: gates::killable_controllers(input, host),
         mode: match facts.upgrade_mode.as_str() {
             "native" => Some(UpgradeMode::Native),
@@ -531,4 +531,12 @@ fn raft_progress_notes(facts: &ClusterFacts) -> Vec<String> {
         )
     };
     unseen.into_iter().map(words).collect()
+}
+
+/// What lives only in memory on a host. Another tool takes the nodes of all its clusters down.
+fn memory_objects(input: &GateInput<'_>, facts: &HostFacts) -> Vec<MemoryObject> {
+    match input.view.hosts.get(&facts.host).filter(|_| input.turn.is_some()) {
+        Some(seen) => seen.facts.values().flat_map(|it| it.value.known_memory()).cloned().collect(),
+        None => facts.known_memory().to_vec(),
+    }
 }

@@ -54,12 +54,11 @@ pub enum ToolExit {
 impl ToolExit {
     /// Returns whether this exit proves that the tool's work is over. What the tool began elsewhere outlives a signal
     /// or a lost connection.
-    pub fn proves_completion(self, tool: &str) -> bool {
+    pub fn proves_completion(self) -> bool {
         let by_itself = match self {
             // `timeout` and shells report a signal with these codes, and `ssh` a lost connection with 255.
-            Self::Signalled | Self::Code(124 | 129..) => false,
-            // Ansible's code for a host that has become unreachable.
-            Self::Code(4) => !tool.starts_with("ansible"),
+            // 4 is Ansible's code for an unreachable host, and any script may pass it on.
+            Self::Signalled | Self::Code(4 | 124 | 129..) => false,
             Self::Code(_) => true,
         };
         check_rule("signal-proves-nothing", by_itself)
@@ -210,7 +209,7 @@ pub(crate) fn decide_change(view: &View, rollout: &Rollout, now_ms: u64) -> Opti
 }
 
 /// Returns how long the client of a turn has been silent. A new leader counts from when it first saw the turn.
-fn silence_ms(view: &View, rollout: &Rollout, now_ms: u64) -> u64 {
+pub(crate) fn silence_ms(view: &View, rollout: &Rollout, now_ms: u64) -> u64 {
     let first_look = view.stages.get(&rollout.id).map(|seen| seen.at_ms);
     now_ms.saturating_sub(view.renewals.get(&rollout.id).copied().or(first_look).unwrap_or(now_ms))
 }

@@ -5,7 +5,7 @@ mod state_commands;
 
 use clap::{Args, Subcommand};
 use grayfin_proto::v1::{ControlAction, ControlRequest};
-use grayfin_types::{ClusterId, Code, HostId};
+use grayfin_types::{ClusterId, Code, HostId, rollout::HostLine};
 
 pub(crate) use self::state_commands::{RecoveryArgs, StateCommand, force_recover, run};
 use crate::cli::{
@@ -157,7 +157,11 @@ pub(crate) async fn readmit(
     output: Output,
 ) -> Result<Exit, Error> {
     let ClusterHost { cluster, host } = place;
-    show_host(client, host, output).await?;
+    if let Some(tool) = show_host(client, host, output).await?.lent_to {
+        output.print_warning(&format!(
+            "{host} is lent to `{tool}`. This ends its turn, and another host may go down: first check that nothing of that command runs any more, on any machine."
+        ));
+    }
     output.print_note(&format!(
         "The agent of `{host}` continues with the ledger that it has. It closes an open lock there and undoes nothing. First check that nothing is half done: every node runs the right version, no systemd unit of it is masked, and its software directory has no `.grayfin-held` (`grayfin help when-it-waits`)."
     ));
@@ -170,15 +174,14 @@ pub(crate) async fn readmit(
     confirm_and_send(client, request, confirmation, "readmit it", output).await
 }
 
-async fn show_host(client: &Client, host: &HostId, output: Output) -> Result<(), Error> {
+async fn show_host(client: &Client, host: &HostId, output: Output) -> Result<HostLine, Error> {
     let lines = show::fetch_hosts(client).await?;
-    let known: Vec<_> = lines.into_iter().filter(|line| &line.host == host).collect();
-    if known.is_empty() {
+    let Some(line) = lines.into_iter().find(|line| &line.host == host) else {
         return Err(Error::refused(Code::NoSuchObject, format!("no host `{host}` has joined"))
             .hint("`grayfin hosts` lists all hosts"));
-    }
-    output.print_note(&show::draw_hosts(&known, output.width()).render(false));
-    Ok(())
+    };
+    output.print_note(&show::draw_hosts(std::slice::from_ref(&line), output.width()).render(false));
+    Ok(line)
 }
 
 /// Sends a request once the reason and the host's name were given.

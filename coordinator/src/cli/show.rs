@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use grayfin_coordinator_core::data_loss;
+use grayfin_coordinator_core::{data_loss, operator_actions};
 use grayfin_proto::{
     clock::system_ms,
     v1::{Empty, RolloutName},
@@ -207,7 +207,21 @@ pub(crate) async fn locks(
         }
     }
     output.print_view(&locks, |width| draw_locks(&locks, width))?;
+    for line in fetch_hosts(client).await? {
+        let is_shown = locks.iter().any(|lock| line.clusters.contains(&lock.cluster));
+        let is_known = locks.iter().any(|lock| lock.host.as_ref() == Some(&line.host));
+        if let Some((what, remedy)) = forgotten_turn(&line).filter(|_| is_shown && !is_known) {
+            output.print_warning(&format!("{what}; {remedy}"));
+        }
+    }
     Ok(Exit::Done)
+}
+
+/// Describes a host's turn that only its agent knows of, as after a restore, and what ends it.
+pub(crate) fn forgotten_turn(line: &HostLine) -> Option<(String, String)> {
+    let (host, tool) = (&line.host, line.lent_to.as_ref()?);
+    let what = format!("{host} is lent to `{tool}`, in a turn that the coordinators do not know");
+    Some((what, operator_actions::unknown_turn_remedy(line.clusters.first()?, host)))
 }
 
 /// `explain`.
@@ -447,9 +461,14 @@ fn draw_disconnected(out: &mut Text, hosts: &[HostLine], width: usize) {
 fn draw_host_notes(out: &mut Text, host: &HostLine, width: usize) {
     let name = host.host.as_str();
     if let Some(token) = host.open_lock {
-        let text = format!(
-            "is locked for an upgrade, fencing token {token}; `grayfin explain` says what is done there"
-        );
+        let text = match &host.lent_to {
+            Some(tool) => {
+                format!("is lent to `{tool}`, fencing token {token}; that command may still run")
+            }
+            None => format!(
+                "is locked for an upgrade, fencing token {token}; `grayfin explain` says what is done there"
+            ),
+        };
         out.named_paragraph(Tone::Plain, name, &text, width);
     }
     if let Some(age_ms) = host.facts_age_ms.filter(|age_ms| host.connected && *age_ms > OLD_MS) {
@@ -498,6 +517,7 @@ mod tests {
             facts_age_ms: None,
             nodes: Vec::new(),
             open_lock: None,
+            lent_to: None,
             problems: Vec::new(),
         }
     }

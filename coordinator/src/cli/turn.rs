@@ -19,6 +19,7 @@ use grayfin_proto::{
 };
 use grayfin_types::{
     Code, HostId, RolloutId,
+    host::MemoryObject,
     host_sequence::SequenceState,
     plan::{MaintenanceTurn, PlanRequest, PlanResponse},
     reason::Reason,
@@ -43,6 +44,9 @@ const ASK_AGAIN: Duration = Duration::from_millis(250);
 /// Between two checks that the host is still lent, while the command runs.
 const WATCH_INTERVAL: Duration = Duration::from_secs(2);
 
+/// A client that runs renews its turn within this time.
+const RENEWS_WITHIN: Duration = Duration::from_secs(5);
+
 /// The maximum backoff between requests for a turn: each one triggers a full inspection of the cluster.
 const REQUEST_AGAIN_MAX: Duration = Duration::from_secs(30);
 
@@ -65,6 +69,9 @@ pub(crate) struct TurnArgs {
     /// End a turn when nothing of its command runs any more; the host stays locked until the cluster is healthy
     #[arg(long, conflicts_with_all = ["command", "wait", "overrides"])]
     end: bool,
+    /// With `--end`: also while its `grayfin turn` still runs
+    #[arg(long, requires = "end", conflicts_with = "command")]
+    force: bool,
     /// The command; it runs on THIS machine, as you: reach the host with `ssh`
     #[arg(last = true, required_unless_present = "end")]
     command: Vec<OsString>,
@@ -83,7 +90,7 @@ struct TurnContext<'a> {
 /// Takes the turn, runs the command, and releases the turn if the command has provably finished.
 pub(crate) async fn run(client: &Client, args: &TurnArgs, output: Output) -> Result<Exit, Error> {
     let Some((program, arguments)) = args.command.split_first() else {
-        return end_turn(client, &args.host, output).await;
+        return end_turn(client, &args.host, args.force, output).await;
     };
     let tool = Path::new(program).file_name().unwrap_or(program).to_string_lossy().into_owned();
     let turn =
@@ -191,6 +198,7 @@ impl TurnContext<'_> {
                     let answer: PlanResponse =
                         super::names::read_document("PlanAnswer", started.answer.as_ref())?;
                     if let Ok(id) = started.rollout.parse() {
+                        print_memory(&answer, &self.turn.host, self.output);
                         return self.check_support(id, &answer).await.map(Some);
                     }
                     request_id = new_request_id();
@@ -314,10 +322,10 @@ impl TurnContext<'_> {
         })?;
         // A caller that checks only the exit code must not mistake these cases for success.
         let failed = Exit::OfCommand(code.max(1));
-        if !exit.proves_completion(&self.turn.tool) && !lost.get() {
+        if !exit.proves_completion() && !lost.get() {
             return Err(Error { exit: failed, ..self.in_doubt_error(exit) });
         }
-        if exit.proves_completion(&self.turn.tool) {
+        if exit.proves_completion() {
             tokio::select! {
                 () = self.finish_turn(id, &lost) => {}
                 _ = signals.next() => self.output.print_note(&end_turn_hint(&self.turn.host)),
@@ -454,8 +462,47 @@ fn ending_message(host: &HostId, id: &RolloutId) -> String {
     format!("The turn of {host} ends when the cluster is healthy: `grayfin rollout watch {id}`.")
 }
 
+/// Whether a turn's client renews it from now on. One that has just exited has a recent renewal too.
+async fn is_renewed(
+    client: &Client,
+    id: &RolloutId,
+    mut silent_ms: Option<u64>,
+) -> Result<bool, Error> {
+    let (began, mut waited) = (Instant::now(), Duration::ZERO);
+    while let Some(silent) = silent_ms.map(Duration::from_millis).filter(|it| *it < RENEWS_WITHIN) {
+        if silent < waited {
+            return Ok(true);
+        }
+        sleep(ASK_AGAIN).await;
+        // Before the request, so that a slow response is not taken for a renewal.
+        waited = began.elapsed();
+        // Its own status would count as a renewal of an older client.
+        let all = show::fetch_rollouts(client).await?;
+        silent_ms = all.iter().find(|it| it.id == *id).and_then(|it| it.silent_ms);
+    }
+    Ok(false)
+}
+
+/// Warns of what a restart of the host's nodes loses. Grayfin cannot know whether the command restarts them.
+fn print_memory(answer: &PlanResponse, host: &HostId, output: Output) {
+    let planned = answer.plan.as_ref().and_then(|plan| plan.host(host));
+    let lost = planned.iter().flat_map(|it| &it.memory).filter(|it| !it.provided_for);
+    let names: Vec<String> = lost.map(MemoryObject::loss_name).collect();
+    if !names.is_empty() {
+        let names = names.join(", ");
+        output.print_warning(&format!(
+            "a restart of the nodes on {host} loses what is only in memory: {names}"
+        ));
+    }
+}
+
 /// `--end`.
-async fn end_turn(client: &Client, host: &HostId, output: Output) -> Result<Exit, Error> {
+async fn end_turn(
+    client: &Client,
+    host: &HostId,
+    force: bool,
+    output: Output,
+) -> Result<Exit, Error> {
     let is_open = |status: &RolloutStatus| {
         status.turn.as_ref().is_some_and(|turn| turn.host == *host)
             && (!status.state.is_final() || is_lent(status))
@@ -464,10 +511,22 @@ async fn end_turn(client: &Client, host: &HostId, output: Output) -> Result<Exit
     open.retain(is_open);
     // A turn that is lent under a broken lock takes precedence over one queued behind it.
     let first = open.into_iter().max_by_key(|it| (is_lent(it), it.started_ms));
-    let Some(RolloutStatus { id, state, .. }) = first else {
+    let Some(RolloutStatus { id, state, by, silent_ms, .. }) = first else {
+        let hosts = show::fetch_hosts(client).await?;
+        let line = hosts.iter().find(|line| line.host == *host);
+        if let Some((what, remedy)) = line.and_then(show::forgotten_turn) {
+            return Err(Error::refused(Code::LockOpen, what).hint(remedy));
+        }
         return Err(Error::refused(Code::NoSuchObject, format!("nobody has the turn of `{host}`"))
             .hint("`grayfin lock show` says which hosts are locked"));
     };
+    if !force && is_renewed(client, &id, silent_ms).await? {
+        let message =
+            format!("the turn of {host} was not ended: the `grayfin turn` of {by} still runs");
+        return Err(Error::refused(Code::TurnTaken, message).hint(format!(
+            "ask {by}. To end it all the same, although another host may then go down: `grayfin turn {host} --end --force`"
+        )));
+    }
     release_turn(client, &id).await?;
     // A paused turn would keep the cluster busy after its end.
     if state == RolloutState::Paused && show::fetch_rollout(client, Some(&id)).await?.state == state

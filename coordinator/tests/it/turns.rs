@@ -158,7 +158,7 @@ fn only_a_command_that_exits_by_itself_gives_its_turn_back() {
         taken.exits_with(7).await;
         assert!(taken.said().contains("`sh` will run on THIS machine"), "{}", taken.said());
         until_state(lab, RolloutState::Succeeded).await;
-        for (script, code) in [("exit 255", 255), ("kill -KILL $$", 137)] {
+        for (script, code) in [("exit 255", 255), ("exit 4", 4), ("kill -KILL $$", 137)] {
             let mut taken = Taken::new(lab, DETACHED, script);
             taken.exits_with(code).await;
             stays_taken(lab, &taken).await;
@@ -228,7 +228,10 @@ fn a_command_that_loses_its_turn_is_told_at_once_and_does_not_succeed() {
     in_lab(async |lab| {
         let mut taken = Taken::new(lab, DETACHED, "sh job");
         taken.until_file("began").await;
-        grayfin(lab, &["turn", "db1", "--end"]).await.expect(0);
+        let refused = grayfin(lab, &["turn", "db1", "--end"]).await.expect(1).err;
+        assert!(refused.contains("still runs") && refused.contains("--end --force`"), "{refused}");
+        assert!(is_lent(&newest(lab).await.unwrap()));
+        grayfin(lab, &["turn", "db1", "--end", "--force"]).await.expect(0);
         taken.until_said("GF0422").await;
         taken.finish();
         taken.exits_with(1).await;

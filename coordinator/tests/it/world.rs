@@ -124,6 +124,7 @@ impl World {
                 ledger_position: machine.position,
                 floor: machine.floor,
                 open_lock: machine.open_lock,
+                lent_to: None,
                 wall_ms: None,
             },
             installed: Observed::Known(machine.version.clone()),

@@ -40,6 +40,7 @@ pub fn host(cluster: &ClusterId, host: &HostId) -> HostFacts {
             ledger_position: 1,
             floor: Token(0),
             open_lock: None,
+            lent_to: None,
             wall_ms: None,
         },
         server_dir: "/ddb/server".to_owned(),

@@ -299,6 +299,9 @@ pub struct AgentStatus {
     /// The fencing token of the lock that is open here.
     #[serde(rename = "open_hold")]
     pub open_lock: Option<Token>,
+    /// The tool that this lock is for, if it is a turn.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lent_to: Option<String>,
     /// Its wall clock when it sent this, milliseconds since 1970. Older host agents send none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub wall_ms: Option<u64>,

@@ -254,6 +254,9 @@ pub struct RolloutStatus {
     /// Set if this is a maintenance turn, not an upgrade.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub turn: Option<MaintenanceTurn>,
+    /// For how long the client of an unfinished turn has not renewed it. Older coordinators do not say.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub silent_ms: Option<u64>,
     /// The human-readable status; `None` from coordinators that do not produce one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub situation: Option<StatusView>,
@@ -290,6 +293,9 @@ pub struct HostLine {
     /// The fencing token of a lock that is open there.
     #[serde(rename = "open_hold")]
     pub open_lock: Option<Token>,
+    /// The tool that this lock is for, if it is a turn.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lent_to: Option<String>,
     /// What is wrong.
     pub problems: Vec<crate::host::Problem>,
 }

@@ -157,6 +157,14 @@ fn open_lock_reasons(
             format!("its host agent has just closed the lock with fencing token {token}");
         return why(evidence, operator_actions::reprobe_remedy(Some(host)));
     }
+    if let Some(tool) =
+        input.view.facts(host, cluster).and_then(|it| it.value.standing.lent_to.as_ref())
+    {
+        let evidence = format!(
+            "it is lent to `{tool}` under fencing token {token}, which the coordinators do not know"
+        );
+        return why(evidence, operator_actions::unknown_turn_remedy(cluster, host));
+    }
     let remedy = operator_actions::unknown_lock_remedy(cluster, host);
     why(format!("{works}, which the coordinators do not know"), remedy)
 }

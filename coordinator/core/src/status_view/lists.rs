@@ -51,7 +51,14 @@ pub fn describe(
 ) -> RolloutStatus {
     let mut status = rollout_status(state, of, live);
     status.situation = Some(status_view::build(state, of, &status, live, wall_ms));
+    status.silent_ms = turn_silence_ms(of, live);
     status
+}
+
+fn turn_silence_ms(rollout: &Rollout, live: Option<(&View, u64)>) -> Option<u64> {
+    let (view, now_ms) =
+        live.filter(|_| rollout.plan.turn.is_some() && !rollout.state.is_final())?;
+    Some(crate::turns::silence_ms(view, rollout, now_ms))
 }
 
 /// All rollouts, newest first, each with its status view. The views of finished rollouts omit their hosts, because
@@ -69,7 +76,7 @@ pub fn describe_list(
             now.hosts.clear();
             now.comparison = None;
         }
-        status.situation = Some(now);
+        (status.situation, status.silent_ms) = (Some(now), turn_silence_ms(of, live));
     }
     all
 }
@@ -147,6 +154,7 @@ fn build_status(
         started_ms: rollout.started_ms.saturating_add_signed(rollout.jumped_ms),
         ended_ms: rollout.ended_ms,
         stale: view.is_none(),
+        silent_ms: None,
         situation: None,
     }
 }
@@ -229,6 +237,7 @@ pub fn enrolled_hosts(state: &State, view: &View, now_ms: u64) -> Vec<HostLine> 
                     .clusters
                     .iter()
                     .find_map(|cluster| view.open_lock(&enrolment.host, cluster)),
+                lent_to: facts.iter().find_map(|it| it.value.standing.lent_to.clone()),
                 problems,
             }
         })

@@ -198,6 +198,7 @@ fn hosts_fit_in_chinese() {
             facts_age_ms: connected.then_some(1_200),
             nodes: vec![node("ctl", "controller"), node("dn", "data node")],
             open_lock: connected.then_some(Token(7)),
+            lent_to: None,
             problems: if connected { Vec::new() } else { vec![problem] },
         }
     };

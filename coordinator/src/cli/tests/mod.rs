@@ -88,6 +88,7 @@ pub(crate) fn status() -> RolloutStatus {
     let mut done = host_status("db2", HostPhase::Done, Some(START_MS + 70_000));
     done.ended_ms = Some(START_MS + 320_000);
     RolloutStatus {
+        silent_ms: None,
         from: vec!["2.00.8.10".parse().unwrap()],
         id: RolloutId::new("4f1c").unwrap(),
         cluster: "trade".parse().unwrap(),

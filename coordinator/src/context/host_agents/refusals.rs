@@ -194,6 +194,7 @@ pub(super) fn unknown_host_line(host: HostId, problem: Problem) -> HostLine {
         facts_age_ms: None,
         nodes: Vec::new(),
         open_lock: None,
+        lent_to: None,
         problems: vec![problem],
     }
 }

@@ -399,6 +399,7 @@ pub(crate) fn standing(
         ledger_position: position,
         floor,
         open_lock: open,
+        lent_to: None,
         wall_ms: None,
     }
 }

@@ -116,17 +116,8 @@ fn a_plan_keeps_a_boot_id_only_if_it_names_the_locked_host_alone() {
 
 #[test]
 fn exit_codes_that_stand_for_a_signal_or_a_lost_connection_prove_nothing() {
-    for (tool, code, proof) in [
-        ("sh", 0, true),
-        ("sh", 4, true),
-        ("sh", 128, true),
-        ("ansible-playbook", 2, true),
-        ("ansible-playbook", 4, false),
-        ("timeout", 124, false),
-        ("sh", 143, false),
-        ("ssh", 255, false),
-    ] {
-        assert_eq!(ToolExit::Code(code).proves_completion(tool), proof, "{tool} {code}");
+    for (codes, proof) in [([0, 1, 2, 128], true), ([4, 124, 143, 255], false)] {
+        assert_eq!(codes.map(|code| ToolExit::Code(code).proves_completion()), [proof; 4]);
     }
 }
 

@@ -213,3 +213,41 @@ async fn a_restore_that_a_revoked_operator_signed_is_refused_until_another_one_s
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn a_turn_names_what_is_in_memory_and_its_host_is_still_lent_after_a_restore() {
+    suite::in_lab(&options(), async |lab| {
+        let (host, node) = (&lab.host(2)?.name, lab.alias(2, standin::config::Role::DataNode)?);
+        lab.ddb(&node)?.run("share table(1..3 as x) as orders").await?;
+        lab.wait_preflight_refusal(TO, &[], &["orders"]).await?;
+        back_up(lab).await?;
+        // An exit code of a lost connection keeps the turn.
+        let taken = lab.cli(&["turn", host, "--quiet", "--", "sh", "-c", "exit 255"]).await?.err;
+        ensure!(taken.contains(&format!("{node}/shared_table/orders")), "{taken}");
+        restore(lab).await?;
+        lab.wait_hosts_connected().await?;
+        let place = format!("{}/{host}", lab.cluster().name);
+        let commands: [&[&str]; 5] = [
+            &["hosts"],
+            &["lock", "show"],
+            &["turn", host, "--end"],
+            &["preflight", "--to", TO],
+            &["host", "readmit", &place],
+        ];
+        for command in commands {
+            let shown = wait::until("the loan to be shown", NOTICE_LIMIT, || async {
+                let said =
+                    suite::combined_output(&lab.cli(command).await.map_err(|e| e.to_string())?);
+                let words = said.split_whitespace().collect::<Vec<_>>().join(" ");
+                if words.contains("lent to `sh`") { Ok(said) } else { Err(said) }
+            });
+            suite::print_line(&shown.await?);
+        }
+        lab.readmit(2).await?;
+        let done = lab.cli(&["turn", &lab.host(3)?.name, "--", "true"]).await?;
+        ensure!(done.code == Some(0), "{}", suite::combined_output(&done));
+        Ok(())
+    })
+    .await;
+}

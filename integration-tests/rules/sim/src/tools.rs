@@ -270,7 +270,7 @@ impl World {
             _ => return,
         };
         self.log_trace(|w| format!("the command for {} ends: {exit:?}", w.agents[tool.host].id));
-        if exit.proves_completion(NAME) {
+        if exit.proves_completion() {
             tool.client = Client::Releases;
         } else {
             self.tally.record("turn stayed taken after a signal or a lost connection");

@@ -339,6 +339,7 @@ impl World {
             ledger_position: agent.state.position,
             floor: agent.state.floor,
             open_lock: agent.state.open_token(),
+            lent_to: None,
             wall_ms: None,
         };
         let mut facts = host_facts(&self.cluster, h, standing, look);
