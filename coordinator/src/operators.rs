@@ -173,6 +173,7 @@ impl OperatorService {
             | ControlAction::Skip { .. }
             | ControlAction::RollbackHost
             | ControlAction::GiveBack
+            | ControlAction::AwaitReboot { .. }
             | ControlAction::Vouch { .. }
             | ControlAction::AcknowledgeLoss
             | ControlAction::BreakLock { .. } => {
@@ -353,6 +354,9 @@ fn vouch_request(request: &ControlRequest, by: &str) -> Result<vouching::Request
     })
 }
 
+/// The kernel's boot IDs have 36 bytes.
+const BOOT_ID_MAX: usize = 128;
+
 fn parse_simple_action(request: &ControlRequest) -> Result<ControlAction, Status> {
     let host = || HostId::new(request.host.clone()).map_err(|e| bad_request(&e.to_string()));
     Ok(match request.action() {
@@ -370,6 +374,12 @@ fn parse_simple_action(request: &ControlRequest) -> Result<ControlAction, Status
         v1::ControlAction::Skip => ControlAction::Skip { host: Some(host()?) },
         v1::ControlAction::RollbackHost => ControlAction::RollbackHost,
         v1::ControlAction::GiveBack => ControlAction::GiveBack,
+        v1::ControlAction::AwaitReboot if !(1..=BOOT_ID_MAX).contains(&request.boot_id.len()) => {
+            return Err(bad_request("waiting for a reboot needs the host's boot ID"));
+        }
+        v1::ControlAction::AwaitReboot => {
+            ControlAction::AwaitReboot { boot_id: request.boot_id.clone() }
+        }
         v1::ControlAction::AcknowledgeLoss => ControlAction::AcknowledgeLoss,
         v1::ControlAction::BreakHold if request.token == 0 || request.reason.trim().is_empty() => {
             return Err(bad_request("breaking a lock needs its fencing token and a reason"));

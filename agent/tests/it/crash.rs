@@ -299,7 +299,8 @@ async fn play(coordinator: &Coordinator, scenario: Scenario, exact: bool) -> &'s
     coordinator.answer(stop).await;
     let run = if scenario.is_turn {
         let (host, tool) = (double::HOST.parse().unwrap(), "reboot".to_owned());
-        let turn = Some(MaintenanceTurn { host, tool, boot_id: None, renews: true });
+        let turn =
+            Some(MaintenanceTurn { host, tool, boot_id: None, renews: true, reboots: false });
         coordinator.order(
             OrderKind::Lend,
             5,

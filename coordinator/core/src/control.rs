@@ -36,7 +36,9 @@ impl Applier<'_> {
             return self.acknowledge_loss(control);
         }
         let is_turn = entry.plan.turn.is_some();
-        if entry.state.is_final() && control.action != ControlAction::GiveBack {
+        let ends_turn =
+            matches!(control.action, ControlAction::GiveBack | ControlAction::AwaitReboot { .. });
+        if entry.state.is_final() && !ends_turn {
             let ended = entry.state;
             let again = format!(
                 "`grayfin rollout start {} --to {}` begins another one and skips the hosts that are done",
@@ -65,6 +67,7 @@ impl Applier<'_> {
             ControlAction::Abort => self.abort(id),
             ControlAction::Retry => self.retry(id),
             ControlAction::GiveBack => self.give_back(id),
+            ControlAction::AwaitReboot { boot_id } => self.await_reboot(id, boot_id),
             ControlAction::Skip { .. } | ControlAction::RollbackHost if is_turn => wrong_state(
                 format!("a turn upgrades nothing: `grayfin explain {id}` names the commands"),
             ),

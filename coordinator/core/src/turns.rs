@@ -7,7 +7,7 @@
 //!
 //! - A host is lent only while the client renews its request. Without renewals the request is withdrawn.
 //! - A lent host is given back only on proof that the tool has exited, or on an operator's command; never on a timeout
-//!   (S3).
+//!   (S3). With `--reboots` the host must also have another boot ID than just before the tool began.
 //! - A host agent does not know where the tool runs, and resumes automatically after each reboot. So the coordinators
 //!   keep the host lent, whatever the agent reports. That works with host agents of any version.
 //! - Afterwards the nodes come up and the cluster soaks, even in an abort. No timeout halts that: it only observes.
@@ -80,6 +80,9 @@ impl Applier<'_> {
             TurnChange::Withdraw if unfinished && is_requested(run) => {
                 ("abort", "nobody waits for the turn")
             }
+            TurnChange::Rebooted if run.is_lent() && run.lent_for_boot.is_some() => {
+                ("give back", "the command has exited, and the host has rebooted")
+            }
             TurnChange::Rebooted if run.is_lent() => {
                 ("give back", "the command ran on the host, and that has rebooted")
             }
@@ -113,6 +116,14 @@ impl Applier<'_> {
         } else {
             self.order_join(id);
         }
+        Response::Done
+    }
+
+    /// Records that the tool has exited, and keeps the host lent until it has left the boot `boot_id`.
+    pub(crate) fn await_reboot(&mut self, id: &RolloutId, boot_id: &str) -> Response {
+        let awaits = |run: &&mut HostRun| run.is_lent() && !mutant_active("turn-awaits-reboot");
+        let Some(run) = self.turn_run_mut(id).filter(awaits) else { return self.give_back(id) };
+        run.lent_for_boot = Some(boot_id.to_owned());
         Response::Done
     }
 
@@ -193,7 +204,8 @@ const fn is_requested(run: &HostRun) -> bool {
 /// Returns the command that the coordinators issue about a turn before anything else.
 pub(crate) fn decide_change(view: &View, rollout: &Rollout, now_ms: u64) -> Option<Cmd> {
     let (turn, run) = (rollout.plan.turn.as_ref()?, rollout.hosts.first()?);
-    let boots = turn.boot_id.as_deref().zip(view.boot_id(&turn.host));
+    let boots =
+        run.lent_for_boot.as_deref().or(turn.boot_id.as_deref()).zip(view.boot_id(&turn.host));
     let ends = rollout.state == RolloutState::Aborting || rollout.state.is_final();
     let is_silent = silence_ms(view, rollout, now_ms) > RENEWAL_TIMEOUT_MS;
     let change = if run.handover().is_none() {
@@ -252,6 +264,14 @@ pub(crate) fn taken_reasons(view: &View, rollout: &Rollout, now_ms: u64) -> Vec<
         let now = headline(rollout.state, run.phase(), run.sequence());
         let evidence = format!("the turn of {by} for `{tool}` is not over: {now}");
         let remedy = format!("`grayfin explain {id}` says what it waits for");
+        return vec![why(Code::TurnTaken, evidence, remedy)];
+    }
+    if run.lent_for_boot.is_some() {
+        let evidence =
+            format!("`{tool}` has exited, and the turn of {by} lasts until the host has rebooted");
+        let remedy = format!(
+            "it ends when the host agent is back after the reboot; if no reboot comes: `{end}`"
+        );
         return vec![why(Code::TurnTaken, evidence, remedy)];
     }
     let remedy = format!("when nothing of that command runs any more, on any machine: `{end}`");

@@ -304,7 +304,9 @@ fn describe_outcome(request: &ControlRequest) -> String {
         ControlAction::RollbackHost => format!(
             "The host rolls back to the old version. Rollout {id} stays halted: then retry or abort it."
         ),
-        ControlAction::GiveBack => "The turn ends when the nodes are up.".to_owned(),
+        ControlAction::GiveBack | ControlAction::AwaitReboot => {
+            "The turn ends when the nodes are up.".to_owned()
+        }
         ControlAction::BreakHold => format!(
             "The lock on {host} is broken, and rollout {id} has ended. Nothing was changed on {host}."
         ),
@@ -326,7 +328,7 @@ const fn action_names(action: ControlAction) -> (&'static str, &'static str) {
         ControlAction::AcknowledgeLoss => "acknowledge-loss",
         ControlAction::Skip => "skip",
         ControlAction::RollbackHost => "rollback-host",
-        ControlAction::GiveBack => "turn --end",
+        ControlAction::GiveBack | ControlAction::AwaitReboot => "turn --end",
         ControlAction::BreakHold => return ("lock break", "hold break"),
         ControlAction::AttestPoweredOff => return ("host declare-dead", "hold attest"),
         ControlAction::Readmit => "host readmit",

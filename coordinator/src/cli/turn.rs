@@ -66,8 +66,11 @@ pub(crate) struct TurnArgs {
     /// Ignore a check, with a reason for the event log; may be repeated
     #[arg(long = "override", value_name = "CHECK=REASON")]
     overrides: Vec<Override>,
+    /// The command reboots the host, perhaps after its own exit: keep the turn until the host has rebooted
+    #[arg(long)]
+    reboots: bool,
     /// End a turn when nothing of its command runs any more; the host stays locked until the cluster is healthy
-    #[arg(long, conflicts_with_all = ["command", "wait", "overrides"])]
+    #[arg(long, conflicts_with_all = ["command", "wait", "overrides", "reboots"])]
     end: bool,
     /// With `--end`: also while its `grayfin turn` still runs
     #[arg(long, requires = "end", conflicts_with = "command")]
@@ -85,6 +88,8 @@ struct TurnContext<'a> {
     until: Instant,
     /// The code of the last wait reason printed.
     said: Option<Code>,
+    /// With `--reboots`, the host's boot ID just before the command began.
+    boot_id: Option<String>,
 }
 
 /// Takes the turn, runs the command, and releases the turn if the command has provably finished.
@@ -93,8 +98,13 @@ pub(crate) async fn run(client: &Client, args: &TurnArgs, output: Output) -> Res
         return end_turn(client, &args.host, args.force, output).await;
     };
     let tool = Path::new(program).file_name().unwrap_or(program).to_string_lossy().into_owned();
-    let turn =
-        MaintenanceTurn { host: args.host.clone(), tool, boot_id: boot_id().ok(), renews: true };
+    let turn = MaintenanceTurn {
+        host: args.host.clone(),
+        tool,
+        boot_id: boot_id().ok(),
+        renews: true,
+        reboots: args.reboots,
+    };
     let hosts = show::fetch_hosts(client).await?;
     // Any of its clusters: the coordinators lock and check all that the host serves.
     let line = hosts.iter().find(|line| line.host == turn.host);
@@ -113,7 +123,7 @@ pub(crate) async fn run(client: &Client, args: &TurnArgs, output: Output) -> Res
     };
     let mut signals = Signals::new().map_err(|e| Error::from_chain(Exit::Internal, &e))?;
     let until = Instant::now() + Duration::from_millis(args.wait.ms);
-    let mut taking = TurnContext { client, output, turn: &turn, until, said: None };
+    let mut taking = TurnContext { client, output, turn: &turn, until, said: None, boot_id: None };
     let Some(id) = taking.request_turn(&request, &mut signals).await? else {
         return Ok(Exit::Interrupted);
     };
@@ -235,13 +245,14 @@ impl TurnContext<'_> {
         Ok(error)
     }
 
-    /// Older coordinators drop `renews` from the plan. They would end the turn at a reboot, under the running command.
+    /// Older coordinators drop `renews` and `reboots` from the plan. They would end the turn too early.
     async fn check_support(
         &self,
         id: RolloutId,
         answer: &PlanResponse,
     ) -> Result<RolloutId, Error> {
-        if answer.plan.as_ref().and_then(|plan| plan.turn.as_ref()).is_some_and(|it| it.renews) {
+        let planned = answer.plan.as_ref().and_then(|plan| plan.turn.as_ref());
+        if planned.is_some_and(|it| it.renews && it.reboots == self.turn.reboots) {
             return Ok(id);
         }
         let message = "the command was not run: the coordinators are too old to keep its turn";
@@ -275,7 +286,7 @@ impl TurnContext<'_> {
     }
 
     /// Returns what the command still waits for; `None` once it may run.
-    async fn poll_blockers(&self, id: &RolloutId) -> Result<Option<Vec<Reason>>, Error> {
+    async fn poll_blockers(&mut self, id: &RolloutId) -> Result<Option<Vec<Reason>>, Error> {
         let status = self.renew(id).await?;
         if status.stale {
             return Ok(Some(status.waiting));
@@ -290,6 +301,14 @@ impl TurnContext<'_> {
         }
         if !is_lent(&status) {
             return Ok(Some(status.waiting));
+        }
+        if self.turn.reboots {
+            // Not earlier: a reboot while the turn was awaited proves nothing.
+            let mut hosts = show::fetch_hosts(self.client).await?.into_iter();
+            self.boot_id = hosts.find(|it| it.host == self.turn.host).and_then(|it| it.boot_id);
+            if self.boot_id.is_none() {
+                return Ok(Some(status.waiting));
+            }
         }
         let now = show::fetch_explanation(self.client, Some(id)).await?;
         let against = gates::failures(&now.gates);
@@ -373,15 +392,38 @@ impl TurnContext<'_> {
             checked => checked,
         };
         let released = match checked {
-            Ok(()) => retry_until(until, async || release_turn(self.client, id).await).await,
+            Ok(()) => retry_until(until, async || self.report_exit(id, lost.get()).await).await,
             Err(error) => Err(error),
         };
         match released {
+            Ok(()) if self.boot_id.is_some() && !lost.get() => {
+                let host = &self.turn.host;
+                self.output.print_note(&format!(
+                    "The turn of {host} ends when it has rebooted and the cluster is healthy: `grayfin rollout watch {id}`. If no reboot comes: `grayfin turn {host} --end`."
+                ));
+            }
             Ok(()) => self.output.print_note(&ending_message(&self.turn.host, id)),
             Err(error) => {
                 output::print_error(&error.hint(end_turn_hint(&self.turn.host)), self.output.json);
             }
         }
+    }
+
+    /// Gives the host back; with `--reboots`, once it has rebooted.
+    async fn report_exit(&self, id: &RolloutId, is_lost: bool) -> Result<(), Error> {
+        let Some(boot_id) = self.boot_id.clone() else {
+            return release_turn(self.client, id).await;
+        };
+        if is_lost {
+            return Ok(());
+        }
+        let action = ControlAction::AwaitReboot.into();
+        send_request(
+            self.client,
+            id,
+            ControlRequest { action, boot_id, ..ControlRequest::default() },
+        )
+        .await
     }
 
     fn in_doubt_error(&self, exit: ToolExit) -> Error {
@@ -452,8 +494,17 @@ async fn release_turn(client: &Client, id: &RolloutId) -> Result<(), Error> {
 }
 
 async fn send_action(client: &Client, id: &RolloutId, action: ControlAction) -> Result<(), Error> {
-    let (request_id, rollout, action) = (new_request_id(), id.to_string(), action.into());
-    let request = ControlRequest { request_id, rollout, action, ..ControlRequest::default() };
+    send_request(client, id, ControlRequest { action: action.into(), ..ControlRequest::default() })
+        .await
+}
+
+async fn send_request(
+    client: &Client,
+    id: &RolloutId,
+    request: ControlRequest,
+) -> Result<(), Error> {
+    let request =
+        ControlRequest { request_id: new_request_id(), rollout: id.to_string(), ..request };
     let call = async |channel| operator_client(channel).control(request.clone()).await;
     ensure_accepted(client.call(CONTROL_MAX, call).await?, format!("the turn {id} was not ended"))
 }

@@ -264,7 +264,13 @@ fn a_client_outwaits_coordinators_that_are_away_before_and_after_its_command() {
 
 /// Asks for the turn of `db1` as a client that does not renew yet.
 async fn request(lab: &Lab, renews: bool) -> RolloutName {
-    let turn = MaintenanceTurn { host: host("db1"), tool: "sh".to_owned(), boot_id: None, renews };
+    let turn = MaintenanceTurn {
+        host: host("db1"),
+        tool: "sh".to_owned(),
+        boot_id: None,
+        renews,
+        reboots: false,
+    };
     let cluster = lab.world.cluster.clone();
     let request =
         documents::to_document(&PlanRequest { turn: Some(turn), ..PlanRequest::new(cluster, "") });

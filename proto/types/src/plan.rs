@@ -292,6 +292,9 @@ pub struct MaintenanceTurn {
     /// The client calls `RenewTurn` for as long as it waits or runs the tool. An older one only polls the status.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub renews: bool,
+    /// The tool reboots the host, perhaps after its own exit: the turn lasts until then.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub reboots: bool,
 }
 
 impl std::fmt::Display for MaintenanceTurn {

@@ -370,6 +370,8 @@ pub enum ControlAction {
     AcknowledgeLoss,
     /// The tool that had the host's turn has exited.
     GiveBack,
+    /// The tool of a turn has exited, and the host is given back when it has left this boot.
+    AwaitReboot { boot_id: String },
     /// Break the lock; fails if the token has changed.
     #[serde(rename = "break_hold")]
     BreakLock {
@@ -409,6 +411,7 @@ impl ControlAction {
             Self::Vouch { .. } => "override",
             Self::AcknowledgeLoss => "acknowledge-loss",
             Self::GiveBack => "give back",
+            Self::AwaitReboot { .. } => "await reboot",
             Self::BreakLock { .. } => "break",
             Self::AttestPoweredOff { .. } => "attest-powered-off",
             Self::Readmit { .. } => "readmit",

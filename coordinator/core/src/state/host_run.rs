@@ -118,6 +118,9 @@ pub struct HostRun {
     /// Only in the turn of another tool, once that is tracked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     loan: Option<TurnHandover>,
+    /// The tool of its turn has exited, and the host is lent for as long as it has this boot ID.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lent_for_boot: Option<String>,
     /// The last decision on a permit request.
     pub last_go: Option<PermitRecord>,
     /// When its lock took effect, milliseconds since 1970.
@@ -181,6 +184,7 @@ impl HostRun {
             close_as: None,
             retry_when_up: false,
             loan: None,
+            lent_for_boot: None,
             last_go: None,
             started_ms: None,
             ended_ms: None,
@@ -315,7 +319,7 @@ impl HostRun {
     pub fn on_given_back(&mut self, locked: bool) -> bool {
         let up =
             self.loan == Some(TurnHandover::Rebooted) || self.sequence == Some(SequenceState::Up);
-        self.loan = self.loan.and(Some(TurnHandover::Returned));
+        (self.loan, self.lent_for_boot) = (self.loan.and(Some(TurnHandover::Returned)), None);
         if locked {
             self.on_ordered(Step::Join);
         }

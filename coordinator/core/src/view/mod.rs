@@ -424,7 +424,7 @@ impl View {
     }
 
     /// Returns the boot ID that a host's agent reports now.
-    pub(crate) fn boot_id(&self, host: &HostId) -> Option<&str> {
+    pub fn boot_id(&self, host: &HostId) -> Option<&str> {
         let facts = self.hosts.get(host)?.facts.values();
         facts.map(|seen| seen.value.boot_id.as_str()).find(|id| !id.is_empty())
     }

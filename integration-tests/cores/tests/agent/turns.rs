@@ -8,7 +8,7 @@ use crate::common::{CLUSTER, Driver, HOST, authority, fails, kind, plan, refuses
 fn ordered() -> Driver {
     let (mut driver, mut plan) = (Driver::default(), plan());
     let (host, tool) = (HOST.parse().unwrap(), "reboot".to_owned());
-    plan.turn = Some(MaintenanceTurn { host, tool, boot_id: None, renews: true });
+    plan.turn = Some(MaintenanceTurn { host, tool, boot_id: None, renews: true, reboots: false });
     assert!(driver.order(5, Task::Run { plan }));
     driver
 }

@@ -94,9 +94,7 @@ fn a_host_that_was_timed_by_two_coordinators_is_left_out_of_the_forecast() {
         }
         world.until("the next host", |it| it.held().is_some_and(|held| held != host(2)));
         assert_eq!(world.rollout_state(), Some(RolloutState::Running));
-        let live = Some((&world.view, world.now_ms));
-        let status = lists::describe(&world.state, &world.state.rollouts[&world.id], live, NOW_MS);
-        status.situation.unwrap().left.unwrap().basis
+        world.screen().left.unwrap().basis
     };
     assert!(basis(false).contains("1 host of this rollout"));
     assert!(basis(true).contains("size of the backups"));

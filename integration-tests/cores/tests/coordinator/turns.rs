@@ -28,7 +28,13 @@ use crate::{
 
 fn wish(boot_id: Option<&str>) -> PlanRequest {
     let boot_id = boot_id.map(str::to_owned);
-    let turn = MaintenanceTurn { host: host(1), tool: "ssh".to_owned(), boot_id, renews: true };
+    let turn = MaintenanceTurn {
+        host: host(1),
+        tool: "ssh".to_owned(),
+        boot_id,
+        renews: true,
+        reboots: false,
+    };
     PlanRequest { turn: Some(turn), ..request(CanarySpec::Off) }
 }
 
@@ -134,6 +140,29 @@ fn a_lent_turn_whose_client_is_silent_stays_and_asks_for_a_person() {
     assert_eq!(codes(&world), [Code::TurnInDoubt, Code::TurnTaken]);
     assert_eq!(next_hears(&world)[0].code, Code::TurnInDoubt);
     assert_eq!(world.rollout_state(), Some(RolloutState::Running));
+}
+
+#[test]
+fn a_turn_that_awaits_a_reboot_ends_with_another_boot_id_or_by_hand() {
+    for by_hand in [false, true] {
+        let mut world = lent();
+        let present = world.view.boot_id(&host(1)).unwrap().to_owned();
+        let is_lent = |world: &World| world.state.rollouts[&world.id].hosts[0].is_lent();
+        assert_eq!(world.control(ControlAction::AwaitReboot { boot_id: present }), Response::Done);
+        world.now_ms += RENEWAL_TIMEOUT_MS;
+        world.restart_coordinator();
+        world.steps(50);
+        assert!(is_lent(&world), "the turn ended before the reboot");
+        let [heard] = &next_hears(&world)[..] else { panic!("{:?}", next_hears(&world)) };
+        assert!(heard.remedy.ends_with("no reboot comes: `grayfin turn db1 --end`"), "{heard:?}");
+        let boot_id = "an earlier boot".to_owned();
+        world.control(if by_hand {
+            ControlAction::GiveBack
+        } else {
+            ControlAction::AwaitReboot { boot_id }
+        });
+        world.until("the host is given back", |world| !is_lent(world));
+    }
 }
 
 #[test]

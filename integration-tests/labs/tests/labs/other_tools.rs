@@ -300,3 +300,28 @@ async fn a_host_of_two_clusters_has_its_turn_when_both_can_spare_it_and_until_bo
     })
     .await;
 }
+
+/// The tool returns before the reboot begins, as `shutdown -r +1` on a busy server does.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn a_turn_with_reboots_lasts_until_the_reboot_or_until_it_is_ended() {
+    suite::in_lab(&options(), async |lab| {
+        let observer = lab.observer()?;
+        let newest = async || lab.rollout_ids().await?.into_iter().next().context("a turn");
+        says(lab, &["turn", "host44", "--reboots", "--", "true"], 0, &["when it has rebooted"])
+            .await?;
+        let id = newest().await?;
+        says(lab, &NEXT_TURN, 3, &["host44", "until the host has rebooted"]).await?;
+        lab.lose_power(2, &[].into()).await?;
+        lab.boot(2).await?;
+        lab.wait_state(&id, RolloutState::Succeeded).await?;
+
+        says(lab, &["turn", "host45", "--reboots", "--", "false"], 1, &["turn host45 --end"])
+            .await?;
+        says(lab, &["turn", "host45", "--end"], 0, &[]).await?;
+        lab.wait_state(&newest().await?, RolloutState::Succeeded).await?;
+        ensure!(observer.report().overlaps().is_empty(), "two hosts were down at once");
+        Ok(())
+    })
+    .await;
+}

@@ -162,7 +162,7 @@ impl Coordinators {
     /// Tells whether the client gives its turn back after a signal.
     pub fn trusts_signal(&self) -> bool {
         rule::set_mutants(self.left_out);
-        ToolExit::Signalled.proves_completion(&values::turn().tool)
+        ToolExit::Signalled.proves_completion()
     }
 
     /// Applies an action.

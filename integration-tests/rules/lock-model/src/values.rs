@@ -82,7 +82,13 @@ pub const fn is_turn(rollout: u8, tool: bool) -> bool {
 
 /// The turn of the tool.
 pub fn turn() -> MaintenanceTurn {
-    MaintenanceTurn { host: host(TOOL_HOST), tool: "ssh".to_owned(), boot_id: None, renews: true }
+    MaintenanceTurn {
+        host: host(TOOL_HOST),
+        tool: "ssh".to_owned(),
+        boot_id: None,
+        renews: true,
+        reboots: false,
+    }
 }
 
 /// A sequence's state without its text.

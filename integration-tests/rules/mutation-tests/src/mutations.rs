@@ -95,6 +95,7 @@ pub const MUTATIONS: &[Mutation] = &[
     new_mutation("s4-last-serving-stopped", &["serving-elsewhere"], "the last data node that answers queries may be stopped"),
     new_mutation("s7-latency-unchecked", &["latency"], "an upgraded node may be any number of times slower"),
     new_mutation("s7-writes-unchecked", &["accepts-writes"], "an upgraded data node may refuse every write"),
+    new_mutation("s3-exit-ends-reboot-turn", &["turn-awaits-reboot"], "a turn with `--reboots` ends when its command exits"),
     new_mutation("s8-order-twice", &["each-order-once"], "an order that comes again, or late, runs again"),
     new_mutation("s8-readmit-without-floor", &["readmitted-takes-floor"], "a readmitted host does not take the floor of the others"),
     new_mutation("s8-acts-before-it-writes", &["written-before-done"], "the upgrade is begun without its durable intent"),

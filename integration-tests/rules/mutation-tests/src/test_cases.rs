@@ -384,4 +384,10 @@ pub const JUDGED: &[MutationCase] = &[
         "writes::starting_again_halts_before_any_host_and_the_override_continues",
         "never: halted",
     ),
+    mutation_case(
+        "s3-exit-ends-reboot-turn",
+        "cores/coordinator",
+        "turns::a_turn_that_awaits_a_reboot_ends_with_another_boot_id_or_by_hand",
+        "the turn ended before the reboot",
+    ),
 ];

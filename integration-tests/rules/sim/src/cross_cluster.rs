@@ -77,6 +77,7 @@ impl World {
             }
             // Nobody decides these: people wish them, or host agents say them.
             Cmd::Found { .. }
+            | Cmd::ClockChanged { .. }
             | Cmd::Lease { .. }
             | Cmd::Coordinators(_)
             | Cmd::Admission(_)

@@ -263,6 +263,7 @@ impl World {
             | ControlAction::Vouch { .. }
             | ControlAction::AcknowledgeLoss
             | ControlAction::GiveBack
+            | ControlAction::AwaitReboot { .. }
             | ControlAction::AttestPoweredOff { .. }
             | ControlAction::Readmit { .. } => None,
         };

@@ -26,7 +26,9 @@ impl World {
             ControlAction::RollbackHost => {
                 ("rollout rollback-host", "not named when it was done: rollback-host")
             }
-            ControlAction::GiveBack => ("turn", "not named when it was done: turn --end"),
+            ControlAction::GiveBack | ControlAction::AwaitReboot { .. } => {
+                ("turn", "not named when it was done: turn --end")
+            }
             ControlAction::BreakLock { .. } => {
                 ("lock break", "not named when it was done: lock break")
             }

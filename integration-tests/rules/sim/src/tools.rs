@@ -4,6 +4,8 @@
 //! is the work on the host, which reboots it or stops its nodes. A signal or a lost connection ends the client's child
 //! and not the job. A reboot ends both, but only if they run on that host.
 //!
+//! With `--reboots` the client's child may exit long before the job, whose last act is the reboot.
+//!
 //! Only seeds from [`TOOLS_FROM`] on have tools, so the others stay what they were.
 
 use grayfin_coordinator_core::{
@@ -61,6 +63,12 @@ struct Tool {
     local: Option<u64>,
     /// An older client: it sends no boot ID, and is silent while the job runs.
     older: bool,
+    /// It was given `--reboots`.
+    reboots: bool,
+    /// With that, the host's boot ID before the job.
+    boot_id: String,
+    /// The client's child exits then.
+    exits_ms: u64,
     client: Client,
     begins_ms: u64,
     renewed_ms: u64,
@@ -81,6 +89,9 @@ impl Tools {
             host: dice.index(hosts),
             local: dice.percent(30).then_some(0),
             older: dice.percent(20),
+            reboots: false,
+            boot_id: String::new(),
+            exits_ms: 0,
             client: Client::Asks,
             begins_ms: dice.between(300, 3_000),
             renewed_ms: 0,
@@ -89,7 +100,11 @@ impl Tools {
             job_ends_ms: 0,
             starts_nodes_ms: 0,
         };
-        let all = (0..count).map(tool).collect();
+        let mut all: Vec<Tool> = (0..count).map(tool).collect();
+        let mut options = Rng::new(seed ^ STREAM.reverse_bits());
+        for tool in &mut all {
+            tool.reboots = !tool.older && options.percent(25);
+        }
         Self { dice, all, next_poll_ms: 0 }
     }
 
@@ -124,7 +139,7 @@ impl World {
         for at in 0..self.tools.all.len() {
             let mut tool = self.tools.all[at].clone();
             self.end_with_machine(&mut tool);
-            self.step_job(&tool);
+            self.step_job(&mut tool);
             self.tools.all[at] = tool.clone();
             match tool.client {
                 Client::Asks => self.ask_for_turn(&mut tool),
@@ -146,11 +161,20 @@ impl World {
         }
     }
 
-    fn step_job(&mut self, tool: &Tool) {
+    fn step_job(&mut self, tool: &mut Tool) {
         let (h, now_ms) = (tool.host, self.now_ms);
         let nodes: Vec<usize> = self.cluster.nodes_of(h).collect();
         let lives = tool.job_ends_ms > now_ms;
-        let starts = if lives {
+        let starts = if lives && tool.reboots {
+            // Its last act, unless it fails. Nothing of it outlives that.
+            if tool.job_ends_ms <= now_ms + POLL_MS && self.tools.dice.percent(80) {
+                self.fault_reboot(h);
+                tool.job_ends_ms = now_ms;
+            } else if self.boot_id(h) != tool.boot_id {
+                tool.job_ends_ms = now_ms;
+            }
+            false
+        } else if lives {
             match self.tools.dice.roll(50) {
                 0 => {
                     self.tally.record("tool rebooted its host");
@@ -184,6 +208,7 @@ impl World {
             tool: NAME.to_owned(),
             boot_id: (!tool.older).then_some(boot_id),
             renews: !tool.older,
+            reboots: tool.reboots,
         };
         let request =
             PlanRequest { turn: Some(turn), ..PlanRequest::new(self.cluster.id.clone(), "") };
@@ -243,10 +268,20 @@ impl World {
             return;
         };
         if run.is_lent() {
+            if tool.reboots {
+                // The client waits until the coordinators know the boot that the host is in.
+                let group = &self.groups[0];
+                let seen = group.leader.and_then(|it| group.replicas[it].view.boot_id(&run.host));
+                tool.boot_id = self.boot_id(tool.host);
+                if seen != Some(&tool.boot_id) || !self.cluster.hosts[tool.host].on {
+                    return;
+                }
+            }
             self.log_trace(|w| format!("a tool begins on {}", w.agents[tool.host].id));
             self.tally.record("tool had its turn");
             (tool.client, tool.token) = (Client::Runs, run.token);
             tool.job_ends_ms = now_ms + self.tools.dice.between(300, 7_000);
+            tool.exits_ms = if tool.reboots { now_ms + POLL_MS } else { u64::MAX };
             let late_ms = if self.tools.dice.percent(30) { 3_000 } else { 0 };
             tool.starts_nodes_ms = tool.job_ends_ms + late_ms;
             self.truth.hosts[tool.host].disturbed = run.token;
@@ -258,7 +293,7 @@ impl World {
             self.renew_turn(tool);
         }
         let exit = match self.tools.dice.roll(200) {
-            _ if tool.job_ends_ms <= self.now_ms => ToolExit::Code(0),
+            _ if tool.job_ends_ms.min(tool.exits_ms) <= self.now_ms => ToolExit::Code(0),
             0 => {
                 self.tally.record("client killed while its job continued");
                 tool.client = Client::Gone;
@@ -284,7 +319,12 @@ impl World {
             return;
         };
         if run.is_lent() {
-            if self.control(&id, ControlAction::GiveBack).is_some() {
+            let action = if tool.reboots && tool.token.is_some() {
+                ControlAction::AwaitReboot { boot_id: tool.boot_id.clone() }
+            } else {
+                ControlAction::GiveBack
+            };
+            if self.control(&id, action).is_some() {
                 tool.client = Client::Gone;
             }
         } else if state.is_final() || state == RolloutState::Aborting || run.is_disturbed() {
@@ -325,7 +365,8 @@ impl World {
     fn reboot_proves(&self, rollout: &Rollout) -> bool {
         rollout.plan.turn.as_ref().is_some_and(|turn| {
             let host = self.host_index(&turn.host).map(|h| &self.cluster.hosts[h]);
-            host.zip(turn.boot_id.as_ref())
+            let awaited = rollout.hosts.first().and_then(|run| run.lent_for_boot.as_ref());
+            host.zip(awaited.or(turn.boot_id.as_ref()))
                 .is_some_and(|(host, then)| !host.dead && (!host.on || host.boot_id() != *then))
         })
     }
@@ -377,7 +418,10 @@ impl World {
             self.truth.expect("S3", asks, || format!("`{rollout}` is granted to nobody"));
         }
         if let Cmd::Turn { change, .. } = cmd {
+            let reboots =
+                turn.plan.turn.as_ref().is_some_and(|it| it.reboots && it.boot_id.is_none());
             self.tally.record(match change {
+                TurnChange::Rebooted if reboots => "reboot that was awaited ended a turn",
                 TurnChange::Track => "turn began",
                 TurnChange::Withdraw => "turn withdrawn that nobody waited for",
                 TurnChange::Rebooted => "reboot proved the end of a tool",
