@@ -22,9 +22,9 @@ pub const JUMP_MIN_MS: u64 = 5_000;
 /// Returns by how much a host's clock is ahead of the coordinator's; `None` if its agent does not report it.
 fn skew_ms(view: &View, host: &HostId) -> Option<i64> {
     let seen = view.hosts.get(host)?.facts.values().max_by_key(|seen| seen.at_ms)?;
-    let theirs = i128::from(seen.value.standing.wall_ms?) - i128::from(seen.at_ms);
-    let ours = i128::from(view.fleet.wall_ms) - i128::from(view.fleet.wall_read_ms);
-    i64::try_from(theirs - ours).ok().filter(|_| view.fleet.wall_ms != 0)
+    let theirs = seen.value.standing.wall_ms?.checked_signed_diff(seen.at_ms)?;
+    let ours = view.fleet.wall_ms.checked_signed_diff(view.fleet.wall_read_ms)?;
+    theirs.checked_sub(ours).filter(|_| view.fleet.wall_ms != 0)
 }
 
 const fn is_large(skew_ms: i64) -> bool {
@@ -33,7 +33,8 @@ const fn is_large(skew_ms: i64) -> bool {
 
 /// In whole minutes, so that the text stays the same from one probe to the next.
 fn describe(skew_ms: i64) -> String {
-    let time = format_duration(skew_ms.unsigned_abs().saturating_add(30_000) / 60_000 * 60_000);
+    let minutes = skew_ms.unsigned_abs().saturating_add(30_000) / 60_000;
+    let time = format_duration(minutes.saturating_mul(60_000));
     if skew_ms > 0 {
         format!("{time} ahead of the coordinator's")
     } else {
