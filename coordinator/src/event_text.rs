@@ -94,6 +94,11 @@ pub(crate) fn describe_event(event: &Event) -> String {
             if let Some(turn) = &plan.turn {
                 return format!("started by {who}: {}, {turn}", plan.cluster);
             }
+            if plan.restart {
+                let hosts =
+                    pluralize(plan.hosts.iter().filter(|it| !it.already_done).count(), "host");
+                return format!("started by {who}: restart of {}, {hosts}", plan.cluster);
+            }
             let hosts = pluralize(plan.hosts.len(), "host");
             let evidence = plan.compatibility.evidence.as_ref();
             let evidence = evidence.filter(|evidence| evidence.kind != EvidenceKind::Patch);
@@ -158,7 +163,7 @@ pub(crate) fn describe_event(event: &Event) -> String {
         EventBody::Canary { canary: now } => format!("canary: {}", describe_canary(now)),
         EventBody::State { state } => describe_state(*state).to_owned(),
         EventBody::FinalVerification { versions, ok: true } => {
-            format!("all {} run the new version", pluralize(versions.len(), "node"))
+            format!("all {} run the target version", pluralize(versions.len(), "node"))
         }
         EventBody::FinalVerification { versions, ok: false } => {
             let seen: Vec<_> =
@@ -248,6 +253,7 @@ pub(crate) fn join_waits(waits: &[Wait]) -> String {
 pub(crate) fn rollout_title(status: &RolloutStatus) -> String {
     match &status.turn {
         Some(turn) => format!("{}, {turn}", status.cluster),
+        None if status.restart => format!("{}, restart", status.cluster),
         None => format!("{} to {}", status.cluster, status.target),
     }
 }

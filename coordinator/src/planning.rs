@@ -30,6 +30,9 @@ const LOOK_MAX: Duration = Duration::from_secs(45);
 /// How long deep probes continue after the response: a start often follows.
 const STAYS_WANTED_MS: u64 = 30_000;
 
+/// A deep probe names the version whose package it verifies. This one has none.
+const NO_PACKAGE: &str = "1.00.0";
+
 /// Builds a plan, or reports what blocks it.
 pub(crate) async fn plan(
     ctx: &Arc<CoordinatorContext>,
@@ -40,7 +43,12 @@ pub(crate) async fn plan(
     require_leader(ctx).await?;
     // An invalid version is refused without probing the cluster.
     let state = ctx.store.state();
-    if let Ok(target) = ctx.view.read(|view| plan::resolve_target(&state, view, &request)) {
+    let target = match request.restart {
+        // Its version comes from the probes.
+        Some(_) => NO_PACKAGE.parse().ok(),
+        None => ctx.view.read(|view| plan::resolve_target(&state, view, &request)).ok(),
+    };
+    if let Some(target) = target {
         // Probe the request's own cluster last: the plan is built from its facts.
         for cluster in state.colocated_clusters(&request.cluster, request.turn.as_ref()) {
             deep_probe(ctx, cluster, &request, &target).await;
@@ -56,6 +64,11 @@ pub(crate) async fn plan(
     let judge = move || plan::build(&state, &view, &request, &policy, &sha256_hex, monotonic_ms());
     let judged = tokio::task::spawn_blocking(judge).await;
     judged.map_err(|e| Status::internal(format!("{}: a plan was not made: {e}", Code::Internal)))
+}
+
+fn plan_command(verb: &str, plan: &Plan) -> String {
+    let what = if plan.restart { "--restart".to_owned() } else { format!("--to {}", plan.target) };
+    ["grayfin", verb, plan.cluster.as_str(), &what].join(" ")
 }
 
 /// Starts a rollout.
@@ -85,7 +98,7 @@ pub(crate) async fn start(
             Code::WrongState,
             plan.cluster.to_string(),
             "the cluster has changed since the plan was shown, and the plan with it",
-            format!("look at the new plan: `grayfin plan {} --to {}`", plan.cluster, plan.target),
+            format!("look at the new plan: `{}`", plan_command("plan", &plan)),
         );
         return Ok(refuse_start(answer, reason));
     }
@@ -104,8 +117,7 @@ pub(crate) async fn start(
     {
         Response::Started { rollout } => Ok(start_answer(rollout.to_string(), answer)),
         Response::Refused { code, why } => {
-            let remedy =
-                format!("`grayfin preflight {} --to {}` says more", plan.cluster, plan.target);
+            let remedy = format!("`{}` says more", plan_command("preflight", &plan));
             let subject = plan.cluster.to_string();
             Ok(refuse_start(answer, Reason::new(code, subject, why, remedy)))
         }

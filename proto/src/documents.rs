@@ -3,7 +3,10 @@
 mod encoding;
 mod file;
 
-use grayfin_types::reason::HasReasons;
+use grayfin_types::{
+    plan::{Plan, PlanRequest},
+    reason::HasReasons,
+};
 use serde::{Serialize, de::DeserializeOwned};
 
 pub use self::{
@@ -56,6 +59,16 @@ pub fn to_document<T: Serialize>(value: &T) -> Document {
     }
 }
 
+/// Serializes a request so that a coordinator too old for it refuses it.
+pub fn request_document(request: &PlanRequest) -> Document {
+    Document { schema: request.schema(), ..to_document(request) }
+}
+
+/// Serializes a plan so that a host agent too old for it refuses it.
+pub fn plan_document(plan: &Plan) -> Document {
+    Document { schema: plan.schema(), ..to_document(plan) }
+}
+
 /// Serializes a value, and adds to each of its reasons the placeholder values of the reason's texts.
 pub fn to_document_with_facts<T: Serialize + HasReasons>(mut value: T) -> Document {
     for reason in value.reasons_mut() {
@@ -73,8 +86,9 @@ pub fn read<T: DeserializeOwned>(
     document: Option<&Document>,
 ) -> Result<T, Error> {
     let document = document.ok_or(Error::Missing(what))?;
-    if document.schema > grayfin_types::SCHEMA {
-        return Err(Error::Newer { what, found: document.schema, known: grayfin_types::SCHEMA });
+    let known = grayfin_types::SCHEMA_MAX;
+    if document.schema > known {
+        return Err(Error::Newer { what, found: document.schema, known });
     }
     serde_json::from_slice(&document.json).map_err(|source| Error::Malformed { what, source })
 }

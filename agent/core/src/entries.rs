@@ -4,7 +4,8 @@
 //! variants raise the version.
 
 use grayfin_types::{
-    ClusterId, Code, HostId, Incarnation, LedgerId, NodeAlias, OrderNumber, RolloutId, Term, Token,
+    ClusterId, Code, HostId, Incarnation, LedgerId, NodeAlias, OrderNumber, RolloutId, SCHEMA,
+    Term, Token,
     host::Processes,
     host_sequence::{Report, ReportKind, SequenceState, VerifiedBackup},
     lost_state::Readmit,
@@ -29,7 +30,8 @@ pub const JOINED_PROCESSES: &str = "joined-processes";
 /// that can represent it ([`EntryBody::version`]).
 ///
 /// 6: undo of a start that changed nothing. 7: another tool takes the host's turn. 8: an operator vouches for a fact.
-pub const VERSION: u8 = 8;
+/// 9: a rolling restart.
+pub const VERSION: u8 = 9;
 
 /// An entry of the write-ahead ledger. Positions count from 1.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -123,6 +125,9 @@ impl EntryBody {
                 7
             }
             Self::Ordered { order, .. } if matches!(order.task, Task::Vouch { .. }) => 8,
+            Self::Ordered { order, .. } if matches!(&order.task, Task::Stage { plan } | Task::Run { plan } if plan.schema() > SCHEMA) => {
+                9
+            }
             // The first entry of a start's undo.
             Self::Sequence { event: Event::UndoStarted { step: Step::Start, .. }, .. } => 6,
             Self::Temporary { .. } => 5,

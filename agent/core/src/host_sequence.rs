@@ -140,18 +140,21 @@ impl HostLock {
     }
 
     /// Whether a start has failed for good and it is not yet checked whether the new version changed anything. If it
-    /// did not, rollback is possible (S12).
+    /// did not, rollback is possible (S12). A restart has nothing to roll back to: the same start would fail again.
     pub fn needs_start_proof(&self) -> bool {
         let looked = matches!(
             self.steps.get(&Step::Start),
             Some(StepProgress::Done | StepProgress::UndoFailed | StepProgress::Undone)
         );
-        self.phase == Phase::Stuck && self.first_start && !looked
+        self.phase == Phase::Stuck && self.first_start && !looked && !self.plan.restart
     }
 
     /// Returns the first step, in order, that is not done.
     pub fn current_step(&self) -> Option<Step> {
-        let left_out = |step: Step| step == Step::Backup && mutant_active("backup-before-upgrade");
+        let left_out = |step: Step| {
+            step == Step::Backup && mutant_active("backup-before-upgrade")
+                || step == Step::Upgrade && self.plan.restart
+        };
         let steps: &[Step] = if self.is_turn() { &TURN } else { &Step::ALL };
         steps.iter().copied().find(|step| !self.is_done(*step) && !left_out(*step))
     }

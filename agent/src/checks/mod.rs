@@ -8,6 +8,7 @@
 pub(crate) mod account;
 mod files;
 pub(crate) mod network;
+pub(crate) mod pending_settings;
 pub mod start_command;
 pub(crate) mod stop_script;
 

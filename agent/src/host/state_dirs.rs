@@ -172,6 +172,20 @@ pub(super) fn required_dirs(node: &NodeSource) -> Vec<PathBuf> {
     parts.iter().filter(|part| part.required).map(BackupSource::path).collect()
 }
 
+/// Every directory in which a node keeps data or state, by the ID of its part.
+pub(crate) fn state_locations(node: &NodeSource) -> BTreeMap<String, PathBuf> {
+    let mut parts = Vec::new();
+    add_node_parts(node, &mut parts);
+    parts.retain(|part| part.class != Optional && part.what != START_SCRIPT);
+    let mut all: BTreeMap<_, _> = parts.iter().map(|part| (part.id.clone(), part.path())).collect();
+    if node.spec.role == NodeRole::DataNode {
+        let named = |kind: &'static str| move |(at, path)| (format!("{kind}{at}"), path);
+        all.extend(volumes(node).into_iter().enumerate().map(named("volume")));
+        all.extend(cold_volumes(node).into_iter().enumerate().map(named("coldVolume")));
+    }
+    all
+}
+
 fn add_controller_parts(node: &NodeSource, parts: &mut Vec<BackupSource>) {
     let alias = node.spec.alias.as_str();
     let own = node.home.join(alias);
@@ -288,6 +302,8 @@ fn add_state_dirs(node: &NodeSource, all: &[StateDirSpec], parts: &mut Vec<Backu
     }
 }
 
+const START_SCRIPT: &str = "script run at start";
+
 /// Keys and scripts that the configuration names.
 fn add_keys_and_scripts(node: &NodeSource, parts: &mut Vec<BackupSource>) {
     let alias = node.spec.alias.as_str();
@@ -307,7 +323,7 @@ fn add_keys_and_scripts(node: &NodeSource, parts: &mut Vec<BackupSource>) {
         // A relative script may also be in the work directory or next to the executable, which are parts of the
         // installation.
         let script = dir_setting(node, key).unwrap_or_else(|| node.home.join(default));
-        parts.push(BackupSource::new(alias, key, Should, false, "script run at start", &script));
+        parts.push(BackupSource::new(alias, key, Should, false, START_SCRIPT, &script));
     }
 }
 

@@ -454,11 +454,23 @@ async fn query_zones(
 impl Prober {
     /// The settings that the controllers would start data and compute nodes with now. Bypasses the cache.
     pub(super) async fn live_settings(&self) -> Result<LiveSettings, String> {
+        let (cfg, _) = self.fetch_live_cfg().await?;
+        Ok(LiveSettings { groups: parse_raft_groups(&cfg)?, pairs: cfg.pairs() })
+    }
+
+    /// The same, but never a fallback that has only the Raft groups.
+    pub(super) async fn complete_live_settings(&self) -> Result<Vec<(String, String)>, String> {
+        match self.fetch_live_cfg().await? {
+            (cfg, true) => Ok(cfg.pairs()),
+            (_, false) => Err("the controllers do not report the live cluster.cfg".to_owned()),
+        }
+    }
+
+    async fn fetch_live_cfg(&self) -> Result<(Properties, bool), String> {
         let (leader, limit) = (self.find_leader().await?, self.0.options.probe);
         let lease = self.0.pool.checkout(&leader, Account::Probe, limit).await;
         let mut lease = lease.map_err(|error| error.describe())?;
-        let (cfg, _) = self.live_cfg(&mut lease, &CallOptions::urgent(limit)).await?;
-        Ok(LiveSettings { groups: parse_raft_groups(&cfg)?, pairs: cfg.pairs() })
+        self.live_cfg(&mut lease, &CallOptions::urgent(limit)).await
     }
 
     /// The live `cluster.cfg` or its fallback, and whether it is valid for all settings and not just the Raft groups.

@@ -13,7 +13,7 @@ use grayfin_types::{
     Code, DdbVersion, NodeAlias,
     host::{
         AgentStatus, BackupPart, HostFacts, MemoryInventory, MemoryObject, NodeFacts, NodeSpec,
-        Problem, ProcessIdentity, ProcessState,
+        PendingSetting, Problem, ProcessIdentity, ProcessState,
     },
     ids::NodeRole,
     plan::UpgradeMode,
@@ -78,6 +78,8 @@ pub(crate) struct HostCache {
     rights: Option<(u64, Vec<Problem>)>,
     /// Restart blockers and notes, from the last full probe.
     next_start: (Vec<Problem>, Vec<Problem>),
+    /// From the last full probe.
+    pending_settings: Option<Observed<Vec<PendingSetting>>>,
     /// Accounts that root could switch to with `su`, with the modification times of the account files at that time.
     pub(crate) logins: HashMap<LoginSwitch, (Instant, AccountFileMtimes)>,
     /// The executable, with the version that a process running it reported.
@@ -131,6 +133,8 @@ impl Prober {
         let licence = self.probe_licence(&local, &topology, full).await;
         let rights = self.probe_rights(&local, &topology, full).await;
         let next = if full {
+            let pending = self.pending_settings(&local, &settings).await;
+            self.0.host_cache.state().pending_settings = Some(pending);
             let next = self.check_next_start(&local, &topology, &settings).await;
             NextStart { tied: self.dependent_units(&next.nodes).await, ..next }
         } else {
@@ -174,6 +178,8 @@ impl Prober {
                 last_words,
             })
             .collect();
+        let pending = self.0.host_cache.state().pending_settings.clone();
+        let unprobed = || Observed::Unknown("they were not compared yet".to_owned());
         HostFacts {
             cluster: self.0.installation.cluster.clone(),
             host: self.0.host.clone(),
@@ -199,6 +205,7 @@ impl Prober {
             memory,
             partial_memory,
             settings: Observed::Known(environment::local_settings(&settings, &local.configured)),
+            pending_settings: Some(pending.unwrap_or_else(unprobed)),
             problems,
             notes: blocking.notes,
             other_tools: blocking.other_tools,

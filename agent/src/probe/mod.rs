@@ -23,6 +23,7 @@ mod live_config;
 mod memory;
 mod node;
 pub mod node_control;
+mod pending_settings;
 mod raft_groups;
 mod restarts;
 mod serving;

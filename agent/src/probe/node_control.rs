@@ -268,9 +268,12 @@ impl ProbedNodes {
         let plan = ctx.plan();
         let found = self.0.probe_blockers(Some(&plan.target)).await;
         let checks = found.checks.into_iter().filter_map(|problem| unless_accepted(ctx, problem));
-        checks
-            .chain(found.licence.into_iter().filter(|_| !plan.is_overridden(LICENCE_GATE)))
-            .collect()
+        let licence = found.licence.into_iter().filter(|_| !plan.is_overridden(LICENCE_GATE));
+        let mut all: Vec<Problem> = checks.chain(licence).collect();
+        if plan.restart {
+            all.extend(self.0.restart_changes(&plan.target).await);
+        }
+        all
     }
 
     /// Flushes the caches and waits a bounded time for what was pending then. Clients keep writing meanwhile; later

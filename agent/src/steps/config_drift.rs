@@ -3,6 +3,8 @@
 //! Between two hosts somebody may save a setting that only the new version knows. It does no harm until a node of the
 //! old version has to start with it, and then there is no rollback. So the settings are snapshotted when the rollout is
 //! prepared, and the guard compares them before anything is stopped. A retry after the report accepts the change.
+//!
+//! A restart is exempt: changed settings are its purpose.
 
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
@@ -37,7 +39,7 @@ struct ConfigSnapshot {
 
 /// Snapshots the current settings, once per rollout: when it is prepared.
 pub async fn snapshot_settings(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
-    if ctx.run_blocking(|ctx| Ok(load_snapshot(ctx))).await?.is_some() {
+    if ctx.plan().restart || ctx.run_blocking(|ctx| Ok(load_snapshot(ctx))).await?.is_some() {
         return Ok(());
     }
     if ctx.token() != Token(0) {
@@ -68,6 +70,9 @@ async fn wait_for_settings(host: &HostSteps, ctx: &Context) -> Result<SettingDig
 
 /// Fails if a setting has changed since the snapshot, and names it; or if the snapshot is lost.
 pub(super) async fn ensure_no_drift(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
+    if ctx.plan().restart {
+        return Ok(());
+    }
     let before = ctx.run_blocking(|ctx| Ok(load_snapshot(ctx))).await?;
     let now = wait_for_settings(host, ctx).await?;
     let rollout = ctx.input().rollout.clone();

@@ -34,7 +34,7 @@ impl HostStep for GuardStep {
                 }
                 // Nothing is stopped before the package is there (S5). `stage`, which the runner verifies first, checks
                 // that it is still intact.
-                InterlockState::Off if this.open_staged(ctx)?.is_none() => {
+                InterlockState::Off if !ctx.plan().restart && this.open_staged(ctx)?.is_none() => {
                     let text = "somebody has removed the unpacked package from this host: retry unpacks it again";
                     Err(StepError::new(Code::PackageMissing, text))
                 }

@@ -258,7 +258,7 @@ fn report_lost(ctx: &Context, lost: Vec<String>, script_runs: bool) -> Result<()
     let way = if script_runs {
         "A startup script still runs: wait for its end, then retry. What is still missing then is given up"
     } else {
-        "Make them again; or retry, and the upgrade continues without them"
+        "Make them again; or retry, and the rollout continues without them"
     };
     let text = format!(
         "{} things that were in memory are not there again, and nobody accepted that: {}. {way}",

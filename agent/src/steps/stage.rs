@@ -1,5 +1,5 @@
 //! Step `stage`: verifies and unpacks the package on the host, and checks that there is disk space for all later steps,
-//! before anything is disturbed (S5).
+//! before anything is disturbed (S5). A restart needs only the disk space.
 
 use std::{
     fs::File,
@@ -51,6 +51,9 @@ pub(super) struct StageStep;
 
 impl HostStep for StageStep {
     async fn precheck(host: &HostSteps, ctx: &Context) -> Result<Precheck, StepError> {
+        if ctx.plan().restart {
+            return Ok(Precheck::AlreadyDone);
+        }
         let this = host.clone();
         let staged = ctx
             .run_blocking(move |ctx| {
@@ -71,6 +74,9 @@ impl HostStep for StageStep {
     }
 
     async fn execute(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
+        if ctx.plan().restart {
+            return Ok(StepSummary::default());
+        }
         let package = ensure_package(host, ctx).await?;
         let this = host.clone();
         let (file, unpacked) = ctx
@@ -86,6 +92,9 @@ impl HostStep for StageStep {
     }
 
     async fn verify(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
+        if ctx.plan().restart {
+            return Ok(check_disk_space(host, ctx, None).await?.into());
+        }
         let (this, site_paths) = (host.clone(), find_site_paths(host, ctx).await?);
         let seen = ctx
             .run_blocking(move |ctx| {

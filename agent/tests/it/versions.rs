@@ -43,7 +43,8 @@ async fn what_a_newer_coordinator_says_is_done_as_far_as_it_is_understood() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_is_not_understood_is_refused_in_words_before_anything_is_disturbed() {
     let (site, coordinator, agent) = connected().await;
-    let beyond = Document { schema: grayfin_types::SCHEMA + 1, ..documents::to_document(&plan()) };
+    let beyond =
+        Document { schema: grayfin_types::SCHEMA_MAX + 1, ..documents::to_document(&plan()) };
     // A limit that is not known must not be passed over.
     let limit = changed(&plan(), |plan| plan["policy"]["mercury_max_ms"] = json!(1));
     let mode = changed(&plan(), |plan| plan["mode"] = json!("by_magic"));

@@ -41,8 +41,8 @@ impl Applier<'_> {
         if entry.state.is_final() && !ends_turn {
             let ended = entry.state;
             let again = format!(
-                "`grayfin rollout start {} --to {}` begins another one and skips the hosts that are done",
-                entry.cluster, entry.plan.target
+                "`{}` begins another one and skips the hosts that are done",
+                entry.start_command()
             );
             let acknowledge = data_loss::unacknowledged(entry).map(|why| why.remedy);
             if matches!(control.action, ControlAction::Abort | ControlAction::Retry)
@@ -369,12 +369,18 @@ impl Applier<'_> {
             .host(&host)
             .map(|run| operator_actions::fix_forward_advice(entry, run).join("; "))
             .unwrap_or_default();
+        let is_restart = entry.plan.restart;
         let Some(run) = entry.host_mut(&host) else { return no_such_rollout(id) };
         if operator_actions::is_busy(run) {
             return refuse_busy(&host);
         }
         let step = match run.sequence() {
             Some(SequenceState::Failed { step, first_start: false, .. }) => *step,
+            Some(_) if is_restart => {
+                return wrong_state(format!(
+                    "a restart replaces nothing that could roll back: `grayfin explain {id}` names the commands"
+                ));
+            }
             Some(SequenceState::Failed { .. } | SequenceState::Up) => {
                 return Response::refused(
                     Code::UndoImpossible,

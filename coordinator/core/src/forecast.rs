@@ -2,7 +2,7 @@
 //! sizes and waits.
 
 use grayfin_types::{
-    ClusterId, RolloutId,
+    RolloutId,
     host::BackupPart,
     plan::{HostPlan, Plan},
     rollout::HostPhase,
@@ -49,7 +49,7 @@ impl<'a> Forecast<'a> {
         Self {
             plan,
             mean: mean.map(|mean| (mean, took.len())),
-            earlier: earlier_rollouts(state, &plan.cluster, own),
+            earlier: earlier_rollouts(state, plan, own),
         }
     }
 
@@ -122,14 +122,14 @@ fn took_ms(run: &HostRun) -> Option<u64> {
 
 fn earlier_rollouts<'a>(
     state: &'a State,
-    cluster: &ClusterId,
+    plan: &Plan,
     own: Option<&RolloutId>,
 ) -> Vec<&'a Rollout> {
     let mut all: Vec<&Rollout> = state
         .rollouts
         .values()
-        .filter(|rollout| &rollout.cluster == cluster && Some(&rollout.id) != own)
-        .filter(|rollout| rollout.plan.turn.is_none())
+        .filter(|rollout| rollout.cluster == plan.cluster && Some(&rollout.id) != own)
+        .filter(|rollout| rollout.plan.turn.is_none() && rollout.plan.restart == plan.restart)
         .collect();
     all.sort_by_key(|rollout| std::cmp::Reverse(rollout.started_ms));
     all

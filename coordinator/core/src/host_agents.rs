@@ -489,8 +489,13 @@ impl Applier<'_> {
         let cluster = entry.map(|r| &r.cluster);
         let read_only =
             cluster.and_then(|c| operator_actions::read_only_reason(self.state, c, host, true));
-        let remedy = read_only
-            .map_or_else(|| operator_actions::next_action(rollout, sequence), |why| why.remedy);
+        let remedy = match read_only {
+            Some(why) => why.remedy,
+            None if entry.is_some_and(|it| it.plan.restart) => {
+                operator_actions::next_restart_action(rollout, sequence)
+            }
+            None => operator_actions::next_action(rollout, sequence),
+        };
         Reason::new(code, host.to_string(), message, remedy)
     }
 }

@@ -221,6 +221,7 @@ pub(crate) fn vouched_suffix<'a>(hosts: impl Iterator<Item = &'a HostId>) -> Str
 fn notice_text(rollout: &Rollout, event: NoticeKind, reason: Option<&Reason>) -> String {
     let what = match &rollout.plan.turn {
         Some(turn) => format!("In {}, the {turn}", rollout.cluster),
+        None if rollout.plan.restart => format!("The restart of {}", rollout.cluster),
         None => format!("The upgrade of {} to {}", rollout.cluster, rollout.plan.target),
     };
     let units =
@@ -243,6 +244,9 @@ fn notice_text(rollout: &Rollout, event: NoticeKind, reason: Option<&Reason>) ->
         NoticeKind::Ended | NoticeKind::Test => match rollout.state {
             RolloutState::Succeeded if rollout.plan.turn.is_some() => {
                 format!("{what} is over: every node is up")
+            }
+            RolloutState::Succeeded if rollout.plan.restart => {
+                format!("{what} is done: every node is up{units}")
             }
             RolloutState::Succeeded => {
                 format!("{what} is done: every node runs the new version{units}")

@@ -40,6 +40,25 @@ pub fn next_action(rollout: &RolloutId, sequence: Option<&SequenceState>) -> Str
     }
 }
 
+/// The same in a restart.
+pub fn next_restart_action(rollout: &RolloutId, sequence: Option<&SequenceState>) -> String {
+    match sequence {
+        Some(SequenceState::Failed { .. }) => format!(
+            "fix the cause, such as a wrong setting, then `grayfin rollout retry {rollout}`; no other host is stopped meanwhile"
+        ),
+        Some(SequenceState::Refused { .. } | SequenceState::Undone { .. }) => format!(
+            "fix the cause, then `grayfin rollout retry {rollout}`; or leave the host out with `grayfin rollout skip {rollout}`; or end the rollout with `grayfin rollout abort {rollout}`"
+        ),
+        Some(
+            SequenceState::Up
+            | SequenceState::Running { .. }
+            | SequenceState::Lent
+            | SequenceState::Closed,
+        )
+        | None => next_action(rollout, sequence),
+    }
+}
+
 /// Returns the command that declares a host dead. It includes the fencing token, so that nobody types it from memory.
 pub(crate) fn declare_dead_command(state: &State, host: &HostId) -> String {
     let token = known_tokens(state, host).pop_first().unwrap_or(state.last_token);
@@ -213,7 +232,7 @@ pub fn suggested_commands(state: &State, rollout: &Rollout) -> Vec<String> {
     if rollout.state == RolloutState::Succeeded || rollout.plan.turn.is_some() {
         return vec![format!("grayfin rollout status {id}")];
     }
-    vec![format!("grayfin rollout start {} --to {}", rollout.cluster, rollout.plan.target)]
+    vec![rollout.start_command()]
 }
 
 /// Returns the command that ends the turn of a tool that is gone.

@@ -1,10 +1,12 @@
 //! Building a plan: what blocks it, the order of the hosts, and what stays up meanwhile.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod notes;
+
+use std::collections::BTreeSet;
 
 use grayfin_types::{
     Code, DdbVersion, HostId, NodeAlias,
-    cluster::{ClusterFacts, Outage},
+    cluster::Outage,
     host::{BackupClass, HostFacts, MemoryObject},
     ids::NodeRole,
     plan::{
@@ -20,9 +22,8 @@ use crate::{
     decide::next_host,
     gates::{
         self, Gate, GateInput, GatePhase, WITHOUT_SHOULD, host_version, is_target, known_problems,
-        package_of, proofs, serving,
+        package_of, proofs, restart, serving,
     },
-    operator_actions::start_agent_remedy,
     packages,
     state::State,
     status_view::lists,
@@ -42,6 +43,9 @@ pub fn build(
     hasher: Hasher<'_>,
     now_ms: u64,
 ) -> PlanResponse {
+    if request.restart.is_some() && state.hosts_of(&request.cluster).next().is_none() {
+        return unknown_cluster(state, request);
+    }
     let target = match resolve_target(state, view, request) {
         Ok(target) => target,
         Err(why) => return blocked_response("target", why),
@@ -75,45 +79,58 @@ pub fn build(
         proof_accepted: request.accept_proof,
         canary: &request.canary,
         turn: request.turn.as_ref(),
+        restart: request.restart.is_some(),
         rollout: None,
     };
     let mut findings = gates::evaluate_all(&input);
     findings.extend(invalid_overrides(request));
     let plan = assemble_plan(&input, request, &overrides, &done, hasher);
     let ready = plan.is_some() && findings.iter().all(gates::allows_start);
-    let assessment = request.turn.is_none().then(|| assess::assess(&input));
+    let assessment = is_upgrade(&input).then(|| assess::assess(&input));
     let answer = PlanResponse { plan, findings, ready, assessment, preflight: None };
-    let preflight =
-        Preflight { notes: impact_notes(&input), ..lists::preflight_with_forecast(state, &answer) };
+    let preflight = Preflight {
+        notes: notes::describe(&input),
+        ..lists::preflight_with_forecast(state, &answer)
+    };
     PlanResponse { preflight: Some(preflight), ..answer }
 }
 
-/// Returns the requested version; for a turn, the version that its host runs.
+const fn is_upgrade(input: &GateInput<'_>) -> bool {
+    input.turn.is_none() && !input.restart
+}
+
+/// Returns the requested version; for a turn or a restart, the running one.
 pub fn resolve_target(
     state: &State,
     view: &View,
     request: &PlanRequest,
 ) -> Result<DdbVersion, Reason> {
-    let Some(MaintenanceTurn { host, .. }) = &request.turn else {
-        return request.target.parse::<DdbVersion>().map_err(|error| {
+    let named = request.turn.iter().map(|it| &it.host).chain(request.restart.iter().flatten());
+    for host in named {
+        if !state.hosts_of(&request.cluster).any(|it| it.host == *host) {
+            let evidence = format!("it is no host of `{}`", request.cluster);
+            let remedy = "`grayfin hosts` shows the clusters of each host";
+            return Err(Reason::new(Code::BadRequest, host.as_str(), evidence, remedy));
+        }
+    }
+    match (&request.turn, &request.restart) {
+        (None, None) => request.target.parse::<DdbVersion>().map_err(|error| {
             let remedy = suggest_version(state, view, request);
             Reason::new(Code::UnknownVersion, &request.target, error.to_string(), remedy)
-        });
-    };
-    if !state.hosts_of(&request.cluster).any(|it| it.host == *host) {
-        let evidence = format!("it is no host of `{}`", request.cluster);
-        let remedy = "`grayfin hosts` shows the clusters of each host";
-        return Err(Reason::new(Code::BadRequest, host.as_str(), evidence, remedy));
+        }),
+        (Some(MaintenanceTurn { host, .. }), None) => {
+            let seen =
+                view.facts(host, &request.cluster).ok_or_else(|| restart::unknown_host(host));
+            host_version(host, &seen?.value)
+        }
+        (None, Some(_)) if request.target.is_empty() => {
+            restart::running_version(state, view, &request.cluster)
+        }
+        (None | Some(_), Some(_)) => {
+            let (evidence, remedy) = ("a restart has no `target` and no `turn`", "leave them out");
+            Err(Reason::new(Code::BadRequest, request.cluster.as_str(), evidence, remedy))
+        }
     }
-    let seen = view.facts(host, &request.cluster).ok_or_else(|| {
-        Reason::new(
-            Code::AgentMissing,
-            host.as_str(),
-            "nothing is known of it",
-            start_agent_remedy(host),
-        )
-    });
-    host_version(host, &seen?.value)
 }
 
 /// Computes a plan's hash. It excludes the hash itself, the sizes of the backup's parts, and directories that are
@@ -235,9 +252,12 @@ fn partition_hosts(
     request: &PlanRequest,
     target: &DdbVersion,
 ) -> (Vec<HostId>, Vec<HostId>) {
-    let done = |host: &HostId| match &request.turn {
-        Some(turn) => turn.host != *host,
-        None => view.facts(host, &request.cluster).is_some_and(|seen| is_done(&seen.value, target)),
+    let done = |host: &HostId| match (&request.turn, &request.restart) {
+        (Some(turn), _) => turn.host != *host,
+        (None, Some(named)) => !named.is_empty() && !named.contains(host),
+        (None, None) => {
+            view.facts(host, &request.cluster).is_some_and(|seen| is_done(&seen.value, target))
+        }
     };
     state.hosts_of(&request.cluster).map(|e| e.host.clone()).partition(done)
 }
@@ -281,7 +301,8 @@ fn assemble_plan(
         if fails(&host.host) && input.accepted_exited_nodes(&host.host).is_empty() {
             next_host::NOT_SERVING.clone_into(&mut host.reason);
         }
-        let mode = host.mode.filter(|mode| request.mode_of_hosts && *mode != request.mode);
+        let is_own = request.mode_of_hosts && !input.restart;
+        let mode = host.mode.filter(|mode| is_own && *mode != request.mode);
         let stays = RemainingCapacity { replicas_min: replicas, ..host.stays };
         hosts.push(HostPlan { stays, mode, ..host });
     }
@@ -292,7 +313,7 @@ fn assemble_plan(
         hash: String::new(),
         cluster: input.cluster.clone(),
         target: input.target.clone(),
-        mode: request.mode,
+        mode: if input.restart { UpgradeMode::Native } else { request.mode },
         package: pinned_package(input, done)?,
         compatibility: known_problems::with_accepted_risk(
             proofs::worst_compatibility(input),
@@ -307,7 +328,8 @@ fn assemble_plan(
         canary: request.canary.clone(),
         windows: Vec::new(),
         pause_after: request.pause_after,
-        point_of_no_return: POINT_OF_NO_RETURN.to_owned(),
+        point_of_no_return: if input.restart { "" } else { POINT_OF_NO_RETURN }.to_owned(),
+        restart: input.restart,
         turn: request.turn.as_ref().map(|turn| turns::planned_turn(input.view, turn)),
     };
     plan.hash = hash(&plan, hasher);
@@ -340,7 +362,7 @@ fn accepted_findings(input: &GateInput<'_>, request: &PlanRequest) -> Option<Vec
 /// Returns the package whose digest every host must match.
 fn pinned_package(input: &GateInput<'_>, done: &[HostId]) -> Option<Package> {
     let none = Package { file: String::new(), sha256: String::new(), bytes: 0 };
-    if input.turn.is_some() {
+    if !is_upgrade(input) {
         return Some(none);
     }
     let found = input.hosts.iter().chain(done).find_map(|host| {
@@ -369,7 +391,7 @@ fn host_plan(
     let facts = &input.view.facts(host, input.cluster)?.value;
     let has_leader = leads == Some(host);
     let reason = match leader {
-        _ if already_done && input.turn.is_some() => "it stays up".to_owned(),
+        _ if already_done && !is_upgrade(input) => "it stays up".to_owned(),
         _ if already_done => format!("it is on {} already: verified and skipped", input.target),
         _ if !input.accepted_exited_nodes(host).is_empty() => goes_first_reason(input, host),
         None => "which DolphinDB controller leads is not known now".to_owned(),
@@ -447,90 +469,6 @@ fn remaining_capacity(input: &GateInput<'_>, host: &HostId) -> RemainingCapacity
         replicas_min: None,
         groups: groups.collect(),
     }
-}
-
-// The impact that users notice while a host is down, even though every check passes. A plan states it, so that nobody
-// finds out from a client that has stopped.
-
-const CLIENTS: &str = "clients that know only one node fail while its host is down: let them connect with `highAvailability` on, and with data nodes of several hosts in `highAvailabilitySites`";
-
-/// The vendor's page on zones lists these operations: they need all replicas, or all data nodes.
-const ZONES: &str = "while a host is down, a cluster with zones refuses dropDatabase, dropTable, renameTable, truncate, dropPartition without forceDelete, dropColumn and replaceColumn";
-
-/// Describes the impact on users, one sentence per item.
-fn impact_notes(input: &GateInput<'_>) -> Vec<String> {
-    let mut notes = vec![CLIENTS.to_owned()];
-    notes.extend(tied_unit_notes(input));
-    let Ok(facts) = input.cluster_facts() else { return notes };
-    if !facts.zones.is_empty() {
-        notes.push(ZONES.to_owned());
-    }
-    notes.extend(compute_group_notes(input));
-    notes.extend(raft_progress_notes(facts));
-    notes
-}
-
-/// Units that systemd stops together with nodes; hosts with the same ones share a sentence.
-fn tied_unit_notes(input: &GateInput<'_>) -> Vec<String> {
-    let mut hosts: BTreeMap<Vec<&str>, Vec<&str>> = BTreeMap::new();
-    for host in input.hosts {
-        let notes = input.host_facts(host).into_iter().flat_map(|facts| &facts.notes);
-        let tied = notes.filter(|note| note.code == Code::UnitsStopToo);
-        hosts
-            .entry(tied.map(|note| note.subject.as_str()).collect())
-            .or_default()
-            .push(host.as_str());
-    }
-    let words = |(units, hosts): (Vec<&str>, Vec<&str>)| {
-        format!(
-            "systemd stops {} together with the nodes of {}; Grayfin starts them again when the nodes are ready",
-            units.join(", "),
-            hosts.join(", ")
-        )
-    };
-    hosts.into_iter().filter(|(units, _)| !units.is_empty()).map(words).collect()
-}
-
-/// Compute groups whose nodes are all on one host. A query runs on the nodes of one group, and users may be bound to
-/// it.
-fn compute_group_notes(input: &GateInput<'_>) -> Vec<String> {
-    let owners = input.node_owners();
-    let mut groups: BTreeMap<&str, BTreeSet<Option<&HostId>>> = BTreeMap::new();
-    for node in input.nodes().unwrap_or_default() {
-        let (role, group) = (node.spec.role, node.spec.compute_group.as_str());
-        if role == NodeRole::ComputeNode && !group.is_empty() {
-            groups.entry(group).or_default().insert(owners.get(&node.spec.alias));
-        }
-    }
-    let alone = groups.into_iter().filter_map(|(group, hosts)| match hosts.first() {
-        Some(Some(host)) if hosts.len() == 1 && input.hosts.contains(host) => Some(format!(
-            "all nodes of compute group `{group}` are on {host}: whoever uses this group waits while {host} is down"
-        )),
-        Some(_) | None => None,
-    });
-    alone.collect()
-}
-
-/// Raft groups for which it cannot be observed whether a member has caught up after its restart.
-fn raft_progress_notes(facts: &ClusterFacts) -> Vec<String> {
-    let groups = facts.raft_groups.known().map_or(0, Vec::len);
-    let Some(progress) = &facts.group_progress else {
-        let old = "whether members of Raft groups have caught up after a restart is not seen: upgrade the host agents";
-        return if groups == 0 { Vec::new() } else { vec![old.to_owned()] };
-    };
-    let mut unseen: BTreeMap<&str, Vec<String>> = BTreeMap::new();
-    for group in progress {
-        if let Observed::Unknown(why) = &group.behind {
-            unseen.entry(why).or_default().push(format!("{} {}", group.kind, group.id));
-        }
-    }
-    let words = |(why, groups): (&str, Vec<String>)| {
-        format!(
-            "whether members of the Raft groups {} have caught up after a restart is not seen ({why}): `--pause-after each` lets you look before the next host",
-            groups.join(", ")
-        )
-    };
-    unseen.into_iter().map(words).collect()
 }
 
 /// What lives only in memory on a host. Another tool takes the nodes of all its clusters down.

@@ -57,7 +57,7 @@ impl Applier<'_> {
             );
         }
         self.insert_rollout(start);
-        if start.plan.turn.is_none() {
+        if start.plan.turn.is_none() && !start.plan.restart {
             self.begin_trial(&start.plan, &start.rollout);
         }
         // Older clients would drop the findings, and then find the event's hash wrong. The next event lists them.
@@ -295,8 +295,10 @@ impl Applier<'_> {
             && is_upgrade
             && let Some(entry) = self.state.rollouts.get_mut(id)
         {
-            let evidence = if ok {
-                let names: Vec<String> = left_out.iter().map(|h| format!("`{h}`")).collect();
+            let names: Vec<String> = left_out.iter().map(|h| format!("`{h}`")).collect();
+            let evidence = if ok && entry.plan.restart {
+                format!("an operator left out {}: the other hosts are done", names.join(", "))
+            } else if ok {
                 format!(
                     "an operator left out {}: every other node runs {}",
                     names.join(", "),
@@ -310,8 +312,8 @@ impl Applier<'_> {
                 entry.cluster.to_string(),
                 evidence,
                 format!(
-                    "start a rollout again: hosts that are done are skipped (`grayfin rollout start {} --to {}`)",
-                    entry.cluster, entry.plan.target
+                    "start a rollout again: hosts that are done are skipped (`{}`)",
+                    entry.start_command()
                 ),
             ));
         }

@@ -36,6 +36,7 @@ const PAGES: &[(&str, &str)] = &[
     ("other-tools", include_str!("../../../docs/operate/other-tools.md")),
     ("packages", include_str!("../../../docs/operate/packages.md")),
     ("packaging", include_str!("../../../docs/operate/packaging.md")),
+    ("restart", include_str!("../../../docs/operate/restart.md")),
     ("rollback", include_str!("../../../docs/operate/rollback.md")),
     ("rules", include_str!("../../../docs/rules.md")),
     ("scripts", include_str!("../../../docs/operate/scripts.md")),
@@ -69,6 +70,7 @@ const CHINESE: &[(&str, &str)] = &[
     ("glossary", include_str!("../../../docs/zh/glossary.md")),
     ("halted", include_str!("../../../docs/zh/operate/halted.md")),
     ("install", include_str!("../../../docs/zh/operate/install.md")),
+    ("restart", include_str!("../../../docs/zh/operate/restart.md")),
     ("upgrade", include_str!("../../../docs/zh/operate/upgrade.md")),
 ];
 

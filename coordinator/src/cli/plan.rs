@@ -1,22 +1,22 @@
 //! `preflight`, `plan`, `rollout start` and `assess`: what a rollout would do, and what blocks it.
 
+mod args;
 mod assess;
 
 use std::time::Duration;
 
-use clap::{Args, ValueEnum};
+use clap::Args;
 use grayfin_language::translate;
 use grayfin_proto::{
     documents,
     v1::{StartAnswer, StartRequest},
 };
 use grayfin_types::{
-    ClusterId, NodeAlias,
-    fleet::RolloutOptions,
+    NodeAlias,
     host::{BackupClass, BackupPart},
     plan::{
-        self, CanarySpec, HostPlan, Plan, PlanRequest, PlanResponse, RecoveryPolicy,
-        RemainingCapacity, UpgradeMode,
+        CanarySpec, HostPlan, Plan, PlanRequest, PlanResponse, RecoveryPolicy, RemainingCapacity,
+        UpgradeMode,
     },
     proofs::{Compatibility, Evidence, EvidenceKind},
     reason::{Decision, Finding, Observed},
@@ -26,11 +26,14 @@ use grayfin_types::{
 use serde_json::json;
 
 use self::assess::draw_assessment_summary;
-pub(crate) use self::assess::{AssessArgs, run};
+pub(crate) use self::{
+    args::{PlanArgs, RestartArgs, RolloutOptionArgs},
+    assess::{AssessArgs, run},
+};
 use crate::cli::{
     client::{Client, new_request_id, operator_client},
-    output::{CanaryChoice, Error, Exit, Output, Override, parse_version},
-    show, status_view,
+    output::{Error, Exit, Output},
+    status_view,
     text::{TableRow, Text, Tone},
     watch,
 };
@@ -92,7 +95,7 @@ pub(crate) async fn start(
         let hint = "add `--yes` to start without a question; `grayfin plan` shows the plan first";
         return Err(Error::no_terminal(hint));
     }
-    let mut request = args.to_request(client, "rollout start").await?;
+    let mut request = args.to_request(client, args::START).await?;
     let mut plan_hash = String::new();
     if !start_args.yes {
         // An interactive user is prompted instead of having to know the option.
@@ -146,6 +149,9 @@ pub(crate) async fn start(
 fn start_prompt(plan: &Plan) -> String {
     let todo = plan.hosts.iter().filter(|host| !host.already_done).count();
     let hosts = pluralize(todo, "host");
+    if plan.restart {
+        return format!("Restart {} now, {hosts}, one at a time?", plan.cluster);
+    }
     format!("Upgrade {} to {} now, {hosts}, one at a time?", plan.cluster, plan.target)
 }
 
@@ -161,10 +167,21 @@ pub(crate) async fn send_start(
     plan_hash: String,
 ) -> Result<StartAnswer, Error> {
     let request =
-        StartRequest { request_id, request: Some(documents::to_document(request)), plan_hash };
+        StartRequest { request_id, request: Some(documents::request_document(request)), plan_hash };
     client
         .call(PLAN_MAX, async |channel| operator_client(channel).start(request.clone()).await)
         .await
+        .map_err(explain_old_coordinator)
+}
+
+/// An older coordinator says of a newer request only that its schema is too high.
+fn explain_old_coordinator(mut error: Error) -> Error {
+    if error.message.contains("`PlanRequest` document has schema") {
+        "nothing was started: the coordinators are too old for this command or one of its options"
+            .clone_into(&mut error.message);
+        error.hints = vec!["upgrade them: `grayfin help migration`".to_owned()];
+    }
+    error
 }
 
 /// Has the coordinator inspect the cluster and evaluate the request.
@@ -174,12 +191,13 @@ async fn fetch_plan(
     output: Output,
 ) -> Result<PlanResponse, Error> {
     output.print_note("Checking the cluster and its packages. This can take a minute.");
-    let request = documents::to_document(request);
+    let request = documents::request_document(request);
     client
         .fetch_document("PlanAnswer", PLAN_MAX, async |channel| {
             operator_client(channel).plan(request.clone()).await
         })
         .await
+        .map_err(explain_old_coordinator)
 }
 
 /// Appends a summary of the known problems of the versions.
@@ -227,6 +245,9 @@ pub(crate) fn not_started_error(request: &PlanRequest, findings: &[Finding]) -> 
     let reasons = if held { against(false).collect() } else { stops };
     let message = match &request.turn {
         Some(turn) => format!("the {turn} has not come"),
+        None if request.restart.is_some() => {
+            format!("the restart of {} was not started", request.cluster)
+        }
         None => format!("the upgrade of {} to {} was not started", request.cluster, request.target),
     };
     let mut error = Error::from_reasons(message, &reasons);
@@ -235,165 +256,6 @@ pub(crate) fn not_started_error(request: &PlanRequest, findings: &[Finding]) -> 
     }
     error
 }
-
-/// What is asked for when planning or starting.
-#[derive(Debug, Clone, Args)]
-pub(crate) struct PlanArgs {
-    /// The cluster; not needed if there is only one
-    #[arg(env = "GRAYFIN_CLUSTER")]
-    pub(crate) cluster: Option<ClusterId>,
-    /// The new version, e.g. `2.00.8.12`
-    #[arg(long, value_name = "VERSION", value_parser = parse_version)]
-    to: String,
-    #[command(flatten)]
-    terms: RolloutOptionArgs,
-    /// Accept that the restart loses something that is only in memory; may be repeated
-    #[arg(long, value_name = "NODE/KIND/NAME")]
-    accept_loss: Vec<String>,
-    /// Who replaces the software; if not given, `upgrade_mode` in each `agent.toml` decides
-    #[arg(long, value_enum)]
-    mode: Option<Mode>,
-    /// Pause after a host
-    #[arg(long, value_enum, default_value_t = PauseAfter::Never)]
-    pause_after: PauseAfter,
-}
-
-/// What can be asked for one cluster and for many alike.
-#[derive(Debug, Clone, Args)]
-pub(crate) struct RolloutOptionArgs {
-    /// Upgrade although the vendor does not support a rolling upgrade between these versions
-    #[arg(long, value_name = "REASON")]
-    accept_compat_risk: Option<String>,
-    /// Rely on another cluster of yours that has proven this upgrade; needed once, and only where nobody can be asked
-    #[arg(long)]
-    accept_proof: bool,
-    /// Ignore a check, with a reason for the event log; may be repeated
-    #[arg(long = "override", value_name = "CHECK=REASON")]
-    overrides: Vec<Override>,
-    /// The canary writes test rows and proves that none is lost: `new`, `off`, or `table DB.TABLE`
-    #[arg(long, value_name = "new|off|table DB.TABLE", default_value = "new")]
-    canary: CanaryChoice,
-    /// How many rows the canary writes per second
-    #[arg(long, value_name = "N", default_value_t = 100)]
-    rate: u32,
-    /// How long the cluster must be healthy before the next host, e.g. `60s`; if not given, the
-    /// coordinator's policy decides
-    #[arg(long, value_name = "DURATION")]
-    soak: Option<grayfin_proto::input::Duration>,
-    /// What DolphinDB does with the chunks of a host that is down; if not given, it copies none
-    #[arg(long, value_enum)]
-    recovery: Option<Recovery>,
-    /// Allow SIGKILL for a process that does not end in time
-    #[arg(long)]
-    allow_kill: bool,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum Mode {
-    /// Grayfin does it
-    Native,
-    /// Your upgrade.sh does it
-    Script,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum Recovery {
-    /// Refuse the rollout if DolphinDB would copy them
-    Refuse,
-    /// Copy them, and wait until that is done
-    Allow,
-    /// Copy none while a host is down
-    Suspend,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum PauseAfter {
-    /// Never
-    Never,
-    /// After the first host
-    First,
-    /// After each host
-    Each,
-}
-
-impl PlanArgs {
-    /// Builds the request. `verb` is the command, for the hint shown if the cluster must be named.
-    pub(crate) async fn to_request(
-        &self,
-        client: &Client,
-        verb: &str,
-    ) -> Result<PlanRequest, Error> {
-        let again = |cluster: &ClusterId| format!("grayfin {verb} {cluster} --to {}", self.to);
-        let cluster = show::resolve_cluster(client, self.cluster.as_ref(), again).await?;
-        Ok(build_request(self, cluster))
-    }
-}
-
-impl RolloutOptionArgs {
-    pub(crate) fn to_options(&self) -> RolloutOptions {
-        let rows_per_second = self.rate;
-        RolloutOptions {
-            accept_compat_risk: self.accept_compat_risk.clone(),
-            accept_proof: self.accept_proof,
-            overrides: self.overrides.iter().map(|o| (o.gate.clone(), o.reason.clone())).collect(),
-            canary: match self.canary.clone() {
-                CanaryChoice::Off => CanarySpec::Off,
-                CanaryChoice::New => CanarySpec::New { rows_per_second },
-                CanaryChoice::Table { database, table } => {
-                    CanarySpec::Table { database, table, rows_per_second }
-                }
-            },
-            soak_ms: self.soak.map(|soak| soak.ms),
-            recovery: self.recovery.map(|recovery| match recovery {
-                Recovery::Refuse => RecoveryPolicy::Refuse,
-                Recovery::Allow => RecoveryPolicy::Allow,
-                Recovery::Suspend => RecoveryPolicy::Suspend,
-            }),
-            allow_kill: self.allow_kill,
-        }
-    }
-}
-
-fn build_request(args: &PlanArgs, cluster: ClusterId) -> PlanRequest {
-    let RolloutOptions {
-        accept_compat_risk,
-        accept_proof,
-        overrides,
-        canary,
-        soak_ms,
-        recovery,
-        allow_kill,
-    } = args.terms.to_options();
-    PlanRequest {
-        cluster,
-        target: args.to.clone(),
-        mode: match args.mode {
-            None | Some(Mode::Native) => UpgradeMode::Native,
-            Some(Mode::Script) => UpgradeMode::Script,
-        },
-        mode_of_hosts: args.mode.is_none(),
-        accept_compat_risk,
-        accept_proof,
-        overrides,
-        accept_losses: args.accept_loss.clone(),
-        canary,
-        soak_ms,
-        recovery,
-        allow_kill,
-        pause_after: match args.pause_after {
-            PauseAfter::Never => plan::PauseAfter::Never,
-            PauseAfter::First => plan::PauseAfter::First,
-            PauseAfter::Each => plan::PauseAfter::Each,
-        },
-        // The coordinator takes the caller's name from the certificate.
-        by: String::new(),
-        turn: None,
-        for_fleet: false,
-    }
-}
-
-/// The point of no return.
-const NO_RETURN: &str = "After the new version has started on a host, this host cannot roll back";
 
 /// Draws what a rollout would do. `verbose` adds what is the same in every rollout, and every directory.
 pub(crate) fn draw_plan(answer: &PlanResponse, verbose: bool, width: usize) -> Text {
@@ -408,18 +270,14 @@ pub(crate) fn draw_plan(answer: &PlanResponse, verbose: bool, width: usize) -> T
         for note in &said.notes {
             out.paragraph(Tone::Plain, "note            ", note, width);
         }
-        let mut text = NO_RETURN.to_owned();
         if verbose {
             for host in plan.hosts.iter().filter(|host| !host.already_done) {
                 out.blank_line();
                 draw_host_details(&mut out, host, width);
             }
             out.blank_line();
-            // The consequences are verbose-only: they would not fit on a screen.
-            let more = plan.point_of_no_return.split_once(". ").map(|(_, more)| more);
-            text.extend(more.map(|more| format!(". {more}")));
         }
-        out.paragraph(Tone::Title, "", &text, width);
+        out.paragraph(Tone::Title, "fallback        ", plan.fallback(), width);
         if answer.preflight.is_none() {
             out.paragraph(Tone::Faint, "", status_view::NO_TIMES, width);
         }
@@ -440,12 +298,12 @@ fn draw_order(out: &mut Text, plan: &Plan, said: &Preflight, width: usize) {
         .time
         .as_ref()
         .map_or_else(String::new, |time| format!(", about {}", format_estimate(time.ms)));
-    let title = format!(
-        "{} to {}: {}, one at a time{time}",
-        plan.cluster,
-        plan.target,
-        pluralize(todo.len(), "host")
-    );
+    let hosts = pluralize(todo.len(), "host");
+    let title = if plan.restart {
+        format!("restart of {}: {hosts}, one at a time{time}", plan.cluster)
+    } else {
+        format!("{} to {}: {hosts}, one at a time{time}", plan.cluster, plan.target)
+    };
     out.paragraph(Tone::Title, "", &title, width);
     if let Some(time) = &said.time {
         out.paragraph(Tone::Faint, "time: ", &time.basis, width);
@@ -484,7 +342,11 @@ fn draw_order(out: &mut Text, plan: &Plan, said: &Preflight, width: usize) {
     draw_reasons(out, &todo, width);
     let done: Vec<&HostPlan> = plan.hosts.iter().filter(|host| host.already_done).collect();
     if !done.is_empty() {
-        let text = format!("{}: already on {}", format_hosts(&done), plan.target);
+        let text = if plan.restart {
+            format!("{}: not restarted", format_hosts(&done))
+        } else {
+            format!("{}: already on {}", format_hosts(&done), plan.target)
+        };
         out.paragraph(Tone::Plain, "", &text, width);
     }
 }
@@ -524,20 +386,24 @@ fn draw_settings(out: &mut Text, plan: &Plan, verbose: bool, width: usize) {
         out.paragraph(Tone::Plain, &format!("{label:<16}"), text, width);
     };
     let package = &plan.package;
-    line("package", &format!("{}, {}", package.file, format_bytes(package.bytes)));
-    line("compatibility", &describe_compatibility(&plan.compatibility));
+    if !plan.restart {
+        line("package", &format!("{}, {}", package.file, format_bytes(package.bytes)));
+        line("compatibility", &describe_compatibility(&plan.compatibility));
+    }
     line("canary", &describe_canary(&plan.canary));
     let soak = format!("the cluster must be healthy for {}", format_duration(plan.policy.soak_ms));
     line("after each host", &soak);
-    if verbose {
+    if verbose && !plan.restart {
         line("SHA-256", &package.sha256);
+    }
+    if verbose {
         line("plan", &plan.hash);
     }
     if verbose || plan.policy.recovery == RecoveryPolicy::Suspend {
         line("recovery", describe_recovery(plan.policy.recovery));
     }
     let script = script_mode_hosts(plan);
-    if verbose || !script.is_empty() {
+    if verbose && !plan.restart || !script.is_empty() {
         line("replaced by", &describe_mode(plan, &script));
     }
     let sigkill = describe_sigkill(plan);

@@ -11,16 +11,27 @@ use serde_json::json;
 use crate::cli::{
     client::{Client, new_request_id, operator_client},
     output::{Error, Exit, Output, Override, ensure_accepted},
-    plan::{self, PlanArgs, StartArgs},
+    plan::{self, PlanArgs, RestartArgs, StartArgs},
     show, watch, web,
 };
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum RolloutCommand {
-    /// Show the plan, ask you, then start
+    /// Upgrade a cluster: show the plan, ask you, then start
+    #[command(mut_arg("restart", |arg| arg.hide(true)), mut_arg("hosts", |arg| arg.hide(true)))]
     Start {
         #[command(flatten)]
         plan: PlanArgs,
+        #[command(flatten)]
+        start_args: StartArgs,
+        /// With `--watch`: stop watching when it halts, also without a terminal
+        #[arg(long, requires = "watch")]
+        until_halt: bool,
+    },
+    /// Restart a cluster host by host, so that changed settings take effect
+    Restart {
+        #[command(flatten)]
+        restart: RestartArgs,
         #[command(flatten)]
         start_args: StartArgs,
         /// With `--watch`: stop watching when it halts, also without a terminal
@@ -64,7 +75,7 @@ pub(crate) enum RolloutCommand {
     Abort(RolloutActionArgs),
     /// Try the failed step again
     Retry(ResumeArgs),
-    /// Leave a host on the old version, and continue with the others
+    /// Leave a host as it is, and continue with the others
     Skip {
         #[command(flatten)]
         act: RolloutActionArgs,
@@ -130,6 +141,9 @@ pub(crate) async fn run(
     match verb {
         RolloutCommand::Start { plan: asked, start_args, until_halt } => {
             plan::start(client, asked, start_args, *until_halt, output).await
+        }
+        RolloutCommand::Restart { restart, start_args, until_halt } => {
+            plan::start(client, &restart.to_plan_args(), start_args, *until_halt, output).await
         }
         RolloutCommand::Watch { id, from, until_halt } => {
             watch::run(client, id.as_ref(), *from, *until_halt, output).await
@@ -284,7 +298,7 @@ fn describe_outcome(request: &ControlRequest) -> String {
     match request.action() {
         ControlAction::Unspecified => "Nothing happens.".to_owned(),
         ControlAction::Pause => {
-            format!("Rollout {id} pauses. If a host is being upgraded, that is finished first.")
+            format!("Rollout {id} pauses. The present host is finished first.")
         }
         ControlAction::Resume => format!("Rollout {id} continues."),
         ControlAction::Abort => {
@@ -298,9 +312,9 @@ fn describe_outcome(request: &ControlRequest) -> String {
             format!("The lost or unverified rows of rollout {id} no longer block its cluster.")
         }
         ControlAction::Skip if host.is_empty() => {
-            format!("Rollout {id} leaves the host on the old version.")
+            format!("Rollout {id} leaves the host out.")
         }
-        ControlAction::Skip => format!("Rollout {id} leaves {host} on the old version."),
+        ControlAction::Skip => format!("Rollout {id} leaves {host} out."),
         ControlAction::RollbackHost => format!(
             "The host rolls back to the old version. Rollout {id} stays halted: then retry or abort it."
         ),

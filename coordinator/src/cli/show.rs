@@ -309,6 +309,7 @@ pub(crate) fn draw_list(all: &[RolloutStatus], now_ms: u64, zone: &TimeZone, wid
 fn describe_versions(status: &RolloutStatus) -> String {
     match (&status.turn, status.from.first()) {
         (Some(turn), _) => format!("turn of {}", turn.host),
+        (None, _) if status.restart => "restart".to_owned(),
         (None, Some(from)) => format!("{from} to {}", status.target),
         (None, None) => status.target.to_string(),
     }

@@ -556,9 +556,9 @@ fn build_order(wanted: &PendingOrder, state: &State, authority: &Authority) -> O
     let order = &wanted.order;
     let document = match &order.body {
         OrderBody::Nothing => None,
-        OrderBody::Plan => {
-            Some(documents::to_document(&plan_for_agent(&state.rollouts.get(&order.rollout)?.plan)))
-        }
+        OrderBody::Plan => Some(documents::plan_document(&plan_for_agent(
+            &state.rollouts.get(&order.rollout)?.plan,
+        ))),
         OrderBody::Canary(canary) => Some(documents::to_document(canary)),
         OrderBody::Vouch(vouch) => Some(documents::to_document(vouch)),
     };

@@ -191,7 +191,7 @@ fn hosts_section(page_ctx: &PageContext<'_>, status: &RolloutStatus, now: &Statu
 fn comparison_section(now: &StatusView) -> Markup {
     html! {
         @if let Some(comparison) = &now.comparison {
-            h2 { (translate("Upgraded nodes, before and now")) }
+            h2 { (translate("Restarted nodes, before and now")) }
             @for it in &comparison.rows {
                 @let [query_before, query_now, ping_before, ping_now] = it.times().map(|time| translate(&time).into_owned());
                 @let is_control = it.result.is_empty();

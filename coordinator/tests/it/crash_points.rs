@@ -24,7 +24,11 @@ use crate::{
 };
 
 /// Kinds that nothing here commits, each with the reason.
-const ELSEWHERE: [(&str, &str); 10] = [
+const ELSEWHERE: [(&str, &str); 11] = [
+    (
+        "clock_changed",
+        "the clock jumps, or another coordinator takes over; only displayed times depend on it",
+    ),
     ("former", "older coordinators committed it"),
     ("coordinators", "an operator changes the group, which needs a second coordinator"),
     ("admission", "a host joins or leaves, which disturbs nobody; who joins asks again"),

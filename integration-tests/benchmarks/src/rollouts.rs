@@ -25,6 +25,8 @@ struct Measurements {
     turns: Vec<HostTimeline>,
     /// How long hosts were down in them.
     down_ms: Vec<u64>,
+    /// The same in rolling restarts.
+    restart_down_ms: Vec<u64>,
     /// The script with `upgrade.sh`, and without it.
     upgrading: ManualRuns,
     restarting: ManualRuns,
@@ -103,7 +105,10 @@ async fn measure_rollouts(
     let upgrading = upgrading.with_goal(Goal::NoMore);
     // Only at the documented times does a restart take what it takes.
     let rows = if arguments.time_scale >= DOCUMENTED {
-        vec![upgrading, restarting(ours).with_goal(Goal::Times(1.5))]
+        let restart = Row::new(format!("{what}, in a restart"), median(&measured.restart_down_ms))
+            .with_baseline("in an upgrade", Some(median(&measured.down_ms)));
+        let restart = restarting(restart).with_goal(Goal::NoMore);
+        vec![upgrading, restarting(ours).with_goal(Goal::Times(1.5)), restart]
     } else {
         vec![restarting(upgrading)]
     };
@@ -122,6 +127,9 @@ impl Measurements {
         to: &str,
     ) -> anyhow::Result<()> {
         let restarted = self.restarting.run(lab, None).await?;
+        if arguments.time_scale >= DOCUMENTED {
+            self.restart_down_ms.extend(run_restart(lab, arguments).await?);
+        }
         let upgraded = self.upgrading.run(lab, Some(from)).await?;
         let observer = lab.observer()?;
         let (agents, coordinators) =
@@ -161,6 +169,16 @@ async fn coordinator_processes(lab: &Lab) -> anyhow::Result<Vec<ProcessId>> {
 
 pub(super) fn cpu_times_ms(processes: &[ProcessId]) -> anyhow::Result<Vec<u64>> {
     processes.iter().map(|process| idle::cpu_time_ms(*process)).collect()
+}
+
+/// Restarts every host, and returns how long each was down.
+async fn run_restart(lab: &Lab, arguments: &Arguments) -> anyhow::Result<Vec<u64>> {
+    let observer = lab.observer()?;
+    let id = lab.start_restart(&["--canary", arguments.canary.as_str()]).await?;
+    let status = lab.wait_rollout(&id, ROLLOUT_LIMIT).await?;
+    ensure!(status.state == RolloutState::Succeeded, "the restart is {}", status.state);
+    large_packages::flush_to_disk(lab)?;
+    Ok(downtime::per_host(lab, &observer.stop()))
 }
 
 pub(super) async fn run_rollout(

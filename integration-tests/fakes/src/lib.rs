@@ -62,6 +62,7 @@ pub fn host(cluster: &ClusterId, host: &HostId) -> HostFacts {
         memory: Observed::Known(Vec::new()),
         partial_memory: None,
         settings: Observed::Known(SettingsFacts::from_values(Vec::new())),
+        pending_settings: Some(Observed::Known(Vec::new())),
         problems: Vec::new(),
         notes: Vec::new(),
         other_tools: Vec::new(),

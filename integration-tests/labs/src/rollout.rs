@@ -103,19 +103,28 @@ impl Lab {
     /// Starts a rollout of the first cluster and returns its id. Where something stands against it that passes by
     /// itself, nothing has begun, and it is started again.
     pub async fn start_rollout(&self, target: &str, more: &[&str]) -> anyhow::Result<String> {
+        self.start_with(&["start", "--to", target], more).await
+    }
+
+    /// The same for a restart.
+    pub async fn start_restart(&self, more: &[&str]) -> anyhow::Result<String> {
+        self.start_with(&["restart"], more).await
+    }
+
+    async fn start_with(&self, command: &[&str], more: &[&str]) -> anyhow::Result<String> {
         let name = self.cluster().name.clone();
         // If only the answer was lost, the same rollout is meant.
         let wish = uuid::Uuid::new_v4().to_string();
-        let mut arguments = vec!["rollout", "start", &name, "--to", target, "--yes", "--json"];
+        let mut arguments = [&["rollout"], command, &[&name, "--yes", "--json"]].concat();
         arguments.extend(["--request-id", &wish]);
         arguments.extend_from_slice(more);
-        let what = format!("a rollout to {target} to begin");
+        let what = format!("`rollout {}` to begin", command.join(" "));
         let begun = wait::until(&what, NOTICE_LIMIT, || async {
             let done = self.cli(&arguments).await.map_err(|error| format!("{error:#}"))?;
             if done.is_transient_refusal() { Err(combined_output(&done)) } else { Ok(done) }
         });
         let done = Box::pin(begun).await?;
-        ensure!(done.code == Some(0), "no rollout to {target} begins: {}", combined_output(&done));
+        ensure!(done.code == Some(0), "no rollout begins: {}", combined_output(&done));
         let answer: serde_json::Value =
             serde_json::from_slice(done.out.as_bytes()).with_context(|| {
                 format!("`rollout start` printed no document: {}", combined_output(&done))

@@ -506,6 +506,7 @@ impl RolloutOptions {
             pause_after: PauseAfter::Never,
             by: by.to_owned(),
             turn: None,
+            restart: None,
             for_fleet: true,
         }
     }

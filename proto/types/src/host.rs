@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     ClusterId, Code, DdbVersion, Generation, HostId, LedgerId, NodeAlias, Token, ids::NodeRole,
     known_problems::SettingsFacts, reason::Observed, temporary_settings::TemporaryFacts,
+    text::quoted,
 };
 
 /// A node as the configuration names it.
@@ -353,6 +354,10 @@ pub struct HostFacts {
     /// What this host's nodes are configured with, as far as upgrades depend on it.
     #[serde(default = "settings_not_reported")]
     pub settings: Observed<SettingsFacts>,
+    /// What the next start of this host's nodes would change, as of the last full probe. `None` from a host agent that
+    /// is too old for a restart.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pending_settings: Option<Observed<Vec<PendingSetting>>>,
     /// What is wrong.
     pub problems: Vec<Problem>,
     /// Warnings worth knowing before nodes are restarted. They block nothing.
@@ -366,6 +371,35 @@ pub struct HostFacts {
     #[serde(default)]
     pub temporary: Option<TemporaryFacts>,
 }
+
+/// A setting whose running value differs from that of the node's next start.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct PendingSetting {
+    pub node: NodeAlias,
+    pub key: String,
+    /// `None` if the node reports none. A secret is masked.
+    pub running: Option<String>,
+    /// The same for the next start.
+    pub next: Option<String>,
+    /// The file that has the next value.
+    pub place: String,
+    /// It changes the node's address, home, a state directory or its Raft groups.
+    pub changes_identity: bool,
+}
+
+impl PendingSetting {
+    /// Describes the change, without the node.
+    pub fn describe(&self) -> String {
+        let (key, place) = (&self.key, &self.place);
+        let running =
+            self.running.as_deref().map_or_else(|| "no reported value".to_owned(), quoted);
+        let next = self.next.as_deref().map_or_else(|| "its default".to_owned(), quoted);
+        format!("`{key}` changes from {running} to {next} ({place})")
+    }
+}
+
+/// The remedy for a setting that would make a node another one.
+pub const KEEP_IDENTITY: &str = "set it to the running value. To move a node or its data, stop and start it by hand, in a `grayfin turn`";
 
 impl HostFacts {
     /// The memory-only objects that are known to exist, even if others may too.

@@ -36,8 +36,12 @@ pub use ids::{
 pub use reason::Code;
 pub use version::DdbVersion;
 
-/// The schema version of the JSON documents; a reader refuses a higher one.
+/// The schema version of the JSON documents.
 pub const SCHEMA: u32 = 1;
+
+/// The schema version of a request or plan with fields that older builds would ignore, and must not. A reader refuses a
+/// higher one.
+pub const SCHEMA_MAX: u32 = 2;
 
 /// The maximum bytes of foreign text in an error: enough to find the place, but an input of megabytes cannot flood
 /// terminal, ledger and event log.

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    ClusterId, Code, DdbVersion, HostId, NodeAlias, RolloutId,
+    ClusterId, Code, DdbVersion, HostId, NodeAlias, RolloutId, SCHEMA, SCHEMA_MAX,
     host::{BackupPart, MemoryObject, NodeSpec},
     proofs::Compatibility,
     reason::{Finding, HasReasons, Reason},
@@ -235,7 +235,7 @@ pub struct HostPlan {
     pub reason: String,
     /// What it runs now.
     pub from: Option<DdbVersion>,
-    /// On the target already: verified and skipped.
+    /// On the target already, or not named in a restart: verified and skipped.
     pub already_done: bool,
     /// Every node of the host; all are stopped.
     pub nodes: Vec<NodeSpec>,
@@ -342,6 +342,31 @@ pub struct Plan {
     /// Set if the plan is a maintenance turn, not an upgrade; `target` is then the version that the host runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub turn: Option<MaintenanceTurn>,
+    /// A rolling restart: there is no package and no step `upgrade`, and `target` is the running version.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub restart: bool,
+}
+
+/// What can be done if an upgrade goes wrong.
+pub const UPGRADE_FALLBACK: &str = "A host rolls back until the new version starts on it. After that Grayfin does not downgrade: abort, so that the other hosts keep the old version, and upgrade to a version with the fix";
+
+/// The same for a restart.
+const RESTART_FALLBACK: &str = "If a host does not start, no other one is stopped. Undo the change, retry, and restart the finished hosts again";
+
+/// The command that starts an upgrade.
+pub fn upgrade_command(cluster: &ClusterId, target: &DdbVersion) -> String {
+    format!("grayfin rollout start {cluster} --to {target}")
+}
+
+/// The command that restarts `hosts`, of `all` that the cluster has.
+pub fn restart_command<'a>(
+    cluster: &ClusterId,
+    hosts: impl IntoIterator<Item = &'a HostId>,
+    all: usize,
+) -> String {
+    let options: Vec<String> = hosts.into_iter().map(|host| format!(" --host {host}")).collect();
+    let options = if options.len() < all { options.concat() } else { String::new() };
+    format!("grayfin rollout restart {cluster}{options}")
 }
 
 impl Plan {
@@ -372,7 +397,27 @@ impl Plan {
             pause_after: PauseAfter::Never,
             point_of_no_return: "start".to_owned(),
             turn: None,
+            restart: false,
         }
+    }
+
+    /// The oldest schema whose readers carry this plan out as it is meant.
+    pub const fn schema(&self) -> u32 {
+        if self.restart { SCHEMA_MAX } else { SCHEMA }
+    }
+
+    /// The command that starts the same rollout again.
+    pub fn start_command(&self) -> String {
+        if !self.restart {
+            return upgrade_command(&self.cluster, &self.target);
+        }
+        let hosts = self.hosts.iter().filter(|it| !it.already_done).map(|it| &it.host);
+        restart_command(&self.cluster, hosts, self.hosts.len())
+    }
+
+    /// What can be done if the rollout goes wrong, in words for a change ticket.
+    pub const fn fallback(&self) -> &'static str {
+        if self.restart { RESTART_FALLBACK } else { UPGRADE_FALLBACK }
     }
 
     /// Finds a host's part.
@@ -395,11 +440,7 @@ impl Plan {
 
     /// The commands that accept a new finding of `host-checks` while a rollout runs.
     pub fn accept_finding_commands(&self, rollout: &RolloutId) -> String {
-        let (cluster, target) = (&self.cluster, &self.target);
-        let start = format!(
-            "`grayfin rollout start {cluster} --to {target} --override {HOST_CHECKS}=REASON`"
-        );
-        format!("`grayfin rollout abort {rollout}`, then {start}")
+        start_again(rollout, &format!("{} --override {HOST_CHECKS}=REASON", self.start_command()))
     }
 
     /// See [`step_timeout_ms`]. After another tool's turn a person may have to start the nodes.
@@ -460,9 +501,17 @@ pub struct PlanRequest {
     /// A fleet rollout asks. Its overrides were given for all its clusters in advance, so they cover any finding.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub for_fleet: bool,
+    /// `grayfin rollout restart`, with the hosts of `--host`; empty for all. It has no `target`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restart: Option<Vec<HostId>>,
 }
 
 impl PlanRequest {
+    /// The oldest schema whose readers understand all of this request.
+    pub const fn schema(&self) -> u32 {
+        if self.restart.is_some() { SCHEMA_MAX } else { SCHEMA }
+    }
+
     /// A minimal request: native mode, no canary, no overrides.
     pub fn new(cluster: ClusterId, target: impl Into<String>) -> Self {
         Self {
@@ -482,6 +531,7 @@ impl PlanRequest {
             by: String::new(),
             turn: None,
             for_fleet: false,
+            restart: None,
         }
     }
 }
@@ -520,8 +570,13 @@ impl CanaryOrder {
 pub fn accept_loss_commands(rollout: &RolloutId, plan: &Plan, names: &[String]) -> String {
     let all = plan.accepted_losses.iter().chain(names);
     let names: Vec<String> = all.map(|name| shell_quote(name)).collect();
-    let (cluster, target, names) = (&plan.cluster, &plan.target, names.join(" --accept-loss "));
-    let start = format!("`grayfin rollout start {cluster} --to {target} --accept-loss {names}`");
+    let names = names.join(" --accept-loss ");
+    start_again(rollout, &format!("{} --accept-loss {names}", plan.start_command()))
+}
+
+/// The commands that replace a running rollout by another one.
+pub fn start_again(rollout: &RolloutId, command: &str) -> String {
+    let start = format!("`{command}`");
     format!("`grayfin rollout abort {rollout}`, then {start}")
 }
 

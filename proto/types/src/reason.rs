@@ -151,8 +151,10 @@ codes! {
     InitScriptChanged = "GF0326", HostAdmin, "the upgrade would replace what was added to dolphindb.dos";
     BackupsExposed = "GF0327", HostAdmin, "accounts other than root can change the backups of a host";
     UnitsStopToo = "GF0328", HostAdmin, "systemd stops other units together with a node";
+    NodeWouldChange = "GF0329", HostAdmin, "a restart would change the address, directories or Raft groups of a node";
     ProofNew = "GF0330", You, "another cluster has proven this upgrade, and nobody has relied on that yet";
     PackageTravels = "GF0331", Automatic, "the package is on its way to the host";
+    VersionsMixed = "GF0332", You, "a restart needs one version on every host";
     QuorumAtRisk = "GF0401", DatabaseAdmin, "too few DolphinDB controllers would stay alive";
     ReplicaAtRisk = "GF0402", DatabaseAdmin, "a chunk would have no current replica on another host";
     GroupAtRisk = "GF0403", DatabaseAdmin, "a streaming or MVCC Raft group would lose its majority";

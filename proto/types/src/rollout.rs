@@ -254,6 +254,9 @@ pub struct RolloutStatus {
     /// Set if this is a maintenance turn, not an upgrade.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub turn: Option<MaintenanceTurn>,
+    /// This is a rolling restart, not an upgrade.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub restart: bool,
     /// For how long the client of an unfinished turn has not renewed it. Older coordinators do not say.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub silent_ms: Option<u64>,

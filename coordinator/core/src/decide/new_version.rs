@@ -50,9 +50,15 @@ impl RolloutDecider<'_> {
         // A log line says more than any other evidence, and makes it the longest. The status lists the other exits.
         let first = self.rollout.exits.values().rev().max_by_key(|why| why.evidence.len())?;
         let id = &self.rollout.id;
-        let remedy = format!(
-            "find the cause in its log, and start it if it is down. If the new version is not at fault, `grayfin rollout resume {id}`; otherwise `grayfin rollout abort {id}` leaves the other hosts on the old version"
-        );
+        let remedy = if self.rollout.plan.restart {
+            format!(
+                "find the cause in its log, and start it if it is down. If no changed setting is at fault, `grayfin rollout resume {id}`; otherwise `grayfin rollout abort {id}`, and undo the change"
+            )
+        } else {
+            format!(
+                "find the cause in its log, and start it if it is down. If the new version is not at fault, `grayfin rollout resume {id}`; otherwise `grayfin rollout abort {id}` leaves the other hosts on the old version"
+            )
+        };
         Some(Reason { remedy, ..first.clone() })
     }
 

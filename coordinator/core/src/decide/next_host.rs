@@ -82,11 +82,13 @@ impl RolloutDecider<'_> {
             let findings = gates::evaluate_gates([Gate::Versions], &input);
             let against = gates::failures(&findings);
             if against.is_empty() {
-                self.commands.push(Cmd::SkipDone {
-                    rollout: rollout.id.clone(),
-                    host: run.host.clone(),
-                    reason: format!("every node answers with {} already", rollout.plan.target),
-                });
+                let reason = if rollout.plan.restart {
+                    "it stays up".to_owned()
+                } else {
+                    format!("every node answers with {} already", rollout.plan.target)
+                };
+                let (rollout, host) = (rollout.id.clone(), run.host.clone());
+                self.commands.push(Cmd::SkipDone { rollout, host, reason });
             } else {
                 self.waiting.extend(against);
             }

@@ -34,13 +34,18 @@ pub(super) fn cluster_free(input: &GateInput<'_>) -> GateResult {
             verdict.wait(why);
         }
     } else {
-        verdict.block(Reason::new(
-            Code::ClusterBusy,
-            input.cluster.to_string(),
+        let evidence = if active.plan.restart {
+            format!("restart `{}`, started by {}, is {}", active.id, active.by, active.state)
+        } else {
             format!(
                 "rollout `{}` to {}, started by {}, is {}",
                 active.id, active.plan.target, active.by, active.state
-            ),
+            )
+        };
+        verdict.block(Reason::new(
+            Code::ClusterBusy,
+            input.cluster.to_string(),
+            evidence,
             format!(
                 "wait for its end (`grayfin rollout watch {}`), or ask {} before you type `grayfin rollout abort {}`",
                 active.id, active.by, active.id
@@ -300,6 +305,7 @@ pub(crate) fn host_findings(input: &GateInput<'_>) -> Vec<(HostId, Problem)> {
         let problems = input.host_facts(host).into_iter().flat_map(|facts| &facts.problems);
         // Check `package` covers the target's package, and no other package matters.
         let problems = problems.filter(|it| parse_name(&it.subject).is_none()).cloned();
+        let problems = problems.filter(|it| !input.restart || it.code != Code::InitScriptChanged);
         // Without the override, staging looks again: the system may have been updated.
         let staged = found_in_staging(input, host).filter(|_| is_host_checks_overridden(input));
         found.extend(problems.chain(staged).map(|problem| (host.clone(), problem)));
@@ -354,22 +360,20 @@ fn upgrade_next_hint(input: &GateInput<'_>, host: &HostId) -> Option<String> {
     if input.turn.is_some() {
         return None;
     }
-    let start = format!(
-        "`grayfin rollout start {} --to {} --override {}=REASON`",
-        input.cluster,
-        input.target,
-        Gate::NodesUp.name()
-    );
     let to_come = |run: &HostRun| {
         matches!(run.phase(), HostPhase::Waiting | HostPhase::Staged | HostPhase::Granting)
     };
-    let way = match input.rollout {
-        None if input.hosts.contains(host) => start,
-        Some(rollout) if rollout.host(host).is_some_and(to_come) => {
-            format!("`grayfin rollout abort {}`, then {start}", rollout.id)
-        }
-        None | Some(_) => return None,
+    let is_to_come = match input.rollout {
+        None => input.hosts.contains(host),
+        Some(rollout) => rollout.host(host).is_some_and(to_come),
     };
+    if !is_to_come {
+        return None;
+    }
+    let way = input.start_with(&format!("--override {}=REASON", Gate::NodesUp.name()));
+    if input.restart {
+        return Some(format!("to have all of `{host}` restarted next: {way}"));
+    }
     Some(format!(
         "if it cannot start before `{host}` is upgraded, have that host upgraded next: {way}"
     ))

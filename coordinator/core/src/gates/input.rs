@@ -7,7 +7,10 @@ use grayfin_types::{
     cluster::{self, ChunkFacts, ClusterFacts, ClusterNode},
     host::{HostFacts, ProcessState},
     ids::NodeRole,
-    plan::{CanarySpec, MaintenanceTurn, Override, Plan, Policy},
+    plan::{
+        CanarySpec, MaintenanceTurn, Override, Plan, Policy, restart_command, start_again,
+        upgrade_command,
+    },
     reason::{Observed, Reason},
     rollout::HostPhase,
     rule::check_rule,
@@ -66,6 +69,8 @@ pub struct GateInput<'a> {
     pub canary: &'a CanarySpec,
     /// Another tool's turn, in which nothing is upgraded.
     pub turn: Option<&'a MaintenanceTurn>,
+    /// A rolling restart, in which nothing is upgraded either.
+    pub restart: bool,
     /// The rollout; none before the start.
     pub rollout: Option<&'a Rollout>,
 }
@@ -100,8 +105,22 @@ impl<'a> GateInput<'a> {
             proof_accepted: true,
             canary: &plan.canary,
             turn: plan.turn.as_ref(),
+            restart: plan.restart,
             rollout: Some(rollout),
         }
+    }
+
+    /// The commands that start this rollout, or its rest, with further options.
+    pub(crate) fn start_with(&self, options: &str) -> String {
+        let command = match self.rollout {
+            Some(rollout) => rollout.start_command(),
+            None if self.restart => {
+                restart_command(self.cluster, self.hosts, self.state.hosts_of(self.cluster).count())
+            }
+            None => upgrade_command(self.cluster, self.target),
+        };
+        let command = format!("{command} {options}");
+        self.rollout.map_or_else(|| format!("`{command}`"), |it| start_again(&it.id, &command))
     }
 
     /// The rollout, if its plan is for this cluster: a turn is also checked against the other clusters of its host.

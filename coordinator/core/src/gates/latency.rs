@@ -108,7 +108,7 @@ pub(super) fn latency(input: &GateInput<'_>) -> GateResult {
                 Code::NodeSlow,
                 alias.as_str(),
                 format!(
-                    "it answers in {}, and did in {} before its upgrade; the old nodes have not slowed down like that",
+                    "it answers in {}, and did in {} before its restart; the other nodes have not slowed down like that",
                     format_latency(now_us),
                     format_latency(before_us)
                 ),

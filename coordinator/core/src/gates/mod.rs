@@ -11,6 +11,7 @@ pub mod known_problems;
 pub mod latency;
 pub mod proofs;
 mod replicas;
+pub(crate) mod restart;
 pub(crate) mod serving;
 pub(crate) mod software;
 mod start_options;
@@ -106,7 +107,12 @@ pub fn evaluate_gates(
 
 /// Evaluates every check of the input's phase.
 pub fn evaluate_all(input: &GateInput<'_>) -> Vec<Finding> {
-    let counts = |gate: &Gate| input.turn.is_none() || !gate.spec().for_upgrades;
+    let counts = |gate: &Gate| match gate.spec().scope {
+        GateScope::All => true,
+        GateScope::Rollouts => input.turn.is_none(),
+        GateScope::Upgrades => input.turn.is_none() && !input.restart,
+        GateScope::Restarts => input.restart,
+    };
     let mut findings = evaluate_gates(Gate::for_phase(input.moment).filter(counts), input);
     for cluster in input.state.colocated_clusters(input.cluster, input.turn) {
         findings.extend(colocated_cluster_findings(cluster, input));
@@ -121,7 +127,7 @@ fn colocated_cluster_findings(cluster: &ClusterId, input: &GateInput<'_>) -> Vec
     // These concern the lock, which covers all of the host's clusters.
     let of_the_lock = [Gate::LocksClosed, Gate::FleetRollout];
     let gates = Gate::for_phase(input.moment)
-        .filter(|gate| !gate.spec().for_upgrades && !of_the_lock.contains(gate));
+        .filter(|gate| gate.spec().scope == GateScope::All && !of_the_lock.contains(gate));
     let mut findings =
         evaluate_gates(gates, &GateInput { cluster, overrides: &overrides, ..*input });
     findings.retain(|finding| !finding.decision.is_pass());
@@ -293,7 +299,16 @@ struct GateSpec {
     ask: fn(&GateInput<'_>) -> GateResult,
     overridable: bool,
     may_wait: bool,
-    for_upgrades: bool,
+    scope: GateScope,
+}
+
+/// What a check applies to.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum GateScope {
+    All,
+    Rollouts,
+    Upgrades,
+    Restarts,
 }
 
 const fn row(
@@ -302,7 +317,15 @@ const fn row(
     moments: &'static [GatePhase],
     ask: fn(&GateInput<'_>) -> GateResult,
 ) -> GateSpec {
-    GateSpec { name, rule, moments, ask, overridable: false, may_wait: false, for_upgrades: false }
+    GateSpec {
+        name,
+        rule,
+        moments,
+        ask,
+        overridable: false,
+        may_wait: false,
+        scope: GateScope::All,
+    }
 }
 
 impl GateSpec {
@@ -312,9 +335,18 @@ impl GateSpec {
         Self { overridable: true, ..self }
     }
 
-    /// Skipped for another tool's turn: it concerns software, or how Grayfin stops and starts nodes.
+    /// Skipped for another tool's turn: it concerns how Grayfin stops, starts and judges nodes.
+    const fn for_rollouts(self) -> Self {
+        Self { scope: GateScope::Rollouts, ..self }
+    }
+
+    /// Skipped for a restart too: it concerns the new software.
     const fn for_upgrades(self) -> Self {
-        Self { for_upgrades: true, ..self }
+        Self { scope: GateScope::Upgrades, ..self }
+    }
+
+    const fn for_restarts(self) -> Self {
+        Self { scope: GateScope::Restarts, ..self }
     }
 
     /// A rollout may start while it waits: it runs again before each host, and clears automatically.
@@ -381,7 +413,7 @@ gates! {
         => row("config-equal", "S1", &[Start, Grant], host_agents::config_equal),
     /// The host agents found nothing wrong.
     HostChecks: "the host agents found nothing wrong"
-        => row("host-checks", "S5", &[Start], host_agents::host_checks).overridable().for_upgrades(),
+        => row("host-checks", "S5", &[Start], host_agents::host_checks).overridable().for_rollouts(),
     /// Every node is up and answers.
     NodesUp: "every node is up and answers"
         => row("nodes-up", "S4", &[Start, Grant, FirstPermit, After], host_agents::nodes_up).overridable(),
@@ -389,23 +421,23 @@ gates! {
     OtherTools: "no other tool is about to take a host down"
         => row("other-tools", "S4", &[Start, Grant, FirstPermit, After], host_agents::other_tools).overridable().may_wait(),
     /// Nodes report the target version.
-    Versions: "every node runs the new version"
-        => row("versions", "S7", &[After, End], after_host::versions).for_upgrades(),
+    Versions: "every node runs the target version"
+        => row("versions", "S7", &[After, End], after_host::versions).for_rollouts(),
     /// No process of an upgraded host has exited unasked.
-    StaysUp: "no upgraded node has exited"
-        => row("stays-up", "S7", &[Grant, FirstPermit, After, End], stays_up::stays_up).for_upgrades(),
+    StaysUp: "no restarted node has exited"
+        => row("stays-up", "S7", &[Grant, FirstPermit, After, End], stays_up::stays_up).for_rollouts(),
     /// Every upgraded data and compute node answers a query.
-    Serves: "every upgraded node answers queries"
-        => row("serves", "S7", &[Start, Grant, FirstPermit, After], serving::serves).overridable().for_upgrades(),
+    Serves: "every restarted node answers queries"
+        => row("serves", "S7", &[Start, Grant, FirstPermit, After], serving::serves).overridable().for_rollouts(),
     /// The canary has written through every upgraded data node.
-    AcceptsWrites: "every upgraded data node accepts writes"
-        => row("accepts-writes", "S7", &[Grant, FirstPermit, After], writes::accepts_writes).overridable().for_upgrades(),
+    AcceptsWrites: "every restarted data node accepts writes"
+        => row("accepts-writes", "S7", &[Grant, FirstPermit, After], writes::accepts_writes).overridable().for_rollouts(),
     /// No upgraded node is much slower than before, unless the old nodes are too.
-    Latency: "no upgraded node is much slower than before"
-        => row("latency", "S7", &[Grant, After], latency::latency).overridable().for_upgrades(),
+    Latency: "no restarted node is much slower than before"
+        => row("latency", "S7", &[Grant, After], latency::latency).overridable().for_rollouts(),
     /// A data node that answers queries stays up.
     ServingElsewhere: "a data node that answers queries stays up"
-        => row("serving-elsewhere", "S4", &[Grant, FirstPermit], serving::serving_elsewhere).for_upgrades(),
+        => row("serving-elsewhere", "S4", &[Grant, FirstPermit], serving::serving_elsewhere).for_rollouts(),
     /// A majority of the configured DolphinDB controllers names the same leader.
     LeaderClear: "the DolphinDB controllers agree on a leader"
         => row("leader-clear", "S4", &[Start, Grant, FirstPermit, Permit, After], availability::leader_clear),
@@ -452,23 +484,26 @@ gates! {
     Package: "every host has the same complete package"
         => row("package", "S5", &[Start], software::package).for_upgrades(),
     /// There is disk space for backup, upgrade and ledger.
-    Room: "there is disk space for backup and upgrade"
-        => row("room", "S5", &[Start], software::disk_space).overridable().for_upgrades(),
+    Room: "there is enough disk space"
+        => row("room", "S5", &[Start], software::disk_space).overridable().for_rollouts(),
     /// Installed plugins match the target.
     Plugins: "the plugins fit the new version"
         => row("plugins", "S5", &[Start], software::plugins).overridable().for_upgrades(),
+    /// A restart changes no node's executable, address, home, state directories or Raft groups.
+    SameNodes: "every node keeps its address, directories and Raft groups"
+        => row("same-nodes", "S14", &[Start], restart::same_nodes).for_restarts(),
     /// The licence lets the target start.
-    Licence: "the licence covers the new version"
-        => row("licence", "S5", &[Start, Grant], software::licence).overridable().for_upgrades(),
+    Licence: "the licence lets every node start"
+        => row("licence", "S5", &[Start, Grant], software::licence).overridable().for_rollouts(),
     /// What lives only in memory is provided for or accepted by name.
     MemoryLoss: "nothing that lives only in memory is lost"
-        => row("memory-loss", "S13", &[Start, Grant, After], start_options::memory_loss).overridable().for_upgrades(),
+        => row("memory-loss", "S13", &[Start, Grant, After], start_options::memory_loss).overridable().for_rollouts(),
     /// The predicted downtime is within DolphinDB's recovery wait, or more is allowed.
     RecoveryWait: "DolphinDB copies nothing while a host is down, or has disk space for it"
-        => row("recovery-wait", "S7", &[Start, Grant], start_options::recovery_wait).overridable().for_upgrades(),
+        => row("recovery-wait", "S7", &[Start, Grant], start_options::recovery_wait).overridable().for_rollouts(),
     /// Every DolphinDB controller exits on SIGTERM, or may be killed.
     ControllersEnd: "every controller ends on SIGTERM"
-        => row("controllers-end", "S5", &[Start], availability::controllers_end).overridable().for_upgrades(),
+        => row("controllers-end", "S5", &[Start], availability::controllers_end).overridable().for_rollouts(),
     /// A maintenance window is open.
     Window: "a maintenance window is open"
         => row("window", "S9", &[Grant, FirstPermit], start_options::window).overridable(),
@@ -477,5 +512,5 @@ gates! {
         => row("campaign", "S9", &[Grant, FirstPermit], start_options::fleet_rollout),
     /// The canary writes, and not on the host that is to go down.
     Canary: "the canary can write"
-        => row("canary", "S11", &[Start, Grant], start_options::canary).overridable().for_upgrades(),
+        => row("canary", "S11", &[Start, Grant], start_options::canary).overridable().for_rollouts(),
 }

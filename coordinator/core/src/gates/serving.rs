@@ -77,7 +77,8 @@ fn upgraded_nodes(input: &GateInput<'_>) -> BTreeSet<NodeAlias> {
     if let Some(rollout) = input.rollout {
         return rollout.upgraded_nodes().map(|spec| spec.alias.clone()).collect();
     }
-    let done = input.state.hosts_of(input.cluster).filter(|it| !input.hosts.contains(&it.host));
+    let hosts = input.state.hosts_of(input.cluster).filter(|_| !input.restart);
+    let done = hosts.filter(|it| !input.hosts.contains(&it.host));
     done.flat_map(|it| input.nodes_of(&it.host).unwrap_or_default()).collect()
 }
 
@@ -159,8 +160,11 @@ pub(super) fn serves(input: &GateInput<'_>) -> GateResult {
             }
             continue;
         };
-        let evidence =
-            format!("queries through this upgraded {} fail: {}", node.role, streak.error);
+        let evidence = if input.restart {
+            format!("queries through this restarted {} fail: {}", node.role, streak.error)
+        } else {
+            format!("queries through this upgraded {} fail: {}", node.role, streak.error)
+        };
         if is_required && (input.rollout.is_none() || node.now.failing().is_some()) {
             let remedy = failure_remedy(input, Gate::Serves);
             let why = Reason::new(Code::NotServing, node.alias.as_str(), evidence, remedy);
@@ -194,15 +198,16 @@ pub(super) fn has_lasted(input: &GateInput<'_>, streak: &FailureStreak) -> bool 
 
 /// The commands that continue without a check.
 pub(super) fn override_commands(input: &GateInput<'_>, gate: Gate) -> String {
-    let (cluster, target, gate) = (input.cluster, input.target, gate.name());
-    let start = format!("`grayfin rollout start {cluster} --to {target} --override {gate}=REASON`");
-    match input.rollout {
-        Some(rollout) => format!("`grayfin rollout abort {}`, then {start}", rollout.id),
-        None => start,
-    }
+    input.start_with(&format!("--override {}=REASON", gate.name()))
 }
 
 pub(super) fn failure_remedy(input: &GateInput<'_>, gate: Gate) -> String {
+    if input.restart {
+        return format!(
+            "see its log. If a changed setting is at fault, undo it, abort, and restart that host again. To continue in spite of it: {}",
+            override_commands(input, gate)
+        );
+    }
     format!(
         "see its log. If the new version is at fault, upgrade to one with the fix. To continue in spite of it: {}",
         override_commands(input, gate)
@@ -249,7 +254,7 @@ pub(super) fn serving_elsewhere(input: &GateInput<'_>) -> GateResult {
         last.alias.as_str(),
         format!("no data node of another host answers queries, so {host} is not stopped"),
         format!(
-            "repair another data node, and it continues automatically; or `grayfin rollout abort {}`, and upgrade to a version with the fix",
+            "repair another data node, and it continues automatically; or `grayfin rollout abort {}`, and fix the cause",
             rollout.id
         ),
     ))
@@ -291,7 +296,7 @@ pub(crate) fn baseline_probes(
             return Ok((node.alias.clone(), node.now.clone()));
         }
         let (evidence, remedy) = (
-            "it is probed before its upgrade, for comparison",
+            "it is probed before its restart, for comparison",
             "it continues automatically within seconds",
         );
         Err(Reason::new(Code::NodeProbed, node.alias.as_str(), evidence, remedy))

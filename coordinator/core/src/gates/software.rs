@@ -6,6 +6,7 @@ use grayfin_types::{
     ClusterId, Code, DdbVersion, HostId,
     host::{BackupClass, HostFacts, MemoryObject, PackageFacts, VolumeFacts},
     packages::{Platform, TransferState, parse_name},
+    plan::UPGRADE_FALLBACK,
     reason::{Observed, Reason},
     rule::mutant_active,
     text,
@@ -163,6 +164,7 @@ fn downgrade_reason(
     } else {
         "an older version cannot read the newer one's metadata: choose a newer target".to_owned()
     };
+    let remedy = format!("{remedy}. {UPGRADE_FALLBACK}");
     Some(Reason::new(Code::Downgrade, host.to_string(), evidence, remedy))
 }
 
@@ -329,7 +331,7 @@ pub(super) fn disk_space(input: &GateInput<'_>) -> GateResult {
     let without = input.is_overridden(WITHOUT_SHOULD);
     let least = if without { BackupClass::Must } else { BackupClass::Should };
     Ok(check_each_host(input, |host, facts, verdict| {
-        let found = package_of(facts, input.target);
+        let found = package_of(facts, input.target).filter(|_| !input.restart);
         let unpacked = match found.map(|p| &p.unpacked_bytes) {
             Some(Observed::Known(bytes)) => *bytes,
             // Check `package` reports that it is invalid.

@@ -44,8 +44,8 @@ pub(crate) fn process_changes<'a>(
     input: &GateInput<'a>,
 ) -> impl Iterator<Item = (&'a HostId, ProcessChanges)> {
     let is_alive = |host| input.state.hosts.get(host).is_some_and(|it| it.gone.is_none());
-    let runs = input.rollout.into_iter().flat_map(|rollout| &rollout.hosts);
-    runs.filter(move |run| run.is_upgraded() && is_alive(&run.host)).map(|run| {
+    let runs = input.rollout.into_iter().flat_map(crate::state::Rollout::upgraded_hosts);
+    runs.filter(move |run| is_alive(&run.host)).map(|run| {
         let changes = compare_host(input, run).unwrap_or_else(|why| ProcessChanges {
             unknown: run.watched.iter().map(|_| why.clone()).collect(),
             ..ProcessChanges::default()
@@ -87,7 +87,7 @@ fn compare_host(input: &GateInput<'_>, run: &HostRun) -> Result<ProcessChanges, 
         if running.nodes.get(alias) == Some(key) {
             continue;
         }
-        match find_exit(host, facts, alias) {
+        match find_exit(input, host, facts, alias) {
             Ok(exit) => drop(changes.exits.insert(alias.clone(), exit)),
             Err(why) => {
                 changes.unknown.push(why);
@@ -106,7 +106,12 @@ fn compare_host(input: &GateInput<'_>, run: &HostRun) -> Result<ProcessChanges, 
 }
 
 /// Describes the exit of a node whose recorded process is not seen, or why it is not known to have exited.
-fn find_exit(host: &HostId, facts: &HostFacts, alias: &NodeAlias) -> Result<Reason, Reason> {
+fn find_exit(
+    input: &GateInput<'_>,
+    host: &HostId,
+    facts: &HostFacts,
+    alias: &NodeAlias,
+) -> Result<Reason, Reason> {
     let unknown = |why: &str| {
         GateInput::unknown_host_fact(host, &format!("whether `{alias}` was restarted"), why)
     };
@@ -119,6 +124,12 @@ fn find_exit(host: &HostId, facts: &HostFacts, alias: &NodeAlias) -> Result<Reas
             return Err(unknown(
                 "it has no process, and another tool may be rebooting its machine",
             ));
+        }
+        ProcessState::Absent if input.restart => {
+            format!("this {role} has exited after the restart of {host}")
+        }
+        ProcessState::Running(_) if input.restart => {
+            format!("this {role} has exited after the restart of {host}, and was started again")
         }
         ProcessState::Absent => format!("this {role} has exited after the upgrade of {host}"),
         ProcessState::Running(_) => {

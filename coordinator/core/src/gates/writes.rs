@@ -73,7 +73,11 @@ pub(super) fn accepts_writes(input: &GateInput<'_>) -> GateResult {
             continue;
         };
         let Some(streak) = &results.failure else { continue };
-        let evidence = format!("writes through this upgraded data node fail: {}", streak.error);
+        let evidence = if input.restart {
+            format!("writes through this restarted data node fail: {}", streak.error)
+        } else {
+            format!("writes through this upgraded data node fail: {}", streak.error)
+        };
         if results.failing().is_some() {
             let why =
                 Reason::new(Code::WritesRefused, alias, evidence, failure_remedy(input, gate));

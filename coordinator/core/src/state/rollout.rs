@@ -6,7 +6,7 @@ use grayfin_types::{
     ClusterId, HostId, NodeAlias, OrderNumber, RolloutId, Seq,
     cluster::{BaselineRef, UnsettledChunk},
     host::NodeSpec,
-    plan::{CanaryOrder, Plan},
+    plan::{CanaryOrder, Plan, restart_command},
     reason::{Finding, Reason},
     rollout::{CanaryStatus, DataLoss, EngineRows, HostPhase, RolloutState, UnverifiedRows},
     rule::check_rule,
@@ -151,13 +151,30 @@ impl Rollout {
 
     /// Lists the nodes of the hosts that have come up on the new version.
     pub fn upgraded_nodes(&self) -> impl Iterator<Item = &NodeSpec> {
-        let upgraded: BTreeSet<&HostId> =
-            self.hosts.iter().filter(|run| run.is_upgraded()).map(|run| &run.host).collect();
+        let upgraded: BTreeSet<&HostId> = self.upgraded_hosts().map(|run| &run.host).collect();
         self.plan
             .hosts
             .iter()
             .filter(move |it| upgraded.contains(&it.host))
             .flat_map(|it| &it.nodes)
+    }
+
+    /// Returns the hosts that are judged: those on the new version, or those that a restart has restarted.
+    pub fn upgraded_hosts(&self) -> impl Iterator<Item = &HostRun> {
+        let is_unnamed =
+            |run: &HostRun| self.plan.restart && run.staging == StagingProgress::NotNeeded;
+        self.hosts.iter().filter(move |run| run.is_upgraded() && !is_unnamed(run))
+    }
+
+    /// The command that starts a rollout for the hosts that this one has not finished.
+    pub fn start_command(&self) -> String {
+        let is_left = |run: &&HostRun| !run.is_upgraded();
+        let left: Vec<&HostId> = self.hosts.iter().filter(is_left).map(|run| &run.host).collect();
+        if self.plan.restart && !left.is_empty() {
+            restart_command(&self.cluster, left, self.hosts.len())
+        } else {
+            self.plan.start_command()
+        }
     }
 
     /// Returns whether any host has been locked in this rollout.

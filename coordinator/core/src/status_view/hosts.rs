@@ -108,13 +108,17 @@ fn describe_undo(step: Step) -> String {
 }
 
 /// Describes the current host of a halted rollout.
-pub(super) fn describe_halted(run: &HostStatus) -> String {
+pub(super) fn describe_halted(run: &HostStatus, restart: bool) -> String {
     let host = &run.host;
     match run.phase {
         HostPhase::Working { .. }
             if is_rolling_back(run.phase, run.sequence.as_ref(), RolloutState::Halted) =>
         {
-            format!("undoing the upgrade of {host}")
+            if restart {
+                format!("undoing the stop of {host}")
+            } else {
+                format!("undoing the upgrade of {host}")
+            }
         }
         HostPhase::Working { .. } | HostPhase::Closing => {
             format!("{host} is still being worked on")
@@ -149,6 +153,9 @@ pub(super) fn annotate_staging(rollout: &Rollout, lines: &mut [HostSummary]) {
         |line: &&mut HostSummary| matches!(line.group, HostGroup::Pending | HostGroup::Skipped);
     for line in lines.iter_mut().filter(idle) {
         match rollout.host(&line.host).map(|run| &run.staging) {
+            Some(StagingProgress::NotNeeded) if rollout.plan.restart => {
+                "stays up".clone_into(&mut line.step);
+            }
             Some(StagingProgress::NotNeeded) => {
                 line.step = format!("already on {}", rollout.plan.target);
             }
@@ -377,7 +384,11 @@ fn describe_current_host(rollout: &Rollout, run: &HostRun) -> String {
     match run.phase() {
         HostPhase::Working { step } if rollout.plan.turn.is_none() => {
             let back = is_rolling_back(run.phase(), run.sequence(), rollout.state);
-            let deed = if back { "its upgrade is being undone" } else { "it is being upgraded" };
+            let deed = match (rollout.plan.restart, back) {
+                (true, _) => "it is being restarted",
+                (false, true) => "its upgrade is being undone",
+                (false, false) => "it is being upgraded",
+            };
             format!("{deed} now, at step `{step}` ({})", step.spec().wording)
         }
         HostPhase::Waiting
@@ -434,6 +445,9 @@ fn current_findings(
 fn describe_rollback(rollout: &Rollout, in_turn: Option<&HostRun>) -> String {
     if rollout.plan.turn.is_some() {
         return "not needed: Grayfin changes nothing in a turn".to_owned();
+    }
+    if rollout.plan.restart {
+        return "not needed: a restart replaces no software".to_owned();
     }
     let done: Vec<String> = rollout
         .hosts

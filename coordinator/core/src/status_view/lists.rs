@@ -151,6 +151,7 @@ fn build_status(
         last_seq: rollout.last_seq,
         by: rollout.by.clone(),
         turn: rollout.plan.turn.clone(),
+        restart: rollout.plan.restart,
         started_ms: rollout.started_ms.saturating_add_signed(rollout.jumped_ms),
         ended_ms: rollout.ended_ms,
         stale: view.is_none(),
@@ -315,7 +316,7 @@ pub(crate) fn preflight_with_forecast(state: &State, answer: &PlanResponse) -> P
     let alone = |host: &&HostPlan| HostTime { host: host.host.clone(), ms: forecast.host_ms(host) };
     preflight.hosts = todo.iter().map(alone).collect();
     let mut time = forecast.estimate_remaining(todo.iter().copied(), 0);
-    if todo.len() > 1 {
+    if todo.len() > 1 && !plan.restart {
         // The host that is staged first is watched before the others are staged.
         time.ms = time.ms.saturating_add(plan.policy.stage_watch_ms);
     }

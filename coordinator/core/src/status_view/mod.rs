@@ -211,7 +211,7 @@ fn headline(status: &RolloutStatus) -> String {
             Some((place, run)) => {
                 let pauses = status.state == RolloutState::Paused;
                 let then = if pauses { "; then it pauses" } else { "" };
-                let deed = activity_phrase(run, status.state);
+                let deed = activity_phrase(run, status);
                 format!("{deed} {}, host {place} of {all}{then}", run.host)
             }
             None if status.state == RolloutState::Paused => {
@@ -223,7 +223,7 @@ fn headline(status: &RolloutStatus) -> String {
             None => "choosing the next host".to_owned(),
         },
         RolloutState::Halted => match turn {
-            Some((_, run)) => format!("halted, {}", hosts::describe_halted(run)),
+            Some((_, run)) => format!("halted, {}", hosts::describe_halted(run, status.restart)),
             None if status.hosts.iter().any(|run| run.phase == HostPhase::Waiting) => {
                 "halted while preparing the hosts".to_owned()
             }
@@ -233,6 +233,13 @@ fn headline(status: &RolloutStatus) -> String {
             || "aborting".to_owned(),
             |(_, run)| format!("aborting, bringing {} up first", run.host),
         ),
+        RolloutState::Verifying if status.restart => "checking every node".to_owned(),
+        RolloutState::Succeeded if status.restart => {
+            format!("done, {} restarted", pluralize(done, "host"))
+        }
+        RolloutState::Incomplete if status.restart => {
+            format!("done, {} restarted; others were left out", pluralize(done, "host"))
+        }
         RolloutState::Verifying => format!("checking that every node runs {target}"),
         RolloutState::Succeeded => format!("done, every node runs {target}"),
         RolloutState::Incomplete => {
@@ -263,11 +270,12 @@ fn staging_headline(ready: usize, all: usize) -> String {
     format!("preparing the hosts, {ready} of {all} ready")
 }
 
-fn activity_phrase(run: &HostStatus, state: RolloutState) -> &'static str {
-    if is_rolling_back(run.phase, run.sequence.as_ref(), state) {
-        return "undoing the upgrade of";
+fn activity_phrase(run: &HostStatus, status: &RolloutStatus) -> &'static str {
+    if is_rolling_back(run.phase, run.sequence.as_ref(), status.state) {
+        return if status.restart { "undoing the stop of" } else { "undoing the upgrade of" };
     }
     match run.phase {
+        HostPhase::Granting if status.restart => "about to restart",
         HostPhase::Granting => "about to upgrade",
         HostPhase::Recovering => "checking the cluster after",
         HostPhase::Closing => "finishing",
@@ -276,7 +284,13 @@ fn activity_phrase(run: &HostStatus, state: RolloutState) -> &'static str {
         | HostPhase::Staged
         | HostPhase::Done
         | HostPhase::Skipped
-        | HostPhase::Failed => "upgrading",
+        | HostPhase::Failed => {
+            if status.restart {
+                "restarting"
+            } else {
+                "upgrading"
+            }
+        }
     }
 }
 
@@ -565,7 +579,7 @@ fn describe_timed_wait(reason: &Reason, so_far: &Progress) -> Option<String> {
     if reason.code == Code::NotCaughtUp {
         Some(format!("Waiting for a stable DolphinDB leader: {passed}"))
     } else if reason.code == Code::Soaking {
-        Some(format!("Checking {host} after its upgrade: healthy for {passed}"))
+        Some(format!("Checking {host} after its restart: healthy for {passed}"))
     } else if reason.code == Code::StagingWatched {
         Some(format!("Watching {host} before the other hosts are prepared: {passed}"))
     } else {
@@ -641,6 +655,12 @@ fn describe_effect(verb: RolloutAction, rollout: &Rollout) -> String {
             "end the turn when the cluster is healthy".to_owned()
         }
         RolloutAction::Retry if run.is_none() => "prepare the host again".to_owned(),
+        RolloutAction::Retry if rollout.plan.restart => format!("try {host} again"),
+        RolloutAction::RollbackHost if rollout.plan.restart => format!("start {host} again"),
+        RolloutAction::Skip if rollout.plan.restart => "leave the host out".to_owned(),
+        RolloutAction::Abort if rollout.plan.restart && run.is_some() => {
+            format!("bring {host} up if it is down, then end the rollout")
+        }
         RolloutAction::Retry if run.is_some_and(operator_actions::is_on_old_version) => {
             format!("upgrade {host} again from the beginning")
         }

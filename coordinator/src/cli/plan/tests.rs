@@ -6,7 +6,7 @@ use grayfin_types::{
     reason::Reason,
 };
 
-use super::{assess::draw_assessment, *};
+use super::{args::build_request, assess::draw_assessment, *};
 use crate::cli::tests::{
     ensure_fits_in_chinese,
     plans::{answer, sample_plan},

@@ -118,6 +118,7 @@ pub(crate) fn status() -> RolloutStatus {
         ended_ms: None,
         stale: false,
         turn: None,
+        restart: false,
         situation: None,
     }
 }
@@ -302,6 +303,6 @@ fn a_canary_table_takes_two_words_and_swallows_no_third() {
     assert_eq!(joined[3], "table:dfs://c.t");
     let cli = Cli::try_parse_from(joined).unwrap();
     assert!(
-        matches!(cli.command, Command::Plan { plan, .. } if plan.cluster == "trade".parse().ok())
+        matches!(cli.command, Command::Plan { plan, .. } if plan.cluster.cluster == "trade".parse().ok())
     );
 }

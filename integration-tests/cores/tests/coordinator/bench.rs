@@ -100,6 +100,7 @@ impl Bench {
             proof_accepted: false,
             canary: &self.canary,
             turn: None,
+            restart: false,
             rollout: None,
         };
         judge(&input)

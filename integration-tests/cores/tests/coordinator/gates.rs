@@ -22,7 +22,8 @@ use crate::{
 #[test]
 fn a_healthy_cluster_passes_every_gate() {
     let bench = Bench::new(3);
-    for gate in Gate::for_phase(GatePhase::Start) {
+    // The bench plans an upgrade.
+    for gate in Gate::for_phase(GatePhase::Start).filter(|gate| *gate != Gate::SameNodes) {
         bench.goes(gate);
     }
 }

@@ -42,6 +42,7 @@ mod raft_groups;
 mod readmit;
 mod reports;
 mod requests;
+mod restarts;
 mod restored;
 mod rollout;
 mod serving;

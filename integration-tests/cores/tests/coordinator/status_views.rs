@@ -67,7 +67,7 @@ fn a_rollout_says_at_every_moment_what_happens_and_how_far_it_is() {
     }
     assert_eq!(said.last().unwrap(), &format!("done, every node runs {NEW}"));
     let soaks = |text: &String| {
-        text.starts_with("Checking db2 after its upgrade: healthy for ")
+        text.starts_with("Checking db2 after its restart: healthy for ")
             && text.ends_with(" of 2.0 s")
     };
     assert!(waits.iter().filter(|text| soaks(text)).count() > 2, "{waits:?}");

@@ -70,7 +70,8 @@ impl Dialect {
                 value[ADDED] = json!("new");
             }
         }
-        let schema = grayfin_types::SCHEMA + u32::from(self == Self::Beyond);
+        let is_beyond = self == Self::Beyond;
+        let schema = if is_beyond { grayfin_types::SCHEMA_MAX + 1 } else { grayfin_types::SCHEMA };
         Document { schema, json: serde_json::to_vec(&value).unwrap() }
     }
 

@@ -108,6 +108,7 @@ mod recovery;
 mod refusals;
 mod replaced;
 mod restartability;
+mod restarts;
 mod restored;
 mod scale;
 mod services;

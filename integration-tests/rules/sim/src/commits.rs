@@ -6,12 +6,7 @@ use grayfin_coordinator_core::{
 };
 use grayfin_types::{HostId, RolloutId, Token, rollout::RolloutState};
 
-use crate::{
-    check::SEEN_MS,
-    cluster::{NEW, parse_version},
-    operator::policy,
-    world::World,
-};
+use crate::{check::SEEN_MS, operator::policy, world::World};
 
 /// The state before a commit.
 #[derive(Debug, Clone, Default)]
@@ -164,8 +159,10 @@ impl World {
         let whole_ago = now_ms.saturating_sub(truth.whole_last_ms);
         let bad_ago = now_ms.saturating_sub(truth.bad_seen_ms);
         let soak_ms = policy().soak_ms;
-        let new =
-            self.cluster.nodes_of(h).all(|n| self.cluster.nodes[n].version == parse_version(NEW));
+        let new = self
+            .cluster
+            .nodes_of(h)
+            .all(|n| self.cluster.nodes[n].version == self.target_version());
         // A look may have been just before.
         let new = new || self.is_turn(g) || now_ms < self.chaos.old_version_ms + SEEN_MS;
         let memory = self.cluster.hosts[h].memory_there || self.is_turn(g);
@@ -212,6 +209,10 @@ impl World {
         if run.is_some_and(|r| r.plan.turn.is_some()) {
             return;
         }
+        if let Some(restart) = run.filter(|r| r.plan.restart).cloned() {
+            self.check_restarted(&restart);
+        }
+        let run = self.groups[g].state.rollouts.get(rollout);
         let complete = run.is_some_and(|r| r.state == RolloutState::Succeeded);
         let out = run.map(Rollout::skipped_hosts).unwrap_or_default();
         let told = complete == out.is_empty();
@@ -224,7 +225,7 @@ impl World {
             .nodes
             .iter()
             .filter(|n| !left_out.contains(&n.host) && !self.operator.is_attested_off(n.host))
-            .filter(|n| n.version != parse_version(NEW))
+            .filter(|n| n.version != self.target_version())
             .map(|n| n.spec.alias.to_string())
             .collect();
         // What began to lie since the last look is beyond anybody.

@@ -219,7 +219,7 @@ impl World {
                 }
                 host.tree == InstalledSoftware::New
             }
-            Effect::StartsNodes => host.tree == InstalledSoftware::New && self.cluster.all_up(h),
+            Effect::StartsNodes => host.tree == self.target_software() && self.cluster.all_up(h),
         };
         Ok(if done { PrecheckResult::AlreadyDone } else { PrecheckResult::Ready })
     }
@@ -233,7 +233,7 @@ impl World {
             return fail(Code::DiskTooSmall, "no room for the package");
         }
         let news = !std::mem::replace(&mut self.cluster.hosts[h].staged, true);
-        if news && call.what == CallKind::Stage {
+        if news && call.what == CallKind::Stage && self.restart.is_none() {
             self.on_package_unpacked(h);
         }
         FINE

@@ -412,6 +412,7 @@ impl World {
 
     fn fault_rare(&mut self, h: usize) {
         match self.dice.roll(7) {
+            5 | 6 if self.restart.is_some() => {}
             5 | 6 => self.fault_version(),
             0 => {
                 self.chaos.skew[h] =

@@ -49,6 +49,7 @@ pub mod operator;
 pub mod orders;
 pub mod pairs;
 pub mod repair;
+pub mod restarts;
 pub mod rng;
 pub mod run;
 pub mod runner;

@@ -18,7 +18,7 @@ use grayfin_types::{
 };
 
 use crate::{
-    cluster::{NEW, OLD, parse_version},
+    cluster::{NEW, parse_version},
     group::hasher,
     message::SimEvent,
     rng::Rng,
@@ -36,6 +36,8 @@ pub struct Operator {
     /// How likely an act at a bad moment is, in a hundred looks.
     rash: u64,
     rollouts: u64,
+    /// When the last one began.
+    pub(crate) started_ms: u64,
     requests: u64,
     /// Welcomes refused because of an older authority, since the last look.
     pub refused: u64,
@@ -79,6 +81,7 @@ impl Operator {
             },
             rash: if dice.percent(40) { dice.between(1, 12) } else { 0 },
             rollouts: 0,
+            started_ms: 0,
             requests: 0,
             refused: 0,
             refusals: 0,
@@ -173,7 +176,7 @@ impl World {
             pause_after: self.operator.pause_after,
             recovery: self.requested_recovery(),
             by: "ann".to_owned(),
-            ..PlanRequest::new(self.cluster.id.clone(), NEW)
+            ..self.plain_request()
         };
         let group = &mut self.groups[0];
         group.replicas[r].view.request_probes(&self.cluster.id, target, until_ms);
@@ -199,6 +202,7 @@ impl World {
             by: "ann".to_owned(),
         };
         if matches!(self.propose(0, Cmd::Start(Box::new(start))), Some(Response::Started { .. })) {
+            self.operator.started_ms = now_ms;
             self.tally.record("rollout started");
         }
     }
@@ -413,8 +417,8 @@ impl World {
         if last != Some(RolloutState::Succeeded) {
             return false;
         }
-        let old = parse_version(OLD);
-        self.cluster.nodes.iter().all(|n| n.up && n.version != old)
+        let target = self.target_version();
+        self.cluster.nodes.iter().all(|n| n.up && n.version == target)
             && self.agents.iter().all(|a| a.state.lock.is_none())
     }
 }

@@ -17,6 +17,7 @@ use crate::{
     group::Group,
     message::{FromHost, SimEvent},
     operator::Operator,
+    restarts::Restart,
     rng::Rng,
     service::Service,
     site::SiteFaults,
@@ -69,6 +70,8 @@ pub struct World {
     pub agent_first: bool,
     /// Data nodes go first after all, where no controller would start them again.
     pub vendor_order: bool,
+    /// `None` where the operator upgrades.
+    pub(crate) restart: Option<Restart>,
     /// The fleet that the cluster belongs to, if there are others.
     pub fleet: Option<FleetMembership>,
     /// What happened, for people.
@@ -125,6 +128,7 @@ impl World {
             site,
             tools: Tools::new(if has_tools { seed } else { 0 }, hosts),
             agent_first: seed >= AGENT_FIRST_FROM,
+            restart: Restart::from_seed(seed),
             vendor_order: VENDOR_ORDER.contains(&seed),
             fleet: None,
             trace: traced.then(Vec::new),

@@ -4,8 +4,10 @@ use std::path::Path;
 
 use standin_lang::eval::CallError;
 use standin_lang::value::Value;
+use standin_model::meta::{ClusterConfig, Command};
 
 use super::identity::{is_worker, texts};
+use super::users::change;
 use super::{AllowedNodes, AllowedUsers, Call, Function, Outcome, f};
 use crate::config::{ControllerDirs, NodeDirs, Properties, Role};
 use crate::node::{Node, start};
@@ -14,6 +16,12 @@ use crate::quirks::Quirk;
 pub(super) const FUNCTIONS: &[Function] = &[
     f("getConfig", &["key"], AllowedNodes::Any, AllowedUsers::Anybody),
     f("loadClusterNodesConfigs", &[], AllowedNodes::Controllers, AllowedUsers::Anybody),
+    f(
+        "saveClusterNodesConfigs",
+        &["configs"],
+        AllowedNodes::Controllers,
+        AllowedUsers::Administrators,
+    ),
     f("getClusterNodesCfg", &[], AllowedNodes::Controllers, AllowedUsers::Anybody),
     f("getHomeDir", &[], AllowedNodes::Any, AllowedUsers::Anybody),
 ];
@@ -38,6 +46,10 @@ pub(super) async fn call(call: &mut Call<'_>) -> Outcome {
             // The real one loads them again and writes to its audit log.
             node.shared.log.info("Loaded the configuration of the cluster's nodes again.");
             Ok(texts(node.cluster().await?.cluster_lines))
+        }
+        "saveClusterNodesConfigs" => {
+            let config = ClusterConfig { cluster_lines: call.texts(0)?, ..node.cluster().await? };
+            change(node, Command::SetConfig(config)).await
         }
         "getClusterNodesCfg" => Ok(texts(node.cluster().await?.nodes_lines)),
         "getHomeDir" if node.shared.has(Quirk::AliasInHome) => {

@@ -156,7 +156,7 @@ pub(crate) async fn login(
     Ok(())
 }
 
-async fn change(node: &Node, command: Command) -> Outcome {
+pub(super) async fn change(node: &Node, command: Command) -> Outcome {
     node.ask_leader(LeaderRequest::Change(command)).await?;
     Ok(Value::Nothing)
 }

@@ -1,0 +1,212 @@
+//! Compares the settings that a node runs with and those of its next start.
+//!
+//! A running node also reports defaults, so a key that only it has may be a default or a removed line. Such a key is
+//! listed only if the node's identity depends on it.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::{Path, PathBuf},
+};
+
+use grayfin_types::host::PendingSetting;
+
+use crate::{
+    checks::start_command::is_same_value,
+    host::{
+        config_files::{effective_settings, expand_alias, is_secret},
+        state_dirs::{NodeSource, state_locations},
+    },
+};
+
+/// The longest value that is reported.
+const VALUE_MAX: usize = 200;
+
+const MASKED: &str = "***";
+
+/// Lists what differs between a running node and `lines`, which are in `place`. `arguments` is a command line that
+/// overrides them. Blocks while it resolves paths.
+pub(crate) fn compare(
+    node: &NodeSource,
+    lines: &[(String, String)],
+    place: &str,
+    arguments: &[String],
+) -> Vec<PendingSetting> {
+    let alias = node.spec.alias.as_str();
+    let as_reported = |key: String| {
+        node.config.keys().find(|it| it.eq_ignore_ascii_case(&key)).cloned().unwrap_or(key)
+    };
+    let next = effective_settings(lines, alias).into_iter().filter(|(_, it)| !it.is_empty());
+    let next: BTreeMap<String, String> = next.map(|(key, it)| (as_reported(key), it)).collect();
+    let is_argument = |key: &str| {
+        arguments
+            .iter()
+            .filter_map(|it| it.strip_prefix('-'))
+            .any(|it| it.eq_ignore_ascii_case(key))
+    };
+    let keys: BTreeSet<&String> = node.config.keys().chain(next.keys()).collect();
+    let before = resolved_locations(node);
+    let mut found = Vec::new();
+    for key in keys.into_iter().filter(|key| !is_argument(key)) {
+        let running = node.config.get(key).map(|value| expand_alias(value, alias));
+        let (running, next) = (running.as_deref(), next.get(key).map(String::as_str));
+        if running.zip(next).is_some_and(|(running, next)| is_same_setting(node, running, next)) {
+            continue;
+        }
+        let mut changed = node.clone();
+        match next {
+            Some(value) => changed.config.insert(key.clone(), value.to_owned()),
+            None => changed.config.remove(key),
+        };
+        let after = resolved_locations(&changed);
+        // A new directory is no change: the node keeps what it has.
+        let moves = before.iter().any(|(part, path)| after.get(part) != Some(path));
+        let changes_identity = moves || is_identity_change(node, key, running, next);
+        if changes_identity || next.is_some() {
+            found.push(PendingSetting {
+                node: node.spec.alias.clone(),
+                key: key.clone(),
+                running: running.map(|value| masked(key, value)),
+                next: next.map(|value| masked(key, value)),
+                place: place.to_owned(),
+                changes_identity,
+            });
+        }
+    }
+    found
+}
+
+fn resolve(path: &Path) -> PathBuf {
+    path.canonicalize().unwrap_or_else(|_| path.to_owned())
+}
+
+fn resolved_locations(node: &NodeSource) -> BTreeMap<String, PathBuf> {
+    state_locations(node).into_iter().map(|(part, path)| (part, resolve(&path))).collect()
+}
+
+/// A node may report a relative path as an absolute one.
+fn is_same_setting(node: &NodeSource, running: &str, next: &str) -> bool {
+    let paths = |value: &str| -> Vec<PathBuf> {
+        value.split(',').map(|item| resolve(&node.home.join(item.trim()))).collect()
+    };
+    let is_path = running.contains('/') || next.contains('/');
+    if is_path { paths(running) == paths(next) } else { is_same_value(running, next) }
+}
+
+/// Whether differing values of `key` mean another address, home or Raft membership.
+fn is_identity_change(
+    node: &NodeSource,
+    key: &str,
+    running: Option<&str>,
+    next: Option<&str>,
+) -> bool {
+    let key = key.to_ascii_lowercase();
+    let is_raft = |mode: Option<&str>| mode.is_some_and(|it| it.eq_ignore_ascii_case("raft"));
+    let own_groups = |groups: Option<&str>| -> BTreeSet<(String, BTreeSet<String>)> {
+        let parse = |group: &str| {
+            let mut parts = group.split(':').map(|part| part.trim().to_owned());
+            (parts.next().unwrap_or_default(), parts.collect::<BTreeSet<_>>())
+        };
+        let all = groups.unwrap_or_default().split(',').map(parse);
+        all.filter(|(_, members)| members.contains(node.spec.alias.as_str())).collect()
+    };
+    match key.as_str() {
+        // Its DolphinDB agent gives a data node these two, unless they are configured.
+        "localsite" => running.is_some() && next.is_some(),
+        "home" => next.is_some_and(|home| !resolve(&node.home).ends_with(resolve(Path::new(home)))),
+        _ if key.ends_with("hamode") => is_raft(running) != is_raft(next),
+        _ if key.ends_with("raftgroups") => own_groups(running) != own_groups(next),
+        _ => false,
+    }
+}
+
+/// A URL may hold a password, whatever its key is.
+fn masked(key: &str, value: &str) -> String {
+    let key = key.to_ascii_lowercase();
+    let is_named = ["pwd", "passw", "token", "credential"].iter().any(|it| key.contains(it));
+    if is_named || is_secret(&key) || key.ends_with("key") || value.contains('@') {
+        MASKED.to_owned()
+    } else {
+        value.chars().take(VALUE_MAX).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use grayfin_types::ids::NodeRole;
+
+    use super::*;
+    use crate::host::config_files::NodeAddress;
+
+    fn pairs(text: &str) -> Vec<(String, String)> {
+        let pairs = text.split_whitespace().filter_map(|line| line.split_once('='));
+        pairs.map(|(key, value)| (key.to_owned(), value.to_owned())).collect()
+    }
+
+    fn pending(role: NodeRole, running: &str, next: &str, arguments: &str) -> Vec<PendingSetting> {
+        let spec = NodeAddress::parse("db1:8902:n1").unwrap().to_spec(role);
+        let config = pairs(running).into_iter().collect();
+        let arguments: Vec<String> = arguments.split(' ').map(str::to_owned).collect();
+        compare(&NodeSource { spec, home: "/no/n1".into(), config }, &pairs(next), "f", &arguments)
+    }
+
+    #[test]
+    fn only_another_address_home_state_directory_or_raft_group_changes_the_identity() {
+        use NodeRole::{Controller, DataNode};
+        // `None`: nothing is listed.
+        for (role, running, next, expected) in [
+            (DataNode, "maxMemSize=32", "maxMemSize=32.0", None),
+            (DataNode, "maxMemSize=32", "maxMemSize=32 n2.maxMemSize=64", None),
+            (DataNode, "workerNum=8 volumes=/no/n1/storage", "", None),
+            (DataNode, "volumes=/no/n1/a,/v/n1", "volumes=a/,/v/<ALIAS>", None),
+            (DataNode, "localSite=db1:8902:n1 home=/no/n1", "", None),
+            (DataNode, "maxMemSize=32", "n%.maxmemsize=64", Some(false)),
+            (DataNode, "", "startup=/new.dos", Some(false)),
+            (DataNode, "", "persistenceDir=/p", Some(false)),
+            (DataNode, "volumes=/a", "volumes=/a,/b", Some(false)),
+            (
+                DataNode,
+                "streamingRaftGroups=2:n1:n2",
+                "streamingRaftGroups=2:n2:n1,3:n2:n3",
+                Some(false),
+            ),
+            (DataNode, "volumes=/a,/b", "volumes=/a", Some(true)),
+            (DataNode, "volumes=/a,/b", "volumes=/b,/a", Some(true)),
+            (DataNode, "volumes=/a", "volumes=/A", Some(true)),
+            (DataNode, "volumes=/a", "", Some(true)),
+            (DataNode, "", "redoLogDir=/r", Some(true)),
+            (DataNode, "persistenceDir=/p", "", Some(true)),
+            (DataNode, "coldVolumes=file://c", "coldVolumes=file://d", Some(true)),
+            (DataNode, "home=/no/n1", "n1.home=/other", Some(true)),
+            (DataNode, "streamingRaftGroups=2:n1:n2", "streamingRaftGroups=2:n1:n3", Some(true)),
+            (DataNode, "", "streamingRaftGroups=2:n1:n2", Some(true)),
+            (Controller, "localSite=db1:8902:n1", "localSite=db1:8903:n1", Some(true)),
+            (Controller, "dfsHAMode=Raft", "", Some(true)),
+            (Controller, "dfsMetaDir=/m", "dfsMetaDir=/n", Some(true)),
+        ] {
+            let found: Vec<bool> =
+                pending(role, running, next, "").iter().map(|it| it.changes_identity).collect();
+            assert_eq!(found, Vec::from_iter(expected), "{running} -> {next}");
+        }
+    }
+
+    #[test]
+    fn the_command_line_overrides_the_file() {
+        let found = |arguments| pending(NodeRole::Controller, "dfsMetaDir=/m", "", arguments);
+        assert_eq!((found("-dfsMetaDir /m").len(), found("-mode controller").len()), (0, 1));
+    }
+
+    #[test]
+    fn secrets_are_masked() {
+        for (key, value) in
+            [("s3SecretAccessKey", "hush"), ("dbPwd", "hush"), ("proxy", "http://me:hush@db1")]
+        {
+            let found = pending(
+                NodeRole::DataNode,
+                &format!("{key}={value}1"),
+                &format!("{key}={value}2"),
+                "",
+            );
+            assert_eq!(found[0].describe(), format!("`{key}` changes from «***» to «***» (f)"));
+        }
+    }
+}

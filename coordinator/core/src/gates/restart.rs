@@ -1,0 +1,86 @@
+//! What only a rolling restart needs: one version on every host, and nodes that stay the same (S14).
+
+use std::collections::BTreeMap;
+
+use grayfin_types::{
+    ClusterId, Code, DdbVersion, HostId,
+    host::KEEP_IDENTITY,
+    plan::upgrade_command,
+    reason::{Observed, Reason},
+};
+
+use crate::{
+    gates::{GateInput, GateResult, check_each_host, host_version, is_target},
+    operator_actions::start_agent_remedy,
+    state::State,
+    view::View,
+};
+
+/// Returns the version that every host of the cluster runs.
+pub(crate) fn running_version(
+    state: &State,
+    view: &View,
+    cluster: &ClusterId,
+) -> Result<DdbVersion, Reason> {
+    let mut found: BTreeMap<DdbVersion, Vec<&str>> = BTreeMap::new();
+    for host in state.hosts_of(cluster).map(|it| &it.host) {
+        let seen = view.facts(host, cluster).ok_or_else(|| unknown_host(host))?;
+        let version = host_version(host, &seen.value)?;
+        let same = found.keys().find(|it| is_target(it, &version)).cloned();
+        found.entry(same.unwrap_or(version)).or_default().push(host.as_str());
+    }
+    let each = found.iter().map(|(version, hosts)| format!("{version} on {}", hosts.join(", ")));
+    let each = each.collect::<Vec<_>>().join("; ");
+    match (found.pop_last(), found.is_empty()) {
+        (Some((version, _)), true) => Ok(version),
+        (Some((newest, _)), false) => {
+            let evidence = format!("its hosts run different versions: {each}");
+            let finish = upgrade_command(cluster, &newest);
+            let remedy = format!("finish the upgrade first: `{finish}`");
+            Err(Reason::new(Code::VersionsMixed, cluster.as_str(), evidence, remedy))
+        }
+        (None, _) => {
+            let remedy = "`grayfin hosts` shows the clusters of each host";
+            Err(Reason::new(Code::AgentMissing, cluster.as_str(), "nothing is known of it", remedy))
+        }
+    }
+}
+
+pub(crate) fn unknown_host(host: &HostId) -> Reason {
+    Reason::new(
+        Code::AgentMissing,
+        host.as_str(),
+        "nothing is known of it",
+        start_agent_remedy(host),
+    )
+}
+
+/// Each host agent checks the same again before its first stop.
+pub(super) fn same_nodes(input: &GateInput<'_>) -> GateResult {
+    Ok(check_each_host(input, |host, facts, verdict| {
+        let Some(pending) = &facts.pending_settings else {
+            let evidence = "its host agent is too old for a restart";
+            let remedy = "upgrade Grayfin's host agents; `grayfin hosts` shows their versions";
+            verdict.block(Reason::new(Code::BadRequest, host.as_str(), evidence, remedy));
+            return Ok(());
+        };
+        if !facts.installed.known().is_some_and(|it| is_target(it, input.target)) {
+            let evidence = format!("its executable is not known to be that of {}", input.target);
+            let remedy =
+                "if somebody has replaced it, put the running one back: a restart must not upgrade";
+            verdict.block(Reason::new(Code::VersionsMixed, host.as_str(), evidence, remedy));
+        }
+        let pending = match pending {
+            Observed::Known(pending) => pending,
+            Observed::Unknown(why) => {
+                let what = "what a restart would change";
+                return Err(GateInput::unknown_host_fact(host, what, why));
+            }
+        };
+        for setting in pending.iter().filter(|it| it.changes_identity) {
+            let (node, change) = (setting.node.as_str(), setting.describe());
+            verdict.block(Reason::new(Code::NodeWouldChange, node, change, KEEP_IDENTITY));
+        }
+        Ok(())
+    }))
+}

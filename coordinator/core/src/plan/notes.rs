@@ -1,0 +1,135 @@
+//! The notes of a plan: which settings change, and what users notice while a host is down, even though every check
+//! passes. Nobody should find that out from a client that has stopped.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use grayfin_types::{
+    Code, HostId, cluster::ClusterFacts, ids::NodeRole, reason::Observed, text::pluralize,
+};
+
+use crate::gates::GateInput;
+
+const CLIENTS: &str = "clients that know only one node fail while its host is down: let them connect with `highAvailability` on, and with data nodes of several hosts in `highAvailabilitySites`";
+
+/// The vendor's page on zones lists these operations: they need all replicas, or all data nodes.
+const ZONES: &str = "while a host is down, a cluster with zones refuses dropDatabase, dropTable, renameTable, truncate, dropPartition without forceDelete, dropColumn and replaceColumn";
+
+/// With HA the controllers read the file only at the cluster's very first start.
+const RAFT_HOLDS_SETTINGS: &str = "an edit of the file cluster.cfg has no effect: in an HA cluster, Raft holds the settings of data and compute nodes. Change them on the controller's web page";
+
+/// How many changed settings are listed; the rest are counted.
+const SETTINGS_MAX: usize = 30;
+
+/// Describes what changes and the impact on users, one sentence per item.
+pub(super) fn describe(input: &GateInput<'_>) -> Vec<String> {
+    let mut notes = setting_notes(input);
+    notes.push(CLIENTS.to_owned());
+    notes.extend(tied_unit_notes(input));
+    let Ok(facts) = input.cluster_facts() else { return notes };
+    if !facts.zones.is_empty() {
+        notes.push(ZONES.to_owned());
+    }
+    notes.extend(compute_group_notes(input));
+    notes.extend(raft_progress_notes(facts));
+    notes
+}
+
+/// Units that systemd stops together with nodes; hosts with the same ones share a sentence.
+fn tied_unit_notes(input: &GateInput<'_>) -> Vec<String> {
+    let mut hosts: BTreeMap<Vec<&str>, Vec<&str>> = BTreeMap::new();
+    for host in input.hosts {
+        let notes = input.host_facts(host).into_iter().flat_map(|facts| &facts.notes);
+        let tied = notes.filter(|note| note.code == Code::UnitsStopToo);
+        hosts
+            .entry(tied.map(|note| note.subject.as_str()).collect())
+            .or_default()
+            .push(host.as_str());
+    }
+    let words = |(units, hosts): (Vec<&str>, Vec<&str>)| {
+        format!(
+            "systemd stops {} together with the nodes of {}; Grayfin starts them again when the nodes are ready",
+            units.join(", "),
+            hosts.join(", ")
+        )
+    };
+    hosts.into_iter().filter(|(units, _)| !units.is_empty()).map(words).collect()
+}
+
+/// Compute groups whose nodes are all on one host. A query runs on the nodes of one group, and users may be bound to
+/// it.
+fn compute_group_notes(input: &GateInput<'_>) -> Vec<String> {
+    let owners = input.node_owners();
+    let mut groups: BTreeMap<&str, BTreeSet<Option<&HostId>>> = BTreeMap::new();
+    for node in input.nodes().unwrap_or_default() {
+        let (role, group) = (node.spec.role, node.spec.compute_group.as_str());
+        if role == NodeRole::ComputeNode && !group.is_empty() {
+            groups.entry(group).or_default().insert(owners.get(&node.spec.alias));
+        }
+    }
+    let alone = groups.into_iter().filter_map(|(group, hosts)| match hosts.first() {
+        Some(Some(host)) if hosts.len() == 1 && input.hosts.contains(host) => Some(format!(
+            "all nodes of compute group `{group}` are on {host}: whoever uses this group waits while {host} is down"
+        )),
+        Some(_) | None => None,
+    });
+    alone.collect()
+}
+
+/// Raft groups for which it cannot be observed whether a member has caught up after its restart.
+fn raft_progress_notes(facts: &ClusterFacts) -> Vec<String> {
+    let groups = facts.raft_groups.known().map_or(0, Vec::len);
+    let Some(progress) = &facts.group_progress else {
+        let old = "whether members of Raft groups have caught up after a restart is not seen: upgrade the host agents";
+        return if groups == 0 { Vec::new() } else { vec![old.to_owned()] };
+    };
+    let mut unseen: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+    for group in progress {
+        if let Observed::Unknown(why) = &group.behind {
+            unseen.entry(why).or_default().push(format!("{} {}", group.kind, group.id));
+        }
+    }
+    let words = |(why, groups): (&str, Vec<String>)| {
+        format!(
+            "whether members of the Raft groups {} have caught up after a restart is not seen ({why}): `--pause-after each` lets you look before the next host",
+            groups.join(", ")
+        )
+    };
+    unseen.into_iter().map(words).collect()
+}
+
+/// What takes effect at the next start; nodes with the same change share a sentence.
+fn setting_notes(input: &GateInput<'_>) -> Vec<String> {
+    let mut changes: BTreeMap<String, Vec<&str>> = BTreeMap::new();
+    let mut unknown: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    let mut compared = 0_usize;
+    for host in input.hosts {
+        match input.host_facts(host).ok().and_then(|facts| facts.pending_settings.as_ref()) {
+            Some(Observed::Known(all)) => {
+                compared = compared.saturating_add(1);
+                for setting in all {
+                    changes.entry(setting.describe()).or_default().push(setting.node.as_str());
+                }
+            }
+            Some(Observed::Unknown(why)) => unknown.entry(why).or_default().push(host.as_str()),
+            None => {}
+        }
+    }
+    let words = |(change, nodes): (&String, &Vec<&str>)| match nodes.len() {
+        ..=4 => format!("{change} on {}", nodes.join(", ")),
+        many => format!("{change} on {}", pluralize(many, "node")),
+    };
+    let mut notes: Vec<String> = changes.iter().take(SETTINGS_MAX).map(words).collect();
+    if let more @ 1.. = changes.len().saturating_sub(SETTINGS_MAX) {
+        notes.push(format!("{more} more settings change"));
+    }
+    notes.extend(unknown.into_iter().map(|(why, hosts)| {
+        format!("which settings change on {} is unknown: {why}", hosts.join(", "))
+    }));
+    if input.restart && notes.is_empty() && compared == input.hosts.len() {
+        notes.push("no configured setting differs from its running value".to_owned());
+    }
+    if input.restart && input.controllers().is_ok_and(|all| all.len() > 1) {
+        notes.push(RAFT_HOLDS_SETTINGS.to_owned());
+    }
+    notes
+}

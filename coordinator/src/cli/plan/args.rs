@@ -1,0 +1,220 @@
+//! The options of plans and starts, and the request that they make.
+
+use clap::{Args, ValueEnum};
+use grayfin_types::{
+    ClusterId, HostId,
+    fleet::RolloutOptions,
+    plan::{self, CanarySpec, PlanRequest, RecoveryPolicy, UpgradeMode},
+};
+
+use crate::cli::{
+    client::Client,
+    output::{CanaryChoice, Error, Override, parse_version},
+    show,
+};
+
+/// What is asked for when planning or starting.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct PlanArgs {
+    /// The new version, e.g. `2.00.8.12`
+    #[arg(long, value_name = "VERSION", value_parser = parse_version)]
+    #[arg(required_unless_present = "restart")]
+    to: Option<String>,
+    /// A rolling restart instead of an upgrade
+    #[arg(long, conflicts_with_all = ["to", "mode", "accept_compat_risk", "accept_proof"])]
+    restart: bool,
+    /// With `--restart`: only this host; may be repeated
+    #[arg(long = "host", value_name = "HOST", conflicts_with = "to")]
+    hosts: Vec<HostId>,
+    #[command(flatten)]
+    terms: RolloutOptionArgs,
+    /// Who replaces the software; if not given, `upgrade_mode` in each `agent.toml` decides
+    #[arg(long, value_enum)]
+    mode: Option<Mode>,
+    #[command(flatten)]
+    pub(crate) cluster: ClusterArgs,
+}
+
+/// The same for `rollout restart`.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct RestartArgs {
+    /// Restart only this host; may be repeated
+    #[arg(long = "host", value_name = "HOST")]
+    hosts: Vec<HostId>,
+    #[command(flatten)]
+    run: RunArgs,
+    #[command(flatten)]
+    cluster: ClusterArgs,
+}
+
+impl RestartArgs {
+    pub(crate) fn to_plan_args(&self) -> PlanArgs {
+        let Self { hosts, run, cluster } = self.clone();
+        let terms = RolloutOptionArgs { accept_compat_risk: None, accept_proof: false, run };
+        PlanArgs { to: None, restart: true, hosts, terms, mode: None, cluster }
+    }
+}
+
+/// What can be asked for one cluster only.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct ClusterArgs {
+    /// The cluster; not needed if there is only one
+    #[arg(env = "GRAYFIN_CLUSTER")]
+    pub(crate) cluster: Option<ClusterId>,
+    /// Accept that the restart loses something that is only in memory; may be repeated
+    #[arg(long, value_name = "NODE/KIND/NAME")]
+    accept_loss: Vec<String>,
+    /// Pause after a host
+    #[arg(long, value_enum, default_value_t = PauseAfter::Never)]
+    pause_after: PauseAfter,
+}
+
+/// What can be asked for the upgrade of one cluster and of many alike.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct RolloutOptionArgs {
+    /// Upgrade although the vendor does not support a rolling upgrade between these versions
+    #[arg(long, value_name = "REASON")]
+    accept_compat_risk: Option<String>,
+    /// Rely on another cluster of yours that has proven this upgrade; needed once, and only where nobody can be asked
+    #[arg(long)]
+    accept_proof: bool,
+    #[command(flatten)]
+    run: RunArgs,
+}
+
+/// What can be asked for every rollout.
+#[derive(Debug, Clone, Args)]
+struct RunArgs {
+    /// Ignore a check, with a reason for the event log; may be repeated
+    #[arg(long = "override", value_name = "CHECK=REASON")]
+    overrides: Vec<Override>,
+    /// The canary writes test rows and proves that none is lost: `new`, `off`, or `table DB.TABLE`
+    #[arg(long, value_name = "new|off|table DB.TABLE", default_value = "new")]
+    canary: CanaryChoice,
+    /// How many rows the canary writes per second
+    #[arg(long, value_name = "N", default_value_t = 100)]
+    rate: u32,
+    /// How long the cluster must be healthy before the next host, e.g. `60s`; if not given, the
+    /// coordinator's policy decides
+    #[arg(long, value_name = "DURATION")]
+    soak: Option<grayfin_proto::input::Duration>,
+    /// What DolphinDB does with the chunks of a host that is down; if not given, it copies none
+    #[arg(long, value_enum)]
+    recovery: Option<Recovery>,
+    /// Allow SIGKILL for a process that does not end in time
+    #[arg(long)]
+    allow_kill: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Mode {
+    /// Grayfin does it
+    Native,
+    /// Your upgrade.sh does it
+    Script,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Recovery {
+    /// Refuse the rollout if DolphinDB would copy them
+    Refuse,
+    /// Copy them, and wait until that is done
+    Allow,
+    /// Copy none while a host is down
+    Suspend,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum PauseAfter {
+    /// Never
+    Never,
+    /// After the first host
+    First,
+    /// After each host
+    Each,
+}
+
+pub(super) const START: &str = "rollout start";
+
+impl PlanArgs {
+    /// Builds the request. `verb` is the command, for the hint shown if the cluster must be named.
+    pub(crate) async fn to_request(
+        &self,
+        client: &Client,
+        verb: &str,
+    ) -> Result<PlanRequest, Error> {
+        let hosts = self.hosts.iter().map(|host| format!(" --host {host}"));
+        let hosts = hosts.collect::<Vec<_>>().concat();
+        let again = |cluster: &ClusterId| match &self.to {
+            Some(to) => format!("grayfin {verb} {cluster} --to {to}"),
+            None if verb == START => format!("grayfin rollout restart {cluster}{hosts}"),
+            None => format!("grayfin {verb} {cluster} --restart{hosts}"),
+        };
+        let cluster = show::resolve_cluster(client, self.cluster.cluster.as_ref(), again).await?;
+        Ok(build_request(self, cluster))
+    }
+}
+
+impl RolloutOptionArgs {
+    pub(crate) fn to_options(&self) -> RolloutOptions {
+        let (run, rows_per_second) = (&self.run, self.run.rate);
+        RolloutOptions {
+            accept_compat_risk: self.accept_compat_risk.clone(),
+            accept_proof: self.accept_proof,
+            overrides: run.overrides.iter().map(|o| (o.gate.clone(), o.reason.clone())).collect(),
+            canary: match run.canary.clone() {
+                CanaryChoice::Off => CanarySpec::Off,
+                CanaryChoice::New => CanarySpec::New { rows_per_second },
+                CanaryChoice::Table { database, table } => {
+                    CanarySpec::Table { database, table, rows_per_second }
+                }
+            },
+            soak_ms: run.soak.map(|soak| soak.ms),
+            recovery: run.recovery.map(|recovery| match recovery {
+                Recovery::Refuse => RecoveryPolicy::Refuse,
+                Recovery::Allow => RecoveryPolicy::Allow,
+                Recovery::Suspend => RecoveryPolicy::Suspend,
+            }),
+            allow_kill: run.allow_kill,
+        }
+    }
+}
+
+pub(super) fn build_request(args: &PlanArgs, cluster: ClusterId) -> PlanRequest {
+    let RolloutOptions {
+        accept_compat_risk,
+        accept_proof,
+        overrides,
+        canary,
+        soak_ms,
+        recovery,
+        allow_kill,
+    } = args.terms.to_options();
+    PlanRequest {
+        cluster,
+        target: args.to.clone().unwrap_or_default(),
+        mode: match args.mode {
+            None | Some(Mode::Native) => UpgradeMode::Native,
+            Some(Mode::Script) => UpgradeMode::Script,
+        },
+        mode_of_hosts: args.mode.is_none(),
+        accept_compat_risk,
+        accept_proof,
+        overrides,
+        accept_losses: args.cluster.accept_loss.clone(),
+        canary,
+        soak_ms,
+        recovery,
+        allow_kill,
+        pause_after: match args.cluster.pause_after {
+            PauseAfter::Never => plan::PauseAfter::Never,
+            PauseAfter::First => plan::PauseAfter::First,
+            PauseAfter::Each => plan::PauseAfter::Each,
+        },
+        // The coordinator takes the caller's name from the certificate.
+        by: String::new(),
+        turn: None,
+        for_fleet: false,
+        restart: args.restart.then(|| args.hosts.clone()),
+    }
+}
