@@ -11,6 +11,7 @@ use grayfin_types::{
     events::{Event, EventBody},
     fleet::{ClusterState, WaveState},
     host_sequence::{Report, ReportKind, SequenceState},
+    plan::{Plan, with_change},
     proofs::EvidenceKind,
     reason::Reason,
     rollout::{RolloutState, RolloutStatus},
@@ -90,20 +91,7 @@ fn quote_skip_reason(stored: &str) -> String {
 pub(crate) fn describe_event(event: &Event) -> String {
     match &event.body {
         EventBody::Started { plan } => {
-            let who = &event.by;
-            if let Some(turn) = &plan.turn {
-                return format!("started by {who}: {}, {turn}", plan.cluster);
-            }
-            if plan.restart {
-                let hosts =
-                    pluralize(plan.hosts.iter().filter(|it| !it.already_done).count(), "host");
-                return format!("started by {who}: restart of {}, {hosts}", plan.cluster);
-            }
-            let hosts = pluralize(plan.hosts.len(), "host");
-            let evidence = plan.compatibility.evidence.as_ref();
-            let evidence = evidence.filter(|evidence| evidence.kind != EvidenceKind::Patch);
-            let versions = evidence.map_or_else(String::new, |it| format!("; versions: {it}"));
-            format!("started by {who}: {} to {}, {hosts}{versions}", plan.cluster, plan.target)
+            with_change(describe_start(&event.by, plan), plan.schedule.change.as_deref())
         }
         EventBody::Gates { host, findings } => {
             let pass = findings.iter().filter(|f| f.decision.is_pass()).count();
@@ -180,6 +168,21 @@ pub(crate) fn describe_event(event: &Event) -> String {
     }
 }
 
+fn describe_start(who: &str, plan: &Plan) -> String {
+    if let Some(turn) = &plan.turn {
+        return format!("started by {who}: {}, {turn}", plan.cluster);
+    }
+    if plan.restart {
+        let hosts = pluralize(plan.hosts.iter().filter(|it| !it.already_done).count(), "host");
+        return format!("started by {who}: restart of {}, {hosts}", plan.cluster);
+    }
+    let hosts = pluralize(plan.hosts.len(), "host");
+    let evidence = plan.compatibility.evidence.as_ref();
+    let evidence = evidence.filter(|evidence| evidence.kind != EvidenceKind::Patch);
+    let versions = evidence.map_or_else(String::new, |it| format!("; versions: {it}"));
+    format!("started by {who}: {} to {}, {hosts}{versions}", plan.cluster, plan.target)
+}
+
 const fn describe_state(state: RolloutState) -> &'static str {
     match state {
         RolloutState::Staging => "preparing the hosts",
@@ -251,11 +254,12 @@ pub(crate) fn join_waits(waits: &[Wait]) -> String {
 }
 
 pub(crate) fn rollout_title(status: &RolloutStatus) -> String {
-    match &status.turn {
+    let title = match &status.turn {
         Some(turn) => format!("{}, {turn}", status.cluster),
         None if status.restart => format!("{}, restart", status.cluster),
         None => format!("{} to {}", status.cluster, status.target),
-    }
+    };
+    with_change(title, status.change.as_deref())
 }
 
 /// Formats a timestamp in a time zone.

@@ -40,6 +40,9 @@ pub(crate) async fn plan(
     by: String,
 ) -> Result<PlanResponse, Status> {
     request.by = by;
+    if let Some(time) = &mut request.schedule.not_before {
+        time.text = format_start_time(time.at_ms)?;
+    }
     require_leader(ctx).await?;
     // An invalid version is refused without probing the cluster.
     let state = ctx.store.state();
@@ -64,6 +67,13 @@ pub(crate) async fn plan(
     let judge = move || plan::build(&state, &view, &request, &policy, &sha256_hex, monotonic_ms());
     let judged = tokio::task::spawn_blocking(judge).await;
     judged.map_err(|e| Status::internal(format!("{}: a plan was not made: {e}", Code::Internal)))
+}
+
+/// As `--not-before` takes it.
+fn format_start_time(at_ms: u64) -> Result<String, Status> {
+    let at = i64::try_from(at_ms).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
+    let at = at.ok_or_else(|| auth::bad_request("`not_before` is too far in the future"))?;
+    Ok(at.to_zoned(jiff::tz::TimeZone::system()).strftime("%Y-%m-%dT%H:%M:%S%:z").to_string())
 }
 
 fn plan_command(verb: &str, plan: &Plan) -> String {

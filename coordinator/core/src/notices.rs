@@ -140,6 +140,7 @@ fn fleet_notice(fleet_rollout: &FleetRollout) -> Option<Notice> {
         rollout: None,
         state: None,
         target: Some(fleet_rollout.target.clone()),
+        change: None,
         host: None,
         code: Some(code),
         at_ms: 0,
@@ -176,6 +177,7 @@ fn rollout_notice(rollout: &Rollout, event: NoticeKind, at_ms: u64) -> Notice {
         rollout: Some(rollout.id.clone()),
         state: Some(rollout.state),
         target: Some(rollout.plan.target.clone()),
+        change: rollout.plan.schedule.change.clone(),
         host,
         code: reason.map(|reason| reason.code),
         at_ms,
@@ -224,6 +226,7 @@ fn notice_text(rollout: &Rollout, event: NoticeKind, reason: Option<&Reason>) ->
         None if rollout.plan.restart => format!("The restart of {}", rollout.cluster),
         None => format!("The upgrade of {} to {}", rollout.cluster, rollout.plan.target),
     };
+    let what = grayfin_types::plan::with_change(what, rollout.plan.schedule.change.as_deref());
     let units =
         units_down_suffix(rollout.hosts.iter().map(|run| (&run.host, run.units_down.as_slice())));
     let with_vouches = rollout.hosts.iter().filter(|run| !run.vouches.is_empty());

@@ -80,10 +80,12 @@ pub fn build(
         canary: &request.canary,
         turn: request.turn.as_ref(),
         restart: request.restart.is_some(),
+        schedule: &request.schedule,
         rollout: None,
     };
     let mut findings = gates::evaluate_all(&input);
     findings.extend(invalid_overrides(request));
+    findings.extend(invalid_change(request));
     let plan = assemble_plan(&input, request, &overrides, &done, hasher);
     let ready = plan.is_some() && findings.iter().all(gates::allows_start);
     let assessment = is_upgrade(&input).then(|| assess::assess(&input));
@@ -245,6 +247,20 @@ fn invalid_overrides(request: &PlanRequest) -> Vec<Finding> {
     findings
 }
 
+/// The most characters of a change ticket.
+const CHANGE_MAX: usize = 80;
+
+/// A ticket goes into titles and subjects.
+fn invalid_change(request: &PlanRequest) -> Option<Finding> {
+    let change = request.schedule.change.as_ref()?;
+    let is_line = !change.trim().is_empty() && !change.contains(char::is_control);
+    (!is_line || change.chars().count() > CHANGE_MAX).then(|| {
+        let evidence = format!("a change ticket is one line of 1 to {CHANGE_MAX} characters");
+        let why = Reason::new(Code::BadRequest, "--change", evidence, "give the ticket's number");
+        blocking_finding("change", why)
+    })
+}
+
 /// Splits the cluster's hosts into those that are on the target already and those that are not.
 fn partition_hosts(
     state: &State,
@@ -285,7 +301,11 @@ fn assemble_plan(
     let failing = serving::failing_old_nodes(input);
     let fails = |host: &HostId| serving::has_any(input, host, &failing);
     todo.sort_by_cached_key(|host| {
-        (input.accepted_exited_nodes(host).is_empty(), !fails(host), Some(*host) == leads.as_ref())
+        let (is_up, is_chosen) = (
+            input.accepted_exited_nodes(host).is_empty(),
+            input.schedule.first.as_ref() == Some(host),
+        );
+        (is_up, !is_chosen, !fails(host), Some(*host) == leads.as_ref())
     });
     let ordered: Vec<&HostId> = done.iter().chain(todo).collect();
     let nodes: Vec<_> =
@@ -330,6 +350,7 @@ fn assemble_plan(
         pause_after: request.pause_after,
         point_of_no_return: if input.restart { "" } else { POINT_OF_NO_RETURN }.to_owned(),
         restart: input.restart,
+        schedule: request.schedule.clone(),
         turn: request.turn.as_ref().map(|turn| turns::planned_turn(input.view, turn)),
     };
     plan.hash = hash(&plan, hasher);
@@ -394,6 +415,7 @@ fn host_plan(
         _ if already_done && !is_upgrade(input) => "it stays up".to_owned(),
         _ if already_done => format!("it is on {} already: verified and skipped", input.target),
         _ if !input.accepted_exited_nodes(host).is_empty() => goes_first_reason(input, host),
+        _ if input.schedule.first.as_ref() == Some(host) => next_host::CHOSEN.to_owned(),
         None => "which DolphinDB controller leads is not known now".to_owned(),
         Some(leader) => {
             let left = if has_leader { 1 } else { input.hosts.len() };

@@ -81,7 +81,7 @@ pub fn is_start_id_reused(
     state.rollouts.get(rollout).is_none_or(|first| {
         first.cluster != request.cluster
             || first.plan.turn != request.turn
-            || request.restart.is_some()
+            || request.schema() > grayfin_types::SCHEMA
             || first.plan.turn.is_none() && target.as_ref() != Some(&first.plan.target)
     })
 }

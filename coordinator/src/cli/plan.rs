@@ -149,10 +149,17 @@ pub(crate) async fn start(
 fn start_prompt(plan: &Plan) -> String {
     let todo = plan.hosts.iter().filter(|host| !host.already_done).count();
     let hosts = pluralize(todo, "host");
-    if plan.restart {
-        return format!("Restart {} now, {hosts}, one at a time?", plan.cluster);
+    let (cluster, target) = (&plan.cluster, &plan.target);
+    let later = plan.schedule.not_before.as_ref();
+    let later = later.filter(|it| it.at_ms > grayfin_proto::clock::wall_ms());
+    match (plan.restart, later.map(|it| &it.text)) {
+        (true, None) => format!("Restart {cluster} now, {hosts}, one at a time?"),
+        (true, Some(time)) => format!("Restart {cluster} from {time} on, {hosts}, one at a time?"),
+        (false, None) => format!("Upgrade {cluster} to {target} now, {hosts}, one at a time?"),
+        (false, Some(time)) => {
+            format!("Upgrade {cluster} to {target} from {time} on, {hosts}, one at a time?")
+        }
     }
-    format!("Upgrade {} to {} now, {hosts}, one at a time?", plan.cluster, plan.target)
 }
 
 /// The prompt on whether to rely on what another cluster has proven.
@@ -389,6 +396,16 @@ fn draw_settings(out: &mut Text, plan: &Plan, verbose: bool, width: usize) {
     if !plan.restart {
         line("package", &format!("{}, {}", package.file, format_bytes(package.bytes)));
         line("compatibility", &describe_compatibility(&plan.compatibility));
+    }
+    if let Some(time) = &plan.schedule.not_before {
+        let text = match time.at_ms.checked_sub(grayfin_proto::clock::wall_ms()) {
+            Some(left_ms) => format!("{}, in about {}", time.text, format_estimate(left_ms)),
+            None => format!("{}, which has passed: it begins at once", time.text),
+        };
+        line("not before", &text);
+    }
+    if let Some(change) = &plan.schedule.change {
+        line("change ticket", &quoted(change));
     }
     line("canary", &describe_canary(&plan.canary));
     let soak = format!("the cluster must be healthy for {}", format_duration(plan.policy.soak_ms));

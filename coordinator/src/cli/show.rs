@@ -282,7 +282,7 @@ pub(crate) fn draw_list(all: &[RolloutStatus], now_ms: u64, zone: &TimeZone, wid
         let cells: [&str; 7] = [
             status.id.as_str(),
             status.cluster.as_str(),
-            &describe_versions(status),
+            &grayfin_types::plan::with_change(describe_versions(status), status.change.as_deref()),
             &state,
             &started,
             &format_duration(took),

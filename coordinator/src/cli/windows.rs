@@ -266,13 +266,33 @@ fn draw_window_view(lines: &[&ClusterLine], now_ms: u64, zone: &TimeZone, width:
 /// A time from the command line, in Unix milliseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct TimeArg {
-    ms: u64,
+    pub(crate) ms: u64,
 }
 
 impl TimeArg {
     /// Parses a start time.
     pub(super) fn parse_start(text: &str) -> Result<Self, String> {
         Self::parse_in_zone(text, false, &TimeZone::system())
+    }
+
+    /// The same, but a bare time of day means its next occurrence.
+    pub(crate) fn parse_next(text: &str) -> Result<Self, String> {
+        Self::parse_next_after(text, &jiff::Zoned::now())
+    }
+
+    fn parse_next_after(text: &str, now: &jiff::Zoned) -> Result<Self, String> {
+        let zone = now.time_zone();
+        let Ok(time) = input::parse_time_of_day(text) else {
+            return Self::parse_in_zone(text, false, zone);
+        };
+        let on = |day: jiff::civil::Date| {
+            Self::parse_in_zone(&format!("{day}T{:02}:{:02}", time.hour, time.minute), false, zone)
+        };
+        let today = on(now.date())?;
+        if i128::from(today.ms) > i128::from(now.timestamp().as_millisecond()) {
+            return Ok(today);
+        }
+        on(now.date().tomorrow().map_err(|error| error.to_string())?)
     }
 
     /// Parses an end time; a bare date includes that whole day.
@@ -603,6 +623,19 @@ trading_days = [2026-12-21]
             ] {
                 assert_eq!(input::parse_moment(&printed, &now), Ok(Moment::At(at)), "{printed}");
             }
+        }
+    }
+
+    #[test]
+    fn a_time_of_day_is_its_next_occurrence() {
+        let now: jiff::Zoned = "2026-12-24T15:00+08:00[+08:00]".parse().unwrap();
+        for (typed, meant) in [
+            ("22:00", "2026-12-24T22:00"),
+            ("2:30", "2026-12-25T02:30"),
+            ("2026-12-26", "2026-12-26"),
+        ] {
+            let expected = TimeArg::parse_in_zone(meant, false, now.time_zone()).unwrap();
+            assert_eq!(TimeArg::parse_next_after(typed, &now), Ok(expected), "{typed}");
         }
     }
 }

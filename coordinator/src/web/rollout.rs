@@ -304,6 +304,8 @@ fn plan_section(page_ctx: &PageContext<'_>, rollout: &Rollout, is_report: bool) 
         h2 { (translate("For the record")) }
         (row(LocalizedText("Cluster"), html! { @if is_report { (plan.cluster) } @else { (cluster_link(&plan.cluster)) } }, ""))
         (row(LocalizedText("Rollout"), translate(&format!("{}, started by {} on {}", rollout.id, rollout.by, page_ctx.format_date(rollout.started_ms))), ""))
+        @if let Some(change) = &plan.schedule.change { (row(LocalizedText("Change ticket"), change, "")) }
+        @if let Some(time) = &plan.schedule.not_before { (row(LocalizedText("Not before"), page_ctx.format_date(time.at_ms), "")) }
         @if let Some(ended_ms) = rollout.ended_ms { (row(LocalizedText("End"), page_ctx.format_date(ended_ms), "")) }
         @if !plan.package.file.is_empty() {
             (row(LocalizedText("Package"), html! { (plan.package.file) .faint { "SHA-256 " (plan.package.sha256) } }, ""))

@@ -39,6 +39,9 @@ pub struct Notice {
     /// The rollout's state.
     pub state: Option<RolloutState>,
     pub target: Option<DdbVersion>,
+    /// The change ticket of `--change`.
+    #[serde(default)]
+    pub change: Option<String>,
     /// The host that is being worked on.
     pub host: Option<HostId>,
     /// The code of the blocker.
@@ -60,6 +63,7 @@ impl Notice {
             rollout: None,
             state: None,
             target: None,
+            change: None,
             host: None,
             code: None,
             at_ms,

@@ -8,7 +8,7 @@ use crate::{
     proofs::Compatibility,
     reason::{Finding, HasReasons, Reason},
     step::{Rollback, Step, Timeout},
-    text::shell_quote,
+    text::{quoted, shell_quote},
 };
 
 /// How the software is replaced.
@@ -303,6 +303,53 @@ impl std::fmt::Display for MaintenanceTurn {
     }
 }
 
+/// What an operator has chosen about one rollout.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Schedule {
+    /// `--first`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub first: Option<HostId>,
+    /// `--not-before`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub not_before: Option<StartTime>,
+    /// `--change`: the site's change ticket.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub change: Option<String>,
+}
+
+/// The time before which no host is stopped.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StartTime {
+    /// Milliseconds since 1970.
+    pub at_ms: u64,
+    /// The same in RFC 3339, in the coordinator's zone; set by the coordinator.
+    #[serde(default)]
+    pub text: String,
+}
+
+impl Schedule {
+    pub const fn is_empty(&self) -> bool {
+        self.first.is_none() && self.not_before.is_none() && self.change.is_none()
+    }
+
+    /// The options that repeat it, each after a space. Once a host has begun, only the ticket still matters.
+    pub fn options(&self, has_begun: bool) -> String {
+        let first = self.first.iter().map(|host| format!(" --first {host}"));
+        let time = self.not_before.iter().map(|it| format!(" --not-before {}", it.text));
+        let change = self.change.iter().map(|it| format!(" --change {}", shell_quote(it)));
+        first.chain(time).filter(|_| !has_begun).chain(change).collect()
+    }
+}
+
+/// Appends a change ticket to a title.
+pub fn with_change(title: String, change: Option<&str>) -> String {
+    match change {
+        Some(change) => format!("{title} (change {})", quoted(change)),
+        None => title,
+    }
+}
+
 /// A plan. It is immutable, and identified by its hash.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Plan {
@@ -345,6 +392,8 @@ pub struct Plan {
     /// A rolling restart: there is no package and no step `upgrade`, and `target` is the running version.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub restart: bool,
+    #[serde(default, skip_serializing_if = "Schedule::is_empty")]
+    pub schedule: Schedule,
 }
 
 /// What can be done if an upgrade goes wrong.
@@ -398,6 +447,7 @@ impl Plan {
             point_of_no_return: "start".to_owned(),
             turn: None,
             restart: false,
+            schedule: Schedule::default(),
         }
     }
 
@@ -406,13 +456,19 @@ impl Plan {
         if self.restart { SCHEMA_MAX } else { SCHEMA }
     }
 
-    /// The command that starts the same rollout again.
+    /// The command that starts the same rollout again, without the options of its schedule.
     pub fn start_command(&self) -> String {
         if !self.restart {
             return upgrade_command(&self.cluster, &self.target);
         }
         let hosts = self.hosts.iter().filter(|it| !it.already_done).map(|it| &it.host);
         restart_command(&self.cluster, hosts, self.hosts.len())
+    }
+
+    /// The same with them. Whoever starts again must not begin early; the first host may be done by then.
+    fn repeat_command(&self) -> String {
+        let options = Schedule { first: None, ..self.schedule.clone() }.options(false);
+        format!("{}{options}", self.start_command())
     }
 
     /// What can be done if the rollout goes wrong, in words for a change ticket.
@@ -440,7 +496,7 @@ impl Plan {
 
     /// The commands that accept a new finding of `host-checks` while a rollout runs.
     pub fn accept_finding_commands(&self, rollout: &RolloutId) -> String {
-        start_again(rollout, &format!("{} --override {HOST_CHECKS}=REASON", self.start_command()))
+        start_again(rollout, &format!("{} --override {HOST_CHECKS}=REASON", self.repeat_command()))
     }
 
     /// See [`step_timeout_ms`]. After another tool's turn a person may have to start the nodes.
@@ -504,12 +560,14 @@ pub struct PlanRequest {
     /// `grayfin rollout restart`, with the hosts of `--host`; empty for all. It has no `target`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restart: Option<Vec<HostId>>,
+    #[serde(default, skip_serializing_if = "Schedule::is_empty")]
+    pub schedule: Schedule,
 }
 
 impl PlanRequest {
     /// The oldest schema whose readers understand all of this request.
     pub const fn schema(&self) -> u32 {
-        if self.restart.is_some() { SCHEMA_MAX } else { SCHEMA }
+        if self.restart.is_some() || !self.schedule.is_empty() { SCHEMA_MAX } else { SCHEMA }
     }
 
     /// A minimal request: native mode, no canary, no overrides.
@@ -532,6 +590,7 @@ impl PlanRequest {
             turn: None,
             for_fleet: false,
             restart: None,
+            schedule: Schedule::default(),
         }
     }
 }
@@ -571,7 +630,7 @@ pub fn accept_loss_commands(rollout: &RolloutId, plan: &Plan, names: &[String]) 
     let all = plan.accepted_losses.iter().chain(names);
     let names: Vec<String> = all.map(|name| shell_quote(name)).collect();
     let names = names.join(" --accept-loss ");
-    start_again(rollout, &format!("{} --accept-loss {names}", plan.start_command()))
+    start_again(rollout, &format!("{} --accept-loss {names}", plan.repeat_command()))
 }
 
 /// The commands that replace a running rollout by another one.

@@ -257,6 +257,9 @@ pub struct RolloutStatus {
     /// This is a rolling restart, not an upgrade.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub restart: bool,
+    /// The change ticket of `--change`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub change: Option<String>,
     /// For how long the client of an unfinished turn has not renewed it. Older coordinators do not say.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub silent_ms: Option<u64>,

@@ -256,6 +256,9 @@ pub(crate) const DOWN: &str =
 /// The same for a host with a node that fails.
 pub(crate) const NOT_SERVING: &str = "early, because one of its nodes does not answer queries";
 
+/// The same for the host of `--first`.
+pub(crate) const CHOSEN: &str = "first, as the operator chose";
+
 /// The next host, and why it was chosen.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HostChoice {
@@ -287,6 +290,10 @@ pub fn choose_next_host(
     let leads = topology.host_of(leader);
     if let Some(host) = left.iter().find(|host| !input.accepted_exited_nodes(host).is_empty()) {
         return Ok(Some(HostChoice { host: (*host).clone(), reason: DOWN.to_owned() }));
+    }
+    // Even if it has become the leader since: the operator wants no other host to be the first.
+    if let Some(host) = rollout.plan.schedule.first.as_ref().filter(|host| left.contains(host)) {
+        return Ok(Some(HostChoice { host: host.clone(), reason: CHOSEN.to_owned() }));
     }
     let failing = serving::failing_old_nodes(&input);
     if let Some(host) = left.iter().find(|host| serving::has_any(&input, host, &failing)) {

@@ -8,8 +8,8 @@ use grayfin_types::{
     host::{HostFacts, ProcessState},
     ids::NodeRole,
     plan::{
-        CanarySpec, MaintenanceTurn, Override, Plan, Policy, restart_command, start_again,
-        upgrade_command,
+        CanarySpec, MaintenanceTurn, Override, Plan, Policy, Schedule, restart_command,
+        start_again, upgrade_command,
     },
     reason::{Observed, Reason},
     rollout::HostPhase,
@@ -71,6 +71,7 @@ pub struct GateInput<'a> {
     pub turn: Option<&'a MaintenanceTurn>,
     /// A rolling restart, in which nothing is upgraded either.
     pub restart: bool,
+    pub schedule: &'a Schedule,
     /// The rollout; none before the start.
     pub rollout: Option<&'a Rollout>,
 }
@@ -106,6 +107,7 @@ impl<'a> GateInput<'a> {
             canary: &plan.canary,
             turn: plan.turn.as_ref(),
             restart: plan.restart,
+            schedule: &plan.schedule,
             rollout: Some(rollout),
         }
     }
@@ -119,7 +121,9 @@ impl<'a> GateInput<'a> {
             }
             None => upgrade_command(self.cluster, self.target),
         };
-        let command = format!("{command} {options}");
+        let schedule =
+            if self.rollout.is_none() { self.schedule.options(false) } else { String::new() };
+        let command = format!("{command}{schedule} {options}");
         self.rollout.map_or_else(|| format!("`{command}`"), |it| start_again(&it.id, &command))
     }
 

@@ -12,6 +12,7 @@ pub mod latency;
 pub mod proofs;
 mod replicas;
 pub(crate) mod restart;
+mod schedule;
 pub(crate) mod serving;
 pub(crate) mod software;
 mod start_options;
@@ -112,6 +113,8 @@ pub fn evaluate_all(input: &GateInput<'_>) -> Vec<Finding> {
         GateScope::Rollouts => input.turn.is_none(),
         GateScope::Upgrades => input.turn.is_none() && !input.restart,
         GateScope::Restarts => input.restart,
+        GateScope::FirstHost => input.schedule.first.is_some(),
+        GateScope::StartTime => input.schedule.not_before.is_some(),
     };
     let mut findings = evaluate_gates(Gate::for_phase(input.moment).filter(counts), input);
     for cluster in input.state.colocated_clusters(input.cluster, input.turn) {
@@ -309,6 +312,10 @@ enum GateScope {
     Rollouts,
     Upgrades,
     Restarts,
+    /// Rollouts with `--first`.
+    FirstHost,
+    /// Rollouts with `--not-before`.
+    StartTime,
 }
 
 const fn row(
@@ -345,8 +352,8 @@ impl GateSpec {
         Self { scope: GateScope::Upgrades, ..self }
     }
 
-    const fn for_restarts(self) -> Self {
-        Self { scope: GateScope::Restarts, ..self }
+    const fn only(self, scope: GateScope) -> Self {
+        Self { scope, ..self }
     }
 
     /// A rollout may start while it waits: it runs again before each host, and clears automatically.
@@ -491,7 +498,7 @@ gates! {
         => row("plugins", "S5", &[Start], software::plugins).overridable().for_upgrades(),
     /// A restart changes no node's executable, address, home, state directories or Raft groups.
     SameNodes: "every node keeps its address, directories and Raft groups"
-        => row("same-nodes", "S14", &[Start], restart::same_nodes).for_restarts(),
+        => row("same-nodes", "S14", &[Start], restart::same_nodes).only(GateScope::Restarts),
     /// The licence lets the target start.
     Licence: "the licence lets every node start"
         => row("licence", "S5", &[Start, Grant], software::licence).overridable().for_rollouts(),
@@ -504,6 +511,12 @@ gates! {
     /// Every DolphinDB controller exits on SIGTERM, or may be killed.
     ControllersEnd: "every controller ends on SIGTERM"
         => row("controllers-end", "S5", &[Start], availability::controllers_end).overridable().for_rollouts(),
+    /// The host of `--first` may go first.
+    FirstHost: "the chosen host may go first"
+        => row("first-host", "S4", &[Start], schedule::first_host).only(GateScope::FirstHost),
+    /// The time of `--not-before` has come.
+    NotBefore: "the time of `--not-before` has come"
+        => row("not-before", "S9", &[Grant], schedule::not_before).only(GateScope::StartTime),
     /// A maintenance window is open.
     Window: "a maintenance window is open"
         => row("window", "S9", &[Grant, FirstPermit], start_options::window).overridable(),

@@ -170,11 +170,12 @@ impl Rollout {
     pub fn start_command(&self) -> String {
         let is_left = |run: &&HostRun| !run.is_upgraded();
         let left: Vec<&HostId> = self.hosts.iter().filter(is_left).map(|run| &run.host).collect();
-        if self.plan.restart && !left.is_empty() {
+        let command = if self.plan.restart && !left.is_empty() {
             restart_command(&self.cluster, left, self.hosts.len())
         } else {
             self.plan.start_command()
-        }
+        };
+        command + &self.plan.schedule.options(self.has_begun())
     }
 
     /// Returns whether any host has been locked in this rollout.

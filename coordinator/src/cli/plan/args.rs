@@ -4,13 +4,14 @@ use clap::{Args, ValueEnum};
 use grayfin_types::{
     ClusterId, HostId,
     fleet::RolloutOptions,
-    plan::{self, CanarySpec, PlanRequest, RecoveryPolicy, UpgradeMode},
+    plan::{self, CanarySpec, PlanRequest, RecoveryPolicy, Schedule, StartTime, UpgradeMode},
 };
 
 use crate::cli::{
     client::Client,
     output::{CanaryChoice, Error, Override, parse_version},
     show,
+    windows::TimeArg,
 };
 
 /// What is asked for when planning or starting.
@@ -67,6 +68,15 @@ pub(crate) struct ClusterArgs {
     /// Pause after a host
     #[arg(long, value_enum, default_value_t = PauseAfter::Never)]
     pause_after: PauseAfter,
+    /// Begin with this host
+    #[arg(long, value_name = "HOST")]
+    first: Option<HostId>,
+    /// Prepare the hosts now, but stop none before this time, e.g. `22:00` or `2026-12-24T22:00`
+    #[arg(long, value_name = "TIME", value_parser = TimeArg::parse_next)]
+    not_before: Option<TimeArg>,
+    /// Your change ticket, for events, lists, notifications and the report
+    #[arg(long, value_name = "TICKET")]
+    change: Option<String>,
 }
 
 /// What can be asked for the upgrade of one cluster and of many alike.
@@ -216,5 +226,13 @@ pub(super) fn build_request(args: &PlanArgs, cluster: ClusterId) -> PlanRequest 
         turn: None,
         for_fleet: false,
         restart: args.restart.then(|| args.hosts.clone()),
+        schedule: Schedule {
+            first: args.cluster.first.clone(),
+            not_before: args
+                .cluster
+                .not_before
+                .map(|it| StartTime { at_ms: it.ms, text: String::new() }),
+            change: args.cluster.change.clone(),
+        },
     }
 }

@@ -119,6 +119,7 @@ pub(crate) fn status() -> RolloutStatus {
         stale: false,
         turn: None,
         restart: false,
+        change: None,
         situation: None,
     }
 }

@@ -93,6 +93,7 @@ pub(crate) fn sample_plan() -> Plan {
         canary: CanarySpec::New { rows_per_second: 100 },
         turn: None,
         restart: false,
+        schedule: grayfin_types::plan::Schedule::default(),
         windows: Vec::new(),
         pause_after: PauseAfter::Never,
         point_of_no_return: "start: the new version rewrites the metadata".to_owned(),

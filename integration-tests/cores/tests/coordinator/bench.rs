@@ -101,6 +101,7 @@ impl Bench {
             canary: &self.canary,
             turn: None,
             restart: false,
+            schedule: &grayfin_types::plan::Schedule::default(),
             rollout: None,
         };
         judge(&input)

@@ -45,6 +45,7 @@ mod requests;
 mod restarts;
 mod restored;
 mod rollout;
+mod schedule;
 mod serving;
 mod sessions;
 mod staging;

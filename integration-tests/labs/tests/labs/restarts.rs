@@ -142,3 +142,37 @@ async fn a_changed_directory_is_refused_by_the_plan_and_again_before_the_stop() 
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn the_operator_chooses_the_first_host_the_time_and_the_ticket() {
+    suite::in_lab(&options(), async |lab| {
+        let order = lab.host_order().await?;
+        let (second, leads) = (&lab.host(order[1])?.name, &lab.host(order[2])?.name);
+        let refused = show(lab, &["preflight", "--restart", "--first", leads]).await?;
+        ensure!(refused.contains("two elections"), "{refused}");
+
+        let at = jiff::Timestamp::now() + jiff::SignedDuration::from_secs(20);
+        let time = at.to_string();
+        let chosen = ["--first", second, "--not-before", &time, "--change", "done <b>7"];
+        show(lab, &[&["plan", "--restart"][..], &chosen].concat()).await?;
+        let id = lab.start_restart(&[&CANARY[..], &chosen].concat()).await?;
+        lab.wait_status(&id, "to wait", |it| !it.waiting.is_empty()).await?;
+        show(lab, &["rollout", "status", &id]).await?;
+        let status = lab.wait_state(&id, RolloutState::Succeeded).await?;
+        let first = status.hosts.iter().min_by_key(|it| it.started_ms).context("a host")?;
+        ensure!(first.host.as_str() == second, "{} went first", first.host);
+        ensure!(first.started_ms >= Some(at.as_millisecond().try_into()?), "it began early");
+
+        for command in [&["rollout", "list"][..], &["rollout", "watch", &id, "--from", "1"]] {
+            let chinese = lab.cli(&[command, &["--lang", "zh"]].concat()).await?.out;
+            let english = show(lab, command).await?;
+            ensure!([chinese, english].iter().all(|it| it.contains("«done <b>7»")), "{command:?}");
+        }
+        let report = lab.paths().root().join("report.html");
+        lab.cli(&["rollout", "report", &id, "--output", &report.to_string_lossy()]).await?;
+        ensure!(fs::read_to_string(report)?.contains("done &lt;b&gt;7"));
+        Ok(())
+    })
+    .await;
+}
