@@ -473,14 +473,9 @@ impl Context {
         self.records.journal(step, key).into_iter().map(|value| from_json(key, value)).collect()
     }
 
-    /// Fetches the plan's package from the coordinator. See [`Coordination::fetch_package`].
-    pub async fn fetch_package(&self, target: &Path) -> Result<(), StepError> {
-        self.with_deadline(self.coordination.fetch_package(
-            &self.work,
-            &self.work.plan.package,
-            target,
-        ))
-        .await?
+    /// Fetches a file of the plan from the coordinator. See [`Coordination::fetch_package`].
+    pub async fn fetch_package(&self, package: &Package, target: &Path) -> Result<(), StepError> {
+        self.with_deadline(self.coordination.fetch_package(&self.work, package, target)).await?
     }
 
     /// See [`Coordination::reapply_settings`].

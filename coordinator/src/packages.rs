@@ -34,7 +34,7 @@ use grayfin_proto::{
 };
 use grayfin_types::{
     Code, HostId,
-    packages::{CoordinatorCopy, PackageLine, PackageTransfer, parse_name},
+    packages::{CoordinatorCopy, PackageLine, PackageTransfer, parse_added_name},
     text::millis,
 };
 use sha2::{Digest, Sha256};
@@ -667,7 +667,7 @@ pub(crate) async fn send_to_host(
 ) -> Result<ReceiverStream<Result<PackageChunk, Status>>, Status> {
     let missing = |why: &str| auth::status_with(Code::PackageMissing, tonic::Code::NotFound, why);
     // The directory is the site's: other files in it must not be served.
-    if parse_name(&request.file).is_none() {
+    if parse_added_name(&request.file).is_none() {
         return Err(auth::bad_request(
             "a package is asked for by the name that the vendor gave it",
         ));

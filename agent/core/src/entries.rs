@@ -30,7 +30,7 @@ pub const JOINED_PROCESSES: &str = "joined-processes";
 /// that can represent it ([`EntryBody::version`]).
 ///
 /// 6: undo of a start that changed nothing. 7: another tool takes the host's turn. 8: an operator vouches for a fact.
-/// 9: a rolling restart.
+/// 9: a rolling restart, or plugin archives.
 pub const VERSION: u8 = 9;
 
 /// An entry of the write-ahead ledger. Positions count from 1.

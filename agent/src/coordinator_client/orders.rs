@@ -164,7 +164,7 @@ fn parse_order(wire: &v1::Order) -> Result<Order, String> {
     let document = wire.document.as_ref();
     let plan = || {
         let plan: Plan = documents::read("plan", document).map_err(|e| describe_parse_error(&e))?;
-        validate_package_name(&plan.package.file)?;
+        plan.files().try_for_each(|it| validate_package_name(&it.file))?;
         Ok::<_, String>(Box::new(plan))
     };
     let canary = || documents::read("canary order", document).map_err(|e| describe_parse_error(&e));

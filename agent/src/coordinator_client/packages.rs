@@ -14,7 +14,7 @@ use grayfin_proto::{
 };
 use grayfin_types::{
     ClusterId, Code,
-    packages::{PackageTransfer, TransferState, parse_name},
+    packages::{PackageTransfer, TransferState, parse_added_name},
 };
 use tokio::{
     sync::{mpsc, watch},
@@ -184,7 +184,7 @@ async fn sync_package(link: &Link, fetched: &FetchedPackages, wanted: PackageWan
         return;
     };
     // A valid package name cannot escape the directory.
-    let Some((platform, _)) = parse_name(&package.file) else { return };
+    let Some((platform, _)) = parse_added_name(&package.file) else { return };
     let say = |arrival| link.travels.set_state(&cluster, &package.file, arrival);
     if platform != local_platform() {
         return say(TransferState::OtherPlatform);

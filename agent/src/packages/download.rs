@@ -185,7 +185,7 @@ fn is_stale_partial(path: &Path, known: &dyn Fn(&str, &str) -> bool) -> bool {
     let parts = name.strip_suffix(".part").and_then(|name| name.rsplit_once('.'));
     parts.is_some_and(|(file, digits)| {
         let ours = digits.len() == 16 && digits.bytes().all(|byte| byte.is_ascii_hexdigit());
-        ours && grayfin_types::packages::parse_name(file).is_some()
+        ours && grayfin_types::packages::parse_added_name(file).is_some()
             && (!known(file, digits) || path.with_file_name(file).is_file())
     })
 }

@@ -25,7 +25,9 @@ use crate::files::{self, Disk, IoControl, hash_file};
 
 pub use download::{FetchError, FetchedPackages, PackageToFetch, PartialDownload};
 pub use libc::{libc_incompatibility, unloadable_library};
-pub use plugins::{list_installed_plugins, read_plugin_descriptions};
+pub use plugins::{
+    PluginOverlay, inspect_plugin, list_installed_plugins, read_plugin_descriptions,
+};
 pub use unpacked::{
     STAGE_PREFIX, StagedPackage, UnpackOptions, adjacent_dir, is_staging_dir_name, staging_dir,
 };
@@ -193,16 +195,19 @@ pub fn has_vendor_layout(disk: &dyn Disk, path: &Path) -> Result<bool, Error> {
 }
 
 fn open_package(disk: &dyn Disk, path: &Path) -> Result<Archive, Error> {
-    let file = match disk.open_read(path) {
-        Ok(file) => file,
+    Ok(Archive::open(open_zip(disk, path)?, path)?)
+}
+
+fn open_zip(disk: &dyn Disk, path: &Path) -> Result<fs::File, Error> {
+    match disk.open_read(path) {
+        Ok(file) => Ok(file),
         Err(e) if e.kind() == io::ErrorKind::NotFound => {
             let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
             let folder = path.parent().unwrap_or(path).to_path_buf();
-            return Err(Error::Missing { file: name, folder });
+            Err(Error::Missing { file: name, folder })
         }
-        Err(e) => return Err(files::Error::with_context("open", path)(e).into()),
-    };
-    Ok(Archive::open(file, path)?)
+        Err(e) => Err(files::Error::with_context("open", path)(e).into()),
+    }
 }
 
 #[cfg(test)]

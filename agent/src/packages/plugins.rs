@@ -1,4 +1,4 @@
-//! Plugins on disk: those that are installed, and those of an unpacked package.
+//! Plugins on disk: those that are installed, those of an unpacked package, and plugin archives.
 
 use std::{
     fs,
@@ -8,13 +8,62 @@ use std::{
 
 use grayfin_proto::{
     documents,
-    packages::{DESCRIPTION_BYTES, Plugin, TOP, can_be_description},
+    packages::{Archive, DESCRIPTION_BYTES, Plugin, TOP, can_be_description},
 };
+use grayfin_types::packages::PluginArchiveName;
 
-use crate::{files::open_file, packages::StagedPackage};
+use crate::{
+    files::{Disk, IoControl, hash_file, open_file},
+    packages::{Error, StagedPackage, open_zip},
+};
 
 /// The directory in which each plugin has a subdirectory.
 const PLUGINS: &str = "plugins";
+
+/// A plugin archive that is unpacked with a package, in place of the package's own copy of that plugin.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PluginOverlay {
+    pub archive: PathBuf,
+    /// The plugin's directory, relative to the installation.
+    pub dir: PathBuf,
+}
+
+impl PluginOverlay {
+    /// Scripts load a plugin by its path, so an installed one keeps its directory, whatever that is called.
+    pub fn new(server_dir: &Path, package_dir: &Path, name: &PluginArchiveName) -> Self {
+        let has_plugin = |dir: &PathBuf| {
+            let found = read_plugin_descriptions(dir).unwrap_or_default();
+            found.iter().any(|it| it.name.eq_ignore_ascii_case(&name.plugin))
+        };
+        let mut dirs = list_dir(&server_dir.join(PLUGINS)).unwrap_or_default();
+        // Of `odbc` and `odbc.bak` the first.
+        dirs.sort_by_key(|dir| (!dir.ends_with(&name.plugin), dir.clone()));
+        let installed = dirs.iter().find(|dir| has_plugin(dir)).and_then(|dir| dir.file_name());
+        let dir = Path::new(PLUGINS).join(installed.unwrap_or_else(|| name.plugin.as_ref()));
+        Self { archive: package_dir.join(&name.file), dir }
+    }
+
+    pub(super) fn open(&self, disk: &dyn Disk) -> Result<Archive, Error> {
+        Ok(Archive::open_plugin(open_zip(disk, &self.archive)?, &self.archive)?)
+    }
+}
+
+/// Verifies a plugin archive against its name and `expected`, its SHA-256. Returns its unpacked size.
+pub fn inspect_plugin(
+    disk: &dyn Disk,
+    path: &Path,
+    name: &PluginArchiveName,
+    expected: &str,
+    control: &IoControl,
+) -> Result<u64, Error> {
+    let (found, _) = hash_file(disk, path, control)?;
+    if !found.eq_ignore_ascii_case(expected) {
+        return Err(Error::Differs { path: path.to_owned(), found, expected: expected.to_owned() });
+    }
+    let mut archive = Archive::open_plugin(open_zip(disk, path)?, path)?;
+    archive.inspect_plugin::<Error>(name, &mut |bytes| Ok(control.advance(bytes)?))?;
+    Ok(archive.unpacked_bytes())
+}
 
 impl StagedPackage {
     /// Skips each bundled plugin that was built for another release, where the installed one was built for this

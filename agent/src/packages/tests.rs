@@ -84,7 +84,7 @@ impl Scratch {
     fn stage(&self, disk: &dyn Disk) -> Result<StagedPackage, Error> {
         let control = IoControl::default();
         let owner = (rustix::process::getuid().as_raw(), rustix::process::getgid().as_raw());
-        let how = UnpackOptions { disk, control: &control, owner };
+        let how = UnpackOptions { plugins: &[], disk, control: &control, owner };
         let place = self.place();
         StagedPackage::create(&how, &self.package, "ab12", &VERSION.parse().unwrap(), &place)
     }
@@ -519,6 +519,7 @@ fn a_package_for_newer_systems_is_known_before_anything_is_stopped() {
         attributes: Attributes::default(),
     };
     let staged = StagedPackage {
+        plugin_dirs: Vec::new(),
         root: dir.path().to_owned(),
         version: "2.00.8.12".parse().unwrap(),
         sha256: String::new(),

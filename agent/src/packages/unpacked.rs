@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use grayfin_proto::packages::{ArchiveEntry, EntryKind, InvalidPackage};
+use grayfin_proto::packages::{Archive, ArchiveEntry, EntryKind, InvalidPackage};
 use grayfin_types::DdbVersion;
 use rustix::fs::{AtFlags, CWD, IFlags, Mode, OFlags, StatxFlags, ioctl_getflags};
 use serde::{Deserialize, Serialize};
@@ -18,7 +18,7 @@ use crate::{
         create_dir_durably, encode_path, join_relative, read_manifest, remove_tree, rename_durably,
         volumes::mount_id, write_manifest,
     },
-    packages::{BINARY, Error, TOP, open_package},
+    packages::{BINARY, Error, PluginOverlay, TOP, open_package},
 };
 
 /// Mode of files for which the zip has none.
@@ -37,6 +37,8 @@ pub struct UnpackOptions<'a> {
     pub control: &'a IoControl,
     /// User and group that the files get.
     pub owner: (u32, u32),
+    /// Verified archives that replace plugins of the package, or add to them.
+    pub plugins: &'a [PluginOverlay],
 }
 
 /// Unpacks a package into `target/server`; `target` must be an existing, empty directory. Returns the entries under
@@ -49,8 +51,9 @@ fn unpack(
 ) -> Result<(Vec<TreeEntry>, Blake3BySha256), Error> {
     let metadata =
         std::fs::metadata(package).map_err(FilesError::with_context("inspect", package))?;
-    let mut archive = open_package(options.disk, package)?;
-    let safe = archive.entries().to_vec();
+    let mut sources = open_sources(options, package)?;
+    let safe: Vec<ArchiveEntry> =
+        sources.iter().flat_map(|(_, entries)| entries).cloned().collect();
     let mtime_ns = crate::files::mtime_nanos(&metadata);
     let attributes = |mode| Attributes {
         mode,
@@ -70,47 +73,49 @@ fn unpack(
         let path = encode_path(&join_relative(Path::new(TOP), &folder));
         entries.push(TreeEntry { path, kind: FileKind::Folder, attributes: attributes(mode) });
     }
-    for entry in safe.iter().filter(|entry| entry.kind != EntryKind::Folder) {
-        let path = top.join(&entry.path);
-        let name = encode_path(&Path::new(TOP).join(&entry.path));
-        if let EntryKind::Link(target) = &entry.kind {
-            let attributes = attributes(LINK_MODE);
-            options
+    for (archive, own) in &mut sources {
+        for entry in own.iter().filter(|entry| entry.kind != EntryKind::Folder) {
+            let path = top.join(&entry.path);
+            let name = encode_path(&Path::new(TOP).join(&entry.path));
+            if let EntryKind::Link(target) = &entry.kind {
+                let attributes = attributes(LINK_MODE);
+                options
+                    .disk
+                    .create_with_attributes(
+                        NewEntry::Link(target),
+                        &path,
+                        &attributes,
+                        OwnerPolicy::WhereAllowed,
+                    )
+                    .map_err(FilesError::with_context("create", &path))?;
+                let kind = FileKind::Link { target: encode_path(target) };
+                entries.push(TreeEntry { path: name, kind, attributes });
+                continue;
+            }
+            let file = options
                 .disk
-                .create_with_attributes(
-                    NewEntry::Link(target),
-                    &path,
-                    &attributes,
-                    OwnerPolicy::WhereAllowed,
-                )
+                .create_file(&path, 0o600)
                 .map_err(FilesError::with_context("create", &path))?;
-            let kind = FileKind::Link { target: encode_path(target) };
-            entries.push(TreeEntry { path: name, kind, attributes });
-            continue;
-        }
-        let file = options
-            .disk
-            .create_file(&path, 0o600)
-            .map_err(FilesError::with_context("create", &path))?;
-        let mut hasher = Digests::default();
-        archive.read::<Error>(entry, &mut |bytes| {
-            hasher.update(bytes);
+            let mut hasher = Digests::default();
+            archive.read::<Error>(entry, &mut |bytes| {
+                hasher.update(bytes);
+                options
+                    .disk
+                    .write_all(&file, &path, bytes)
+                    .map_err(FilesError::with_context("write", &path))?;
+                Ok(options.control.advance(bytes.len() as u64)?)
+            })?;
+            let attributes = attributes(file_mode(entry));
+            apply_attributes(options.disk, &path, &attributes)?;
             options
                 .disk
-                .write_all(&file, &path, bytes)
-                .map_err(FilesError::with_context("write", &path))?;
-            Ok(options.control.advance(bytes.len() as u64)?)
-        })?;
-        let attributes = attributes(file_mode(entry));
-        apply_attributes(options.disk, &path, &attributes)?;
-        options
-            .disk
-            .sync_file(&file, &path)
-            .map_err(FilesError::with_context("make durable", &path))?;
-        let (sha256, quicker) = hasher.finish();
-        quick.insert(sha256.clone(), quicker);
-        let kind = FileKind::File { size: entry.bytes, sha256 };
-        entries.push(TreeEntry { path: name, kind, attributes });
+                .sync_file(&file, &path)
+                .map_err(FilesError::with_context("make durable", &path))?;
+            let (sha256, quicker) = hasher.finish();
+            quick.insert(sha256.clone(), quicker);
+            let kind = FileKind::File { size: entry.bytes, sha256 };
+            entries.push(TreeEntry { path: name, kind, attributes });
+        }
     }
     for entry in entries.iter().rev().filter(|e| e.kind == FileKind::Folder) {
         let path = entry.relative_path().map_or_else(|| target.to_path_buf(), |p| target.join(p));
@@ -119,6 +124,26 @@ fn unpack(
     }
     options.disk.sync_dir(target).map_err(FilesError::with_context("make durable", target))?;
     Ok((entries, quick))
+}
+
+/// Opens the package and the plugin archives, each with the entries that are taken from it, relative to `server/`.
+fn open_sources(
+    options: &UnpackOptions<'_>,
+    package: &Path,
+) -> Result<Vec<(Archive, Vec<ArchiveEntry>)>, Error> {
+    let archive = open_package(options.disk, package)?;
+    let mut entries = archive.entries().to_vec();
+    entries.retain(|entry| !options.plugins.iter().any(|it| entry.path.starts_with(&it.dir)));
+    let mut sources = vec![(archive, entries)];
+    for plugin in options.plugins {
+        let archive = plugin.open(options.disk)?;
+        let mut entries = archive.entries().to_vec();
+        for entry in &mut entries {
+            entry.path = join_relative(&plugin.dir, &entry.path);
+        }
+        sources.push((archive, entries));
+    }
+    Ok(sources)
 }
 
 /// The vendor's zips do not mark the binary as executable; without that nothing would start.
@@ -188,6 +213,8 @@ struct StagedHeader {
     /// Empty if an older host agent has unpacked it.
     #[serde(default)]
     quick: Blake3BySha256,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    plugin_dirs: Vec<String>,
 }
 
 /// A package that is completely unpacked.
@@ -197,12 +224,14 @@ pub struct StagedPackage {
     pub root: PathBuf,
     /// The version that it claims.
     pub version: DdbVersion,
-    /// SHA-256 of the zip.
+    /// SHA-256 of the zip; with plugin archives, a digest over all of theirs.
     pub sha256: String,
     /// The unpacked entries, as paths relative to the directory: `server/…`.
     pub entries: Vec<TreeEntry>,
     /// The BLAKE3 digests of its files: they are read once more while the host is down.
     pub quick: Blake3BySha256,
+    /// The directories that come from plugin archives, encoded, relative to the installation.
+    pub plugin_dirs: Vec<String>,
 }
 
 /// Where the package with this SHA-256 is unpacked for an installation of a cluster: in the host agent's own directory,
@@ -281,8 +310,15 @@ impl StagedPackage {
                     entry.attributes.mode &= 0o777;
                     entry.attributes.xattrs.clear();
                 }
-                let StagedHeader { version, sha256, quick } = header;
-                Ok(Some(Self { root: place.to_path_buf(), version, sha256, entries, quick }))
+                let StagedHeader { version, sha256, quick, plugin_dirs } = header;
+                Ok(Some(Self {
+                    root: place.to_path_buf(),
+                    version,
+                    sha256,
+                    entries,
+                    quick,
+                    plugin_dirs,
+                }))
             }
             Err(ManifestError::Files(e)) => Err(e.into()),
             // Written last and durably: if it is damaged, so may be the rest. Unpack again.
@@ -303,15 +339,15 @@ impl StagedPackage {
         let partial = PathBuf::from(partial);
         remove_tree(options.disk, &partial)?;
         remove_tree(options.disk, place)?;
-        let (StagedHeader { sha256, version, quick }, entries) = Self::unpack_with_manifest(
-            options, package, sha256, version, &partial,
-        )
-        .inspect_err(|_| {
-            // The most common cause is lack of disk space: free it immediately.
-            drop(remove_tree(options.disk, &partial));
-        })?;
+        let (StagedHeader { sha256, version, quick, plugin_dirs }, entries) =
+            Self::unpack_with_manifest(options, package, sha256, version, &partial).inspect_err(
+                |_| {
+                    // The most common cause is lack of disk space: free it immediately.
+                    drop(remove_tree(options.disk, &partial));
+                },
+            )?;
         rename_durably(options.disk, &partial, place)?;
-        Ok(Self { root: place.to_path_buf(), version, sha256, entries, quick })
+        Ok(Self { root: place.to_path_buf(), version, sha256, entries, quick, plugin_dirs })
     }
 
     fn unpack_with_manifest(
@@ -323,7 +359,13 @@ impl StagedPackage {
     ) -> Result<(StagedHeader, Vec<TreeEntry>), Error> {
         create_dir_durably(options.disk, partial, 0o755)?;
         let (entries, quick) = unpack(options, package, partial)?;
-        let header = StagedHeader { sha256: sha256.to_owned(), version: version.clone(), quick };
+        let plugin_dirs = options.plugins.iter().map(|it| encode_path(&it.dir)).collect();
+        let header = StagedHeader {
+            sha256: sha256.to_owned(),
+            version: version.clone(),
+            quick,
+            plugin_dirs,
+        };
         write_manifest(options.disk, &partial.join(CONTENTS), &header, &entries)?;
         Ok((header, entries))
     }

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use grayfin_proto::client::error_chain;
 use grayfin_types::{Code, NodeAlias, ids::NodeRole, vouch::VouchedFact};
+use sha2::{Digest as _, Sha256};
 
 use crate::{
     files::{self, IoControl},
@@ -64,8 +65,18 @@ pub(super) fn installation_systemctl(ctx: &Context) -> Systemctl {
 
 pub(super) fn stage_dir(ctx: &Context) -> PathBuf {
     let (installation, state_dir) = (ctx.installation(), &ctx.input().state_dir);
-    let (cluster, sha256) = (installation.cluster.as_str(), &ctx.plan().package.sha256);
-    packages::staging_dir(&installation.server_dir, state_dir, cluster, sha256)
+    let cluster = installation.cluster.as_str();
+    packages::staging_dir(&installation.server_dir, state_dir, cluster, &staging_digest(ctx))
+}
+
+/// Identifies what is staged: the package's SHA-256, or a digest over it and those of the plugin archives.
+pub(super) fn staging_digest(ctx: &Context) -> String {
+    let plan = ctx.plan();
+    if plan.plugins.is_empty() {
+        return plan.package.sha256.clone();
+    }
+    let all: Vec<&str> = plan.files().map(|it| it.sha256.as_str()).collect();
+    data_encoding::HEXLOWER.encode(&Sha256::digest(all.join(" ")))
 }
 
 /// A control for blocking work, cancelled when the step has to stop.

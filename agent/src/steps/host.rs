@@ -137,7 +137,7 @@ impl HostSteps {
         let place = stage_dir(ctx);
         let staged =
             StagedPackage::open(&*self.disk, &place).map_err(|e| package_error(ctx, &e))?;
-        let wanted = &ctx.plan().package.sha256;
+        let wanted = &super::common::staging_digest(ctx);
         Ok(staged.filter(|staged| staged.sha256.eq_ignore_ascii_case(wanted)))
     }
 

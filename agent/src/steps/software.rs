@@ -1,6 +1,9 @@
 //! Where an upgrade keeps the old software, and dry runs that staging shares with it.
 
-use std::{collections::BTreeSet, path::PathBuf};
+use std::{
+    collections::BTreeSet,
+    path::{Path, PathBuf},
+};
 
 use grayfin_types::Code;
 
@@ -60,7 +63,18 @@ pub(super) fn dry_run_native(
     // Each attempt rehashes all files, whatever went wrong in the previous one.
     host.hashed.clear();
     let change = plan_operations(host, ctx, staged, site_paths)?;
-    Ok(format!("{} operations; {}", change.operations.len(), change.notes.summary()))
+    let is_kept = |dir: &&String| change.notes.kept.iter().any(|it| Path::new(it).starts_with(dir));
+    if let Some(dir) = staged.plugin_dirs.iter().find(is_kept) {
+        let text = format!(
+            "a link or mount is in the way of the plugin in `{dir}`: make it a plain directory, or remove its archive with `grayfin package remove` and start again"
+        );
+        return Err(StepError::new(Code::PluginMismatch, text));
+    }
+    let mut text = format!("{} operations; {}", change.operations.len(), change.notes.summary());
+    if !staged.plugin_dirs.is_empty() {
+        text.push_str(&format!("; from plugin archives: {}", staged.plugin_dirs.join(", ")));
+    }
+    Ok(text)
 }
 
 pub(super) fn old_tree(ctx: &Context) -> PathBuf {

@@ -1,16 +1,20 @@
-//! Verifies and unpacks the package.
+//! Verifies and unpacks the package, with the plugin archives on top of it.
 
 use std::path::{Path, PathBuf};
 
-use grayfin_types::{Code, packages};
+use grayfin_types::{
+    Code,
+    packages::{self, PluginArchiveName},
+    plan::{Package, UpgradeMode},
+};
 
 use crate::{
     files::{self, PathExt, SpaceRequirement, find_shortages},
-    packages::{Inspection, StagedPackage, UnpackOptions},
+    packages::{Inspection, PluginOverlay, StagedPackage, UnpackOptions, inspect_plugin},
     process::Owner,
     step_context::{Context, StepError, process_error},
     steps::{
-        common::{file_error, package_error, reporting_control, stage_dir},
+        common::{file_error, package_error, reporting_control, stage_dir, staging_digest},
         host::HostSteps,
         interlock::{Interlock, installation_interlock},
         software::old_tree,
@@ -34,9 +38,8 @@ pub(super) async fn unpack_again(host: &HostSteps, ctx: &Context) -> Result<(), 
     unpacked.await
 }
 
-/// Finds the package, or fetches it from the coordinator.
+/// Finds the package and the plugin archives, or fetches them from the coordinator. Returns the package.
 pub(super) async fn ensure_package(host: &HostSteps, ctx: &Context) -> Result<PathBuf, StepError> {
-    let folder = &ctx.installation().package_dir;
     let wanted = &ctx.plan().package;
     let plain = Path::new(&wanted.file).file_name().is_some_and(|n| *n == *wanted.file);
     if !plain
@@ -49,6 +52,37 @@ pub(super) async fn ensure_package(host: &HostSteps, ctx: &Context) -> Result<Pa
         );
         return Err(StepError::new(Code::PackageMissing, text));
     }
+    for (_, archive) in plugin_archives(ctx)? {
+        ensure_file(host, ctx, archive).await?;
+    }
+    ensure_file(host, ctx, wanted).await
+}
+
+/// The plan's plugin archives, if this host can install all of them.
+fn plugin_archives(ctx: &Context) -> Result<Vec<(PluginArchiveName, &Package)>, StepError> {
+    let (plan, platform) = (ctx.plan(), crate::packages::local_platform());
+    let mut all = Vec::new();
+    for archive in &plan.plugins {
+        let name = PluginArchiveName::parse(&archive.file)
+            .filter(|it| it.fits(platform, &plan.target) && ctx.mode() == UpgradeMode::Native);
+        let name = name.ok_or_else(|| {
+            let text = format!(
+                "`{}` is for another server or processor, or the mode is not `native`",
+                archive.file
+            );
+            StepError::new(Code::PluginMismatch, text)
+        })?;
+        all.push((name, archive));
+    }
+    Ok(all)
+}
+
+async fn ensure_file(
+    host: &HostSteps,
+    ctx: &Context,
+    wanted: &Package,
+) -> Result<PathBuf, StepError> {
+    let folder = &ctx.installation().package_dir;
     let path = folder.join(&wanted.file);
     if path.is_regular_file() {
         return Ok(path);
@@ -57,10 +91,11 @@ pub(super) async fn ensure_package(host: &HostSteps, ctx: &Context) -> Result<Pa
         .map_err(|e| file_error(ctx, Code::PackageMissing, &e))?;
     let needs = [space_requirement(&path, "package", wanted.bytes)];
     ensure_space(host, ctx, &needs)?;
-    ctx.fetch_package(&path).await?;
+    ctx.fetch_package(wanted, &path).await?;
     Ok(path)
 }
 
+/// Verifies the package and the plugin archives. Their unpacked sizes are added up.
 pub(super) fn inspect_package(
     host: &HostSteps,
     ctx: &Context,
@@ -71,7 +106,7 @@ pub(super) fn inspect_package(
     let (target, expected) = (&ctx.plan().target, &ctx.plan().package.sha256);
     let known = host.nodes(ctx).cached_inspection(path, target);
     // A preflight has already inspected the package. If the SHA-256 is unchanged, so is the result.
-    let inspection = match known.filter(|it| it.sha256.eq_ignore_ascii_case(expected)) {
+    let mut inspection = match known.filter(|it| it.sha256.eq_ignore_ascii_case(expected)) {
         Some(known) => {
             let hashed = files::hash_file(&*host.disk, path, &control);
             let (sha256, _) = hashed.map_err(|e| file_error(ctx, Code::PackageCorrupt, &e))?;
@@ -82,6 +117,12 @@ pub(super) fn inspect_package(
     if !inspection.sha256.eq_ignore_ascii_case(expected) {
         let (path, found, expected) = (path.to_path_buf(), inspection.sha256, expected.clone());
         return Err(failed(crate::packages::Error::Differs { path, found, expected }));
+    }
+    for (name, archive) in plugin_archives(ctx)? {
+        let path = ctx.installation().package_dir.join(&archive.file);
+        let control = reporting_control(ctx, archive.bytes);
+        let bytes = inspect_plugin(&*host.disk, &path, &name, &archive.sha256, &control);
+        inspection.unpacked_bytes += bytes.map_err(failed)?;
     }
     Ok(inspection)
 }
@@ -99,9 +140,14 @@ pub(super) fn unpack_package(
     let owner = Owner::from_file(&executable)
         .map_err(|e| process_error(&e, "find the installation's owner"))?;
     let control = reporting_control(ctx, total).with_rate_limit(UNPACK_PACE);
-    let how = UnpackOptions { disk: &*host.disk, control: &control, owner: (owner.uid, owner.gid) };
-    let (target, sha256) = (&ctx.plan().target, &ctx.plan().package.sha256);
-    StagedPackage::create(&how, package, sha256, target, &stage_dir(ctx))
+    let installation = ctx.installation();
+    let overlay = |(name, _): (PluginArchiveName, _)| {
+        PluginOverlay::new(&installation.server_dir, &installation.package_dir, &name)
+    };
+    let plugins: Vec<PluginOverlay> = plugin_archives(ctx)?.into_iter().map(overlay).collect();
+    let owner = (owner.uid, owner.gid);
+    let how = UnpackOptions { disk: &*host.disk, control: &control, owner, plugins: &plugins };
+    StagedPackage::create(&how, package, &staging_digest(ctx), &ctx.plan().target, &stage_dir(ctx))
         .map_err(|e| package_error(ctx, &e))
 }
 

@@ -22,6 +22,7 @@ mod last_check;
 mod link;
 mod memory;
 mod packages;
+mod plugins;
 mod power;
 mod process;
 mod programs;

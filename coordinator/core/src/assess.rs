@@ -227,7 +227,7 @@ fn plugin_risks(input: &GateInput<'_>) -> Vec<Risk> {
         }
         let package = package_of(facts, input.target);
         let read = package.is_some_and(|package| package.unpacked_bytes.known().is_some());
-        for (name, version) in mismatched_plugins(host, facts, input.target) {
+        for (name, version) in mismatched_plugins(input, host, facts) {
             let list = if read { &mut wrong } else { &mut open };
             list.push(plugin_evidence(host, name, version));
         }
@@ -251,7 +251,7 @@ fn plugin_risks(input: &GateInput<'_>) -> Vec<Risk> {
             Severity::Blocks,
             "plugins do not match the new version, and the package does not bring them",
             wrong,
-            format!("have the plugins for {release} ready and install them with the new version, then `--override plugins=REASON`; or remove them"),
+            format!("`grayfin package add` the archives of these plugins for {release}; or remove them"),
         ),
         risk(
             "plugins-not-seen",

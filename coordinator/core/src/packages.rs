@@ -3,7 +3,7 @@
 use grayfin_types::{
     ClusterId, Code, HostId,
     events::EventBody,
-    packages::{HostCopy, PackageLine, TransferState, parse_name},
+    packages::{HostCopy, PackageLine, TransferState, parse_added_name},
     plan::Package,
 };
 
@@ -49,7 +49,7 @@ pub fn offers_for(state: &State, view: &View, host: &HostId) -> Vec<PackageOffer
 /// Lists every package with its transfer state on each host. The coordinators' own copies are not known here.
 pub fn package_lines(state: &State, view: &View) -> Vec<PackageLine> {
     let line = |(file, package): (&String, &PackageRecord)| {
-        let (_, version) = parse_name(file)?;
+        let (_, version) = parse_added_name(file)?;
         let hosts = state.hosts.values().filter(|enrolment| enrolment.gone.is_none());
         let copies = hosts.flat_map(|enrolment| {
             enrolment.clusters.iter().map(|cluster| HostCopy {
@@ -85,8 +85,8 @@ pub(crate) fn incoming_package(input: &GateInput<'_>) -> Option<Package> {
     Some(Package { file: file.clone(), sha256: added.sha256.clone(), bytes: added.bytes })
 }
 
-/// The maximum number of packages stored at a time. Only a handful are needed.
-const ADDED_MAX: usize = 50;
+/// The maximum number of packages stored at a time. A release has some forty plugins.
+const ADDED_MAX: usize = 200;
 
 impl Applier<'_> {
     pub(crate) fn apply_package(&mut self, request: &PackageRequest) -> Response {
@@ -106,7 +106,7 @@ impl Applier<'_> {
 
     fn add_package(&mut self, request: &PackageRequest, sha256: &str, bytes: u64) -> Response {
         let file = &request.file;
-        if parse_name(file).is_none() {
+        if parse_added_name(file).is_none() {
             return Response::refused(Code::BadRequest, format!("`{file}` is no package's name"));
         }
         if let Some(known) = self.state.packages.get(file) {
@@ -138,8 +138,10 @@ impl Applier<'_> {
         if !self.state.packages.contains_key(file) {
             return Response::refused(Code::NoSuchObject, format!("no package `{file}` was added"));
         }
-        let user =
-            self.state.unfinished_rollouts().find(|rollout| rollout.plan.package.file == file);
+        let user = self
+            .state
+            .unfinished_rollouts()
+            .find(|rollout| rollout.plan.files().any(|it| it.file == file));
         if let Some(user) = user {
             return Response::refused(
                 Code::WrongState,

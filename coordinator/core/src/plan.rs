@@ -87,6 +87,7 @@ pub fn build(
     findings.extend(invalid_overrides(request));
     findings.extend(invalid_change(request));
     let plan = assemble_plan(&input, request, &overrides, &done, hasher);
+    findings.extend(plan.as_ref().and_then(plugins_in_script_mode));
     let ready = plan.is_some() && findings.iter().all(gates::allows_start);
     let assessment = is_upgrade(&input).then(|| assess::assess(&input));
     let answer = PlanResponse { plan, findings, ready, assessment, preflight: None };
@@ -335,6 +336,7 @@ fn assemble_plan(
         target: input.target.clone(),
         mode: if input.restart { UpgradeMode::Native } else { request.mode },
         package: pinned_package(input, done)?,
+        plugins: pinned_plugins(input),
         compatibility: known_problems::with_accepted_risk(
             proofs::worst_compatibility(input),
             request,
@@ -400,6 +402,24 @@ fn pinned_package(input: &GateInput<'_>, done: &[HostId]) -> Option<Package> {
         return Some(none);
     }
     found.or_else(|| packages::incoming_package(input))
+}
+
+fn pinned_plugins(input: &GateInput<'_>) -> Vec<Package> {
+    if !is_upgrade(input) || input.hosts.is_empty() {
+        return Vec::new();
+    }
+    gates::plugins::archives(input).into_iter().map(|(_, package)| package).collect()
+}
+
+/// The vendor's script installs the package alone.
+fn plugins_in_script_mode(plan: &Plan) -> Option<Finding> {
+    let archive = &plan.plugins.first()?.file;
+    let mut todo = plan.hosts.iter().filter(|host| !host.already_done);
+    let host = todo.find(|host| host.mode.unwrap_or(plan.mode) == UpgradeMode::Script)?;
+    let evidence = format!("its upgrade script cannot install `{archive}`");
+    let remedy = format!("add `--mode native`, or `grayfin package remove {archive}`");
+    let why = Reason::new(Code::PluginMismatch, host.host.as_str(), evidence, remedy);
+    Some(blocking_finding("mode", why))
 }
 
 fn host_plan(

@@ -23,8 +23,8 @@ use grayfin_proto::{
 use grayfin_types::{
     Code, DdbVersion,
     packages::{
-        CoordinatorCopy, HostCopy, PackageLine, Platform, TransferState, file_name,
-        parse_download_name,
+        CoordinatorCopy, HostCopy, PackageLine, Platform, PluginArchiveName, TransferState,
+        file_name, parse_download_name,
     },
     text::{format_bytes, format_duration},
 };
@@ -59,7 +59,7 @@ pub(crate) enum PackageCommand {
         after_help = "Exit codes: 0 every host that needs it has it; 1 refused, or a host needs you; 3 added, but some host does not have it yet."
     )]
     Add {
-        /// The vendor's zip files, under the vendor's names
+        /// The vendor's zip files of the server and of plugins, under the vendor's names
         #[arg(required = true, value_name = "FILE")]
         files: Vec<PathBuf>,
         /// Do not wait until the hosts have them
@@ -227,6 +227,7 @@ async fn remove(
     for wanted in packages {
         let name =
             parse_download_name(wanted).map(|(platform, version)| file_name(&version, platform));
+        let name = name.or_else(|| Some(PluginArchiveName::parse_download(wanted)?.file));
         let mut found = lines
             .iter()
             .filter(|line| Some(&line.file) == name.as_ref() || line.version.to_string() == *wanted)
@@ -301,8 +302,8 @@ impl Upload {
     /// Hashes a file, and validates it as a host agent will.
     pub(crate) fn open(path: &Path, output: Output) -> Result<Self, Error> {
         let shown = path.display();
-        let (platform, version) = parse_package_name(path)?;
-        let name = &file_name(&version, platform);
+        let content = Content::from_name(path)?;
+        let name = &content.file_name();
         let read =
             |e: &io::Error| Error::usage(format!("`{shown}` cannot be read")).cause(e.to_string());
         let mut file = File::open(path).map_err(|e| read(&e))?;
@@ -329,7 +330,7 @@ impl Upload {
         drop(progress);
         let sha256 = HEXLOWER.encode(&hash.finalize());
         let copy = file.try_clone().map_err(|e| read(&e))?;
-        validate(copy, path, platform, &version, output).map_err(|invalid| {
+        validate(copy, path, &content, output).map_err(|invalid| {
             Error::refused(invalid.code(), invalid.to_string())
                 .hint("nothing was sent; add the vendor's zip for Linux as it was downloaded")
         })?;
@@ -407,13 +408,38 @@ impl Upload {
     }
 }
 
+/// What a file holds, according to its name.
+enum Content {
+    Server(Platform, DdbVersion),
+    Plugin(PluginArchiveName),
+}
+
+impl Content {
+    fn from_name(path: &Path) -> Result<Self, Error> {
+        let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
+        match PluginArchiveName::parse_download(name) {
+            Some(plugin) => Ok(Self::Plugin(plugin)),
+            None => {
+                parse_package_name(path).map(|(platform, version)| Self::Server(platform, version))
+            }
+        }
+    }
+
+    fn file_name(&self) -> String {
+        match self {
+            Self::Server(platform, version) => file_name(version, *platform),
+            Self::Plugin(name) => name.file.clone(),
+        }
+    }
+}
+
 /// Parses platform and version from the file name of a download.
 fn parse_package_name(path: &Path) -> Result<(Platform, DdbVersion), Error> {
     let shown = path.display();
     let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
     let Some((platform, version)) = parse_download_name(name) else {
         return Err(Error::usage(format!("`{shown}` is not named like a DolphinDB package"))
-            .hint("give the vendor's zip the vendor's name, for example `DolphinDB_Linux64_V2.00.16.2.zip`; other archives are not taken"));
+            .hint("give the vendor's zip the vendor's name, for example `DolphinDB_Linux64_V2.00.16.2.zip`, or `odbc-Linux-X86-2.00.16-2.00.16.zip` for a plugin"));
     };
     let is_counter = |part: &&str| part.starts_with(|first: char| first.is_ascii_digit());
     if let Some(counter) = version.variant().split('_').find(is_counter) {
@@ -429,19 +455,26 @@ fn parse_package_name(path: &Path) -> Result<(Platform, DdbVersion), Error> {
 fn validate(
     file: File,
     path: &Path,
-    platform: Platform,
-    version: &DdbVersion,
+    content: &Content,
     output: Output,
 ) -> Result<(), InvalidPackage> {
-    let mut archive = Archive::open(file, path)?;
+    let mut archive = match content {
+        Content::Server(..) => Archive::open(file, path)?,
+        Content::Plugin(_) => Archive::open_plugin(file, path)?,
+    };
     let (total, mut done) = (archive.unpacked_bytes(), 0);
-    let mut progress = ProgressLine::new("checking", &file_name(version, platform), total, output);
+    let mut progress = ProgressLine::new("checking", &content.file_name(), total, output);
     let mut advance = |bytes| {
         done += bytes;
         progress.set_position(total.min(done));
         Ok(())
     };
-    archive.inspect(platform, version, &mut advance).map(drop)
+    match content {
+        Content::Server(platform, version) => {
+            archive.inspect(*platform, version, &mut advance).map(drop)
+        }
+        Content::Plugin(name) => archive.inspect_plugin(name, &mut advance),
+    }
 }
 
 /// Whether a file has a zip's header and trailer: a truncated one lacks the trailer.

@@ -395,6 +395,9 @@ fn draw_settings(out: &mut Text, plan: &Plan, verbose: bool, width: usize) {
     let package = &plan.package;
     if !plan.restart {
         line("package", &format!("{}, {}", package.file, format_bytes(package.bytes)));
+        for archive in &plan.plugins {
+            line("plugin", &format!("{}, {}", archive.file, format_bytes(archive.bytes)));
+        }
         line("compatibility", &describe_compatibility(&plan.compatibility));
     }
     if let Some(time) = &plan.schedule.not_before {

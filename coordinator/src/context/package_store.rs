@@ -21,7 +21,7 @@ use grayfin_proto::{
     packages::{PIECE, PartialFile},
     v1::PackageFile,
 };
-use grayfin_types::{Code, packages::parse_name, text};
+use grayfin_types::{Code, packages::parse_added_name, text};
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::config::{self, Config};
@@ -356,7 +356,7 @@ impl PackageStore {
 
 /// Checks that the name allows no path traversal, and that digest and size are well-formed.
 fn validate_metadata(package: &PackageFile) -> Result<(), Error> {
-    if parse_name(&package.file).is_none() {
+    if parse_added_name(&package.file).is_none() {
         let name = text::truncate_foreign(&package.file).escape_default().to_string();
         return Err(Error::Bad(format!(
             "`{name}` is not named like a DolphinDB package: keep the vendor's name, such as `DolphinDB_Linux64_V2.00.16.2.zip`"

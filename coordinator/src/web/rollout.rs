@@ -310,6 +310,7 @@ fn plan_section(page_ctx: &PageContext<'_>, rollout: &Rollout, is_report: bool) 
         @if !plan.package.file.is_empty() {
             (row(LocalizedText("Package"), html! { (plan.package.file) .faint { "SHA-256 " (plan.package.sha256) } }, ""))
         }
+        @for it in &plan.plugins { (row(LocalizedText("Plugin"), html! { (it.file) .faint { "SHA-256 " (it.sha256) } }, "")) }
         @for it in &plan.overrides { (row(LocalizedText("Ignored check"), html! { (it.gate) " (" (it.by) "): " (it.reason) }, "")) }
         @for run in &rollout.hosts { @for it in &run.vouches {
             (row(LocalizedText("Vouched for"), html! { (run.host) ", " (it.fact.name()) " (" (it.by) "): " (it.reason) .faint { (it.answer) } }, ""))

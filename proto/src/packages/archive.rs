@@ -15,6 +15,11 @@ use encoding_rs::GB18030;
 use grayfin_types::{Code, DdbVersion};
 use zip::{ZipArchive, read::ZipFile};
 
+use crate::{
+    documents,
+    packages::{Plugin, can_be_description},
+};
+
 /// The directory of a package that holds the software.
 pub const TOP: &str = "server";
 
@@ -35,6 +40,8 @@ const RATIO_FREE_BYTES: u64 = 64 << 20;
 const NAME_BYTES_MAX: usize = 1024;
 /// The longest name of one file or directory that Linux takes.
 const COMPONENT_BYTES_MAX: usize = 255;
+/// A larger text file is no plugin description.
+const TEXT_BYTES_MAX: u64 = 1 << 20;
 /// Entries are read in chunks of this size.
 const BUFFER_BYTES: usize = 64 << 10;
 
@@ -76,6 +83,12 @@ pub enum InvalidPackage {
 impl InvalidPackage {
     pub fn unusable(path: &Path, why: impl Into<String>) -> Self {
         Self::Unusable { path: path.to_path_buf(), why: why.into() }
+    }
+
+    fn why(self) -> String {
+        match self {
+            Self::Unusable { why, .. } | Self::WrongVersion { evidence: why, .. } => why,
+        }
     }
 
     pub const fn code(&self) -> Code {
@@ -129,22 +142,62 @@ impl fmt::Debug for Archive {
 impl Archive {
     /// Reads and validates the directory of a zip. `path` names it in errors.
     pub fn open(file: File, path: &Path) -> Result<Self, InvalidPackage> {
+        let archive = Self::open_below(file, path, |_, records| find_server_root(records))?;
+        let is_binary =
+            |it: &ArchiveEntry| it.path == Path::new(BINARY) && it.kind == EntryKind::File;
+        if !archive.entries.iter().any(is_binary) {
+            let why = format!("its `{TOP}/{BINARY}` is not a regular file");
+            return Err(InvalidPackage::unusable(path, why));
+        }
+        Ok(archive)
+    }
+
+    /// The same for a plugin archive. Its entries are relative to the directory with the plugin's description.
+    pub fn open_plugin(file: File, path: &Path) -> Result<Self, InvalidPackage> {
+        Self::open_below(file, path, Self::find_plugin_root)
+    }
+
+    /// The vendor does not document the layout, so the description may be at any depth.
+    fn find_plugin_root(&mut self, records: &[ZipRecord]) -> Result<PathBuf, String> {
+        let mut roots = BTreeSet::new();
+        for record in records.iter().filter(|it| !it.is_folder && !it.is_junk()) {
+            if can_be_description(&record.path) && record.bytes <= TEXT_BYTES_MAX {
+                let text = self.read_to_vec(&record.to_entry(&record.path)).map_err(|e| e.why())?;
+                let plugin = Plugin::parse(&documents::decode(&text).text);
+                roots.extend(plugin.and_then(|_| record.path.parent()));
+            }
+        }
+        let first = roots
+            .first()
+            .ok_or("it has no description of a plugin for Linux, such as `PluginODBC.txt`")?;
+        match roots.iter().find(|root| !root.starts_with(first)) {
+            None => Ok(first.to_path_buf()),
+            Some(_) => Err("it holds several plugins: add the archive of each".to_owned()),
+        }
+    }
+
+    fn open_below(
+        file: File,
+        path: &Path,
+        find_root: impl FnOnce(&mut Self, &[ZipRecord]) -> Result<PathBuf, String>,
+    ) -> Result<Self, InvalidPackage> {
         let unusable = |why: String| InvalidPackage::unusable(path, why);
         let packed = file.metadata().map_err(|e| unusable(e.to_string()))?.len();
         let zip = ZipArchive::new(file);
         let mut zip = zip.map_err(|e| unusable(format!("it is not a readable zip: {e}")))?;
         let records = read_records(&mut zip, packed).map_err(unusable)?;
-        let root = find_server_root(&records).map_err(unusable)?;
-        let is_plain = root == Path::new(TOP)
-            && !zip.has_duplicate_names()
-            && records.iter().all(|record| record.is_plain(&root));
         let mut archive = Self {
             path: path.to_path_buf(),
             zip,
             entries: Vec::new(),
-            beside: is_plain.then(Vec::new),
+            beside: None,
             buffer: vec![0; BUFFER_BYTES],
         };
+        let root = find_root(&mut archive, &records).map_err(unusable)?;
+        let is_plain = root == Path::new(TOP)
+            && !archive.zip.has_duplicate_names()
+            && records.iter().all(|record| record.is_plain(&root));
+        archive.beside = is_plain.then(Vec::new);
         for record in records.iter().filter(|record| !record.is_junk()) {
             if let Ok(inside) = record.path.strip_prefix(&root) {
                 let entry = archive.validate(record, inside)?;
@@ -417,9 +470,6 @@ fn check_tree(entries: &[ArchiveEntry]) -> Result<(), String> {
         if above.any(|kind| **kind != EntryKind::Folder) {
             return Err(format!("`{}` is below a file or a link", entry.path.display()));
         }
-    }
-    if kinds.get(Path::new(BINARY)) != Some(&&EntryKind::File) {
-        return Err(format!("its `{TOP}/{BINARY}` is not a regular file"));
     }
     Ok(())
 }

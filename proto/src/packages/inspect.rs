@@ -12,12 +12,16 @@
 
 use std::{collections::BTreeSet, io::BufRead as _, path::Path};
 
-use grayfin_types::{DdbVersion, packages::Platform};
+use grayfin_types::{
+    DdbVersion,
+    packages::{Platform, PluginArchiveName},
+};
 
 use crate::{
     documents,
     packages::{
         Archive, BINARY, DESCRIPTION_BYTES, EntryKind, InvalidPackage, Plugin, can_be_description,
+        plugin::is_library,
     },
 };
 
@@ -75,6 +79,56 @@ impl Archive {
             return Err(InvalidPackage::WrongVersion { path, claimed, evidence }.into());
         }
         Ok(hints.plugins)
+    }
+
+    /// The same for a plugin archive.
+    pub fn inspect_plugin<E: From<InvalidPackage>>(
+        &mut self,
+        name: &PluginArchiveName,
+        advance: &mut dyn FnMut(u64) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let path = self.path().to_path_buf();
+        let refuse = |why: String| Err(InvalidPackage::unusable(&path, why).into());
+        let (mut plugins, mut has_library) = (Vec::new(), false);
+        for entry in self.entries().to_vec().iter().filter(|it| it.kind == EntryKind::File) {
+            let mut head = Vec::new();
+            self.read(entry, &mut |bytes| {
+                if (head.len() as u64) < DESCRIPTION_BYTES {
+                    head.extend_from_slice(bytes);
+                }
+                advance(bytes.len() as u64)
+            })?;
+            if entry.path.parent() != Some(Path::new("")) {
+                continue;
+            }
+            if can_be_description(&entry.path) {
+                plugins.extend(Plugin::parse(&documents::decode(&head).text));
+            } else if is_library(&entry.path.to_string_lossy()) {
+                has_library = true;
+                if architecture_mismatch(&head, name.platform).is_some() {
+                    let file = entry.path.display();
+                    return refuse(format!("`{file}` is for another processor than its name says"));
+                }
+            }
+        }
+        let is_named = |it: &&Plugin| it.name.eq_ignore_ascii_case(&name.plugin);
+        let Some(plugin) = plugins.iter().find(is_named) else {
+            let other = plugins.first().map_or("", |it| &it.name);
+            return refuse(format!(
+                "its plugin is called `{other}`: begin the file's name with that"
+            ));
+        };
+        if plugin.release().is_some_and(|release| release != name.server.release()) {
+            let version = plugin.version.as_deref().unwrap_or_default();
+            let evidence = format!("its plugin `{}` is for {version}", plugin.name);
+            let claimed = name.server.clone();
+            return Err(InvalidPackage::WrongVersion { path, claimed, evidence }.into());
+        }
+        if has_library {
+            Ok(())
+        } else {
+            refuse("it has no library beside its description".to_owned())
+        }
     }
 }
 

@@ -46,7 +46,7 @@ impl Plugin {
 }
 
 /// `libPluginZip.so`, `libx.so.1`: this excludes the Windows description that may be in the same directory.
-fn is_library(name: &str) -> bool {
+pub(super) fn is_library(name: &str) -> bool {
     name.ends_with(".so") || name.contains(".so.")
 }
 

@@ -44,13 +44,88 @@ pub fn parse_name(name: &str) -> Option<(Platform, DdbVersion)> {
 /// Parses the name of a download. Browsers and file managers add suffixes, as in `… (1).zip` or `… - 副本.ZIP`. A suffix
 /// with any other word may name another build, and is rejected.
 pub fn parse_download_name(name: &str) -> Option<(Platform, DdbVersion)> {
+    parse_name(&without_download_suffix(name)?)
+}
+
+fn without_download_suffix(name: &str) -> Option<String> {
     let (stem, _) = name.rsplit_once('.').filter(|(_, end)| end.eq_ignore_ascii_case("zip"))?;
     let (stem, added) = stem.split_once([' ', '(', '（']).unwrap_or((stem, ""));
-    if added.to_ascii_lowercase().replace("copy", "").contains(|it: char| it.is_ascii_alphabetic())
-    {
-        return None;
+    let added = added.to_ascii_lowercase().replace("copy", "");
+    (!added.contains(|it: char| it.is_ascii_alphabetic())).then(|| format!("{stem}.zip"))
+}
+
+/// What the name of a plugin archive says: `arrow-Linux-X86-3.00.2-3.00.2.1-JIT.zip` has the plugin, the platform, the
+/// server's release, the plugin's own version, and perhaps the server's build.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PluginArchiveName {
+    /// The file name: a plain one, which allows no path traversal.
+    pub file: String,
+    pub plugin: String,
+    pub platform: Platform,
+    /// The release and build of the server that it is for.
+    pub server: DdbVersion,
+    /// The plugin's own version.
+    pub numbers: Vec<u16>,
+}
+
+impl PluginArchiveName {
+    pub fn parse(file: &str) -> Option<Self> {
+        let parts: Vec<&str> = file.strip_suffix(".zip")?.split('-').collect();
+        let ([plugin, "Linux", platform, release, version], build) = parts.split_first_chunk()?
+        else {
+            return None;
+        };
+        let platform = match *platform {
+            "X86" => Platform::Linux64,
+            "ARM64" => Platform::Arm64,
+            _ => return None,
+        };
+        let server = match build {
+            [] => (*release).to_owned(),
+            [build @ ("JIT" | "ABI")] => format!("{release}_{build}"),
+            _ => return None,
+        };
+        let numbers = |text: &str| -> Option<Vec<u16>> {
+            let is_digits = |part: &str| part.bytes().all(|byte| byte.is_ascii_digit());
+            text.split('.').map(|part| part.parse().ok().filter(|_| is_digits(part))).collect()
+        };
+        let is_word = plugin.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
+        if !is_word || !(1..=64).contains(&plugin.len()) || numbers(release)?.len() != 3 {
+            return None;
+        }
+        Some(Self {
+            file: file.to_owned(),
+            plugin: (*plugin).to_owned(),
+            platform,
+            server: server.parse().ok()?,
+            numbers: numbers(version).filter(|all| (3..=5).contains(&all.len()))?,
+        })
     }
-    parse_name(&format!("{stem}.zip"))
+
+    /// Parses the name of a download, as [`parse_download_name`] does.
+    pub fn parse_download(name: &str) -> Option<Self> {
+        Self::parse(&without_download_suffix(name)?)
+    }
+
+    /// Whether a server of this version can load it.
+    pub fn fits(&self, platform: Platform, server: &DdbVersion) -> bool {
+        self.platform == platform
+            && self.server.release() == server.release()
+            && self.server.has_same_variant(server)
+    }
+
+    /// The name of an archive that fits, with `…` for the plugin's own version.
+    pub fn pattern(plugin: &str, platform: Platform, server: &DdbVersion) -> String {
+        let cpu = if platform == Platform::Arm64 { "ARM64" } else { "X86" };
+        let ([a, b, c], build) = (server.release(), server.variant());
+        let build = if build.is_empty() { String::new() } else { format!("-{build}") };
+        format!("{plugin}-Linux-{cpu}-{a}.{b:02}.{c}-…{build}.zip")
+    }
+}
+
+/// Parses the name of anything that can be added: a package, or a plugin archive.
+pub fn parse_added_name(name: &str) -> Option<(Platform, DdbVersion)> {
+    parse_name(name).or_else(|| PluginArchiveName::parse(name).map(|it| (it.platform, it.server)))
 }
 
 /// The state of a package's download to a host.

@@ -360,6 +360,9 @@ pub struct Plan {
     /// How the software is replaced where a host's part does not say otherwise.
     pub mode: UpgradeMode,
     pub package: Package,
+    /// The plugin archives that are installed with it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub plugins: Vec<Package>,
     /// What the vendor publishes about this pair.
     pub compatibility: Compatibility,
     /// Hosts in order; which host has the leader is read again before each choice.
@@ -429,6 +432,7 @@ impl Plan {
             target,
             mode: UpgradeMode::Native,
             package,
+            plugins: Vec::new(),
             compatibility: Compatibility {
                 level: None,
                 patch: true,
@@ -453,7 +457,7 @@ impl Plan {
 
     /// The oldest schema whose readers carry this plan out as it is meant.
     pub const fn schema(&self) -> u32 {
-        if self.restart { SCHEMA_MAX } else { SCHEMA }
+        if self.restart || !self.plugins.is_empty() { SCHEMA_MAX } else { SCHEMA }
     }
 
     /// The command that starts the same rollout again, without the options of its schedule.
@@ -474,6 +478,11 @@ impl Plan {
     /// What can be done if the rollout goes wrong, in words for a change ticket.
     pub const fn fallback(&self) -> &'static str {
         if self.restart { RESTART_FALLBACK } else { UPGRADE_FALLBACK }
+    }
+
+    /// The package and the plugin archives.
+    pub fn files(&self) -> impl Iterator<Item = &Package> {
+        std::iter::once(&self.package).chain(&self.plugins)
     }
 
     /// Finds a host's part.

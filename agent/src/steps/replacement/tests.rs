@@ -104,7 +104,7 @@ impl Scene {
         let control = IoControl::default();
         let owner = (rustix::process::getuid().as_raw(), rustix::process::getgid().as_raw());
         let disk = FaultyDisk::new(&dir.path().join("trash"), Fault::None);
-        let how = UnpackOptions { disk: &disk, control: &control, owner };
+        let how = UnpackOptions { plugins: &[], disk: &disk, control: &control, owner };
         let version = "2.00.8.12".parse().unwrap();
         let stage = dir.path().join("stage");
         let staged = StagedPackage::create(&how, &package, "ab", &version, &stage).unwrap();

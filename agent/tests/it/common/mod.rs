@@ -140,6 +140,7 @@ pub(crate) struct Host {
     /// Controllers that an operator gave up.
     pub(crate) may_kill: Vec<NodeAlias>,
     pub(crate) mode: UpgradeMode,
+    pub(crate) plugins: Vec<Package>,
     pub(crate) overrides: Vec<Override>,
     /// The lock's.
     pub(crate) token: Token,
@@ -241,6 +242,7 @@ impl Host {
             policy,
             may_kill: Vec::new(),
             mode: UpgradeMode::Native,
+            plugins: Vec::new(),
             overrides: Vec::new(),
             token: Token(7),
             double: Arc::new(FakeEnvironment::default()),
@@ -317,6 +319,7 @@ impl Host {
             .then(|| host_plan.nodes.iter().map(|it| it.alias.clone()).collect());
         let plan = Plan {
             mode: self.mode,
+            plugins: self.plugins.clone(),
             overrides: self.overrides.clone(),
             down,
             package: Package {

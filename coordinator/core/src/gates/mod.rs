@@ -9,6 +9,7 @@ pub(crate) mod host_agents;
 mod input;
 pub mod known_problems;
 pub mod latency;
+pub(crate) mod plugins;
 pub mod proofs;
 mod replicas;
 pub(crate) mod restart;
@@ -39,7 +40,8 @@ pub(crate) use availability::{has_unavailable_chunks, killable_controllers, last
 pub(crate) use host_agents::{nodes_down, unaccepted_down_nodes};
 pub(crate) use input::host_version;
 pub use input::{GateInput, GatePhase};
-pub(crate) use software::{WITHOUT_SHOULD, mismatched_plugins, package_of};
+pub(crate) use plugins::mismatched_plugins;
+pub(crate) use software::{WITHOUT_SHOULD, package_of};
 pub(crate) use stays_up::process_changes;
 
 /// How many reasons one check gives; the rest are counted.
@@ -495,7 +497,7 @@ gates! {
         => row("room", "S5", &[Start], software::disk_space).overridable().for_rollouts(),
     /// Installed plugins match the target.
     Plugins: "the plugins fit the new version"
-        => row("plugins", "S5", &[Start], software::plugins).overridable().for_upgrades(),
+        => row("plugins", "S5", &[Start], plugins::plugins).overridable().for_upgrades(),
     /// A restart changes no node's executable, address, home, state directories or Raft groups.
     SameNodes: "every node keeps its address, directories and Raft groups"
         => row("same-nodes", "S14", &[Start], restart::same_nodes).only(GateScope::Restarts),

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
     ClusterId, Code, DdbVersion, HostId,
-    host::{BackupClass, HostFacts, MemoryObject, PackageFacts, VolumeFacts},
-    packages::{Platform, TransferState, parse_name},
+    host::{BackupClass, HostFacts, PackageFacts, VolumeFacts},
+    packages::{Platform, TransferState, parse_added_name, parse_name},
     plan::UPGRADE_FALLBACK,
     reason::{Observed, Reason},
     rule::mutant_active,
@@ -29,12 +29,14 @@ pub(crate) fn is_needed(
     cluster: &ClusterId,
     file: &str,
 ) -> Option<bool> {
-    let (platform, target) = parse_name(file)?;
+    let (platform, target) = parse_added_name(file)?;
     let facts = &view.facts(host, cluster)?.value;
     // A surplus package does no harm; a missing one does.
     let Ok(from) = host_version(host, facts) else { return Some(true) };
+    // A plugin archive serves every patch of its release.
+    let is_for_patch = parse_name(file).is_none() && from.release() == target.release();
     Some(
-        from.numbers() < target.numbers()
+        (from.numbers() < target.numbers() || is_for_patch)
             && !is_major_change(&from, &target)
             && target.is_successor_variant(&from, platform == Platform::Arm64),
     )
@@ -270,6 +272,7 @@ pub(super) fn package(input: &GateInput<'_>) -> GateResult {
         }
         Ok(())
     });
+    super::plugins::check_arrival(input, &mut verdict);
     let mut digests: BTreeMap<&str, &HostId> = BTreeMap::new();
     let mut files = BTreeSet::new();
     for host in input.hosts {
@@ -419,82 +422,6 @@ pub(super) fn disk_space(input: &GateInput<'_>) -> GateResult {
     }))
 }
 
-/// From this release on, nodes report which plugins they have loaded.
-const LISTS_LOADED_PLUGINS: [u16; 3] = [3, 0, 2];
-
-/// Tells whether a plugin's version is of a release.
-fn is_of_release(version: &str, release: [u16; 3]) -> bool {
-    version_numbers(version).get(..3) == Some(&release[..])
-}
-
-/// Tells whether it is known that no node of a host has loaded a plugin.
-fn is_unused(host: &HostId, facts: &HostFacts, name: &str, version: &str) -> bool {
-    let Ok(from) = host_version(host, facts) else { return false };
-    let is_loaded = |it: &MemoryObject| it.kind == "plugin" && it.name.eq_ignore_ascii_case(name);
-    let cannot_be_loaded = !version.is_empty() && !is_of_release(version, from.release());
-    match facts.memory.known() {
-        Some(memory) if memory.iter().any(is_loaded) => false,
-        Some(_) => cannot_be_loaded || from.release() >= LISTS_LOADED_PLUGINS,
-        None => cannot_be_loaded,
-    }
-}
-
-/// Returns the plugins of a host that neither match a version nor are replaced by its package. The vendor bundles a few
-/// that lag behind: those count unless they are known to be unused.
-pub(crate) fn mismatched_plugins<'a>(
-    host: &'a HostId,
-    facts: &'a HostFacts,
-    target: &DdbVersion,
-) -> impl Iterator<Item = (&'a str, &'a str)> {
-    let wanted = target.release();
-    let bundled = package_of(facts, target).map_or(&[][..], |package| &package.plugins);
-    let stays = move |(name, version): &&(String, String)| {
-        let mut bundled = bundled.iter().filter(|(other, _)| other == name);
-        // Up to 2.00.8 a package's plugins name no version.
-        let will_do = |(_, new): &(String, String)| {
-            new.is_empty() || is_of_release(new, wanted) || is_unused(host, facts, name, version)
-        };
-        !is_of_release(version, wanted) && !bundled.any(will_do)
-    };
-    let installed = facts.plugins.known().into_iter().flatten();
-    installed.filter(stays).map(|(name, version)| (name.as_str(), version.as_str()))
-}
-
-pub(super) fn plugins(input: &GateInput<'_>) -> GateResult {
-    Ok(check_each_host(input, |host, facts, verdict| {
-        if let Observed::Unknown(why) = &facts.plugins {
-            return Err(GateInput::unknown_host_fact(host, "the list of plugins", why));
-        }
-        let package = package_of(facts, input.target);
-        if package.is_none() && added_packages(input.state, input.target).next().is_some() {
-            // The package is being transferred, and its plugins are unknown until it arrives.
-            return Ok(());
-        }
-        // An uninspected package's plugins are unknown; the check that needs the package reports that.
-        let is_read = package.is_some_and(|package| package.sha256.known().is_some());
-        let misfits = mismatched_plugins(host, facts, input.target);
-        for (name, version) in misfits.filter(|(_, version)| is_read || !version.is_empty()) {
-            let is = match version {
-                "" => "its description names no version".to_owned(),
-                version => format!("installed is {version}"),
-            };
-            let is_bundled = package.is_some_and(|it| it.plugins.iter().any(|(it, _)| it == name));
-            let remedy = if is_bundled {
-                "the package brings it with an older number too; if no node loads it, `--override plugins=REASON` continues"
-            } else {
-                "have the matching plugin ready and install it with the new version, then `--override plugins=REASON`; or remove the plugin"
-            };
-            verdict.block(Reason::new(
-                Code::PluginMismatch,
-                format!("{host}: {name}"),
-                format!("{is}; its first three numbers must be those of {}", input.target),
-                remedy,
-            ));
-        }
-        Ok(())
-    }))
-}
-
 /// What is known to keep the target from starting with this configuration.
 pub(super) fn start_blockers(input: &GateInput<'_>) -> GateResult {
     Ok(GateVerdict { blocks: known_problems::blockers(input), ..GateVerdict::default() })
@@ -557,7 +484,7 @@ pub(super) fn licence(input: &GateInput<'_>) -> GateResult {
 }
 
 /// Reads the leading numbers of a dotted version.
-fn version_numbers(text: &str) -> Vec<u16> {
+pub(super) fn version_numbers(text: &str) -> Vec<u16> {
     let first = text.split(|c: char| c.is_whitespace() || c == '_').next().unwrap_or_default();
     first.split('.').map_while(|part| part.parse().ok()).collect()
 }

@@ -10,7 +10,7 @@ use grayfin_coordinator_core::{
 use grayfin_types::{
     Code,
     packages::{PackageTransfer, TransferState},
-    plan::CanarySpec,
+    plan::{CanarySpec, PlanRequest, UpgradeMode},
     reason::{Decision, Observed, Responsible},
     rollout::RolloutState,
 };
@@ -154,4 +154,72 @@ fn a_host_fetches_what_its_cluster_could_be_upgraded_to() {
     let line = shown.iter().find(|line| line.file == FILE).unwrap();
     let arrivals: Vec<&TransferState> = line.hosts.iter().map(|host| &host.arrival).collect();
     assert_eq!(arrivals, [&TransferState::NotNeeded, &TransferState::Unknown]);
+}
+
+const ODBC: &str = "odbc-Linux-X86-2.00.8-2.00.8.3.zip";
+
+#[test]
+fn a_plugin_without_an_archive_is_named_until_one_has_arrived() {
+    let mut bench = Bench::new(3);
+    bench.host(2).plugins = Observed::Known(vec![("ODBC".to_owned(), "2.00.7.4".to_owned())]);
+    for other in [
+        "odbc-Linux-ARM64-2.00.8-2.00.8.zip",
+        "odbc-Linux-X86-2.00.8-2.00.8-JIT.zip",
+        "odbc-Linux-X86-2.00.9-2.00.9.zip",
+    ] {
+        assert_eq!(add(&mut bench.world, other, "ab"), Response::Done);
+    }
+    bench.stops(Gate::Plugins, Code::PluginMismatch, "db2: ODBC");
+    let remedy = bench.ask(Gate::Plugins).reasons()[0].remedy.clone();
+    assert!(remedy.contains("package add ODBC-Linux-X86-2.00.8-….zip"), "{remedy}");
+    bench.goes(Gate::Package);
+
+    add(&mut bench.world, ODBC, "cd");
+    bench.goes(Gate::Plugins);
+    assert!(
+        offers_for(&bench.world.state, &bench.world.view, &host(1))
+            .iter()
+            .any(|it| it.file == ODBC && it.needed)
+    );
+    // An older host agent never asks for it.
+    bench.holds(Gate::Package, Code::AgentMissing, ODBC);
+    (1..=3).for_each(|number| says(&mut bench, number, ODBC, TransferState::Present));
+    bench.goes(Gate::Package);
+}
+
+#[test]
+fn a_plan_pins_the_newest_archive_and_none_that_would_downgrade_a_plugin() {
+    let mut bench = Bench::new(3);
+    let newest = "odbc-Linux-X86-2.00.8-2.00.8.10.zip";
+    for file in [ODBC, newest, "zip-Linux-X86-2.00.8-2.00.8.1.zip"] {
+        add(&mut bench.world, file, "ab");
+    }
+    bench.host(3).plugins = Observed::Known(vec![("zip".to_owned(), "2.00.8.2".to_owned())]);
+    (1..=3).for_each(|number| says(&mut bench, number, newest, TransferState::Present));
+    let native = request(CanarySpec::Off);
+    let script = PlanRequest { mode: UpgradeMode::Script, ..native.clone() };
+    assert!(!bench.world.plan(&script).ready);
+
+    let plan = bench.world.start(&native).plan.unwrap();
+    assert_eq!(plan.plugins.iter().map(|it| it.file.as_str()).collect::<Vec<_>>(), [newest]);
+    assert!(plan.schema() > grayfin_types::SCHEMA, "older host agents would drop it");
+    let removed = bench.world.apply(wish("remove", newest, PackageAction::Remove));
+    assert_eq!(code(&removed), Some(Code::WrongState));
+}
+
+#[test]
+fn only_the_vendors_names_of_linux_plugins_are_taken() {
+    let mut world = World::new(1);
+    for bad in [
+        "odbc-Windows-X86-2.00.8-2.00.8.zip",
+        "odbc-Linux-ARM32-2.00.8-2.00.8.zip",
+        "../odbc-Linux-X86-2.00.8-2.00.8.zip",
+        "-Linux-X86-2.00.8-2.00.8.zip",
+        "odbc-Linux-X86-2.00.8.1-2.00.8.zip",
+        "odbc-Linux-X86-2.00.8-2.00.zip",
+        "odbc-Linux-X86-2.00.8-2.00.8-GPU.zip",
+    ] {
+        assert_eq!(code(&add(&mut world, bad, "ab")), Some(Code::BadRequest), "{bad}");
+    }
+    assert_eq!(add(&mut world, "arrow-Linux-X86-3.00.2-3.00.2.1.1-ABI.zip", "ab"), Response::Done);
 }

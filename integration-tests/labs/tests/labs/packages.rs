@@ -4,6 +4,7 @@
 //! Could run on a real cluster.
 
 use std::fs;
+use std::io::Write;
 use std::path::PathBuf;
 
 use anyhow::{Context, ensure};
@@ -102,6 +103,59 @@ async fn a_package_goes_from_the_desk_to_every_host_and_nobody_has_to_watch() {
             hosts.iter().all(|host| !lab.paths().packages(&host.name).join(file).exists())
         })
         .await
+    })
+    .await;
+}
+
+/// Writes a plugin's archive for the target's release.
+fn plugin_archive(desk: &tempfile::TempDir, name: &str, file: &str) -> anyhow::Result<String> {
+    let path = desk.path().join(file);
+    let mut zip = zip::ZipWriter::new(fs::File::create(&path)?);
+    let description = format!("{name},lib{name}.so,2.00.8.1\n");
+    for (file, text) in [("Plugin.txt".to_owned(), &*description), (format!("lib{name}.so"), "new")]
+    {
+        zip.start_file(format!("{name}/{file}"), zip::write::SimpleFileOptions::default())?;
+        zip.write_all(text.as_bytes())?;
+    }
+    zip.finish()?;
+    Ok(path.display().to_string())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn two_plugin_archives_are_asked_for_added_and_installed_with_the_server() {
+    suite::in_lab(&Options { version: FROM.to_owned(), ..Options::default() }, async |lab| {
+        let plugins = |host: &str| lab.paths().work(host, lab.cluster()).join("../plugins");
+        for host in &lab.topology().hosts {
+            let dir = plugins(&host.name).join("odbc");
+            fs::create_dir_all(&dir)?;
+            fs::write(dir.join("Plugin.txt"), "odbc,libodbc.so,2.00.7\n")?;
+            fs::write(dir.join("libodbc.so"), "old")?;
+        }
+        lab.wait_preflight_refusal(TO, &CANARY, &["GF0311", "odbc-Linux-X86-2.00.8-"]).await?;
+        suite::print_line(&lab.cli(&["preflight", "--to", TO]).await?.out);
+
+        let desk = tempfile::tempdir()?;
+        let odbc = plugin_archive(&desk, "odbc", "odbc-Linux-X86-2.00.8-2.00.8.1 (1).zip")?;
+        let kafka = plugin_archive(&desk, "kafka", "kafka-Linux-X86-2.00.8-2.00.8.1.zip")?;
+        let added = lab.cli(&["package", "add", &odbc, &kafka]).await?;
+        suite::print_line(&suite::combined_output(&added));
+        ensure!(added.code == Some(0), "the archives were not added");
+        lab.wait_ready(TO, &CANARY).await?;
+        suite::print_line(&lab.cli(&["plan", "--to", TO]).await?.out);
+
+        let observer = lab.observer()?;
+        let id = lab.start_rollout(TO, &CANARY).await?;
+        lab.wait_succeeded(&id, TO, observer).await?;
+        for host in &lab.topology().hosts {
+            for library in ["odbc/libodbc.so", "kafka/libkafka.so"] {
+                let found = fs::read_to_string(plugins(&host.name).join(library))?;
+                ensure!(found == "new", "{library} on `{}` is {found}", host.name);
+            }
+        }
+        let removed = lab.cli(&["package", "remove", "odbc-Linux-X86-2.00.8-2.00.8.1.zip"]).await?;
+        ensure!(removed.code == Some(0), "{}", suite::combined_output(&removed));
+        Ok(())
     })
     .await;
 }
