@@ -31,7 +31,7 @@ use crate::{
         host::{HostStep, HostSteps, Precheck},
         memory::{describe_losses, is_before_first_stop, wait_for_jobs},
         node_identity::capture_identities,
-        permit::{acquire_permit, ensure_all_running},
+        permit::{acquire_permit, ensure_all_running, ensure_restartable},
         records::{BACKUP_SOURCES, DOWN, LAUNCH_SPECS, UNITS, captured_units, launch_specs},
         site_paths::capture_site_paths,
         starting::{
@@ -70,8 +70,8 @@ impl HostStep for QuiesceStep {
         Ok(Precheck::Ready)
     }
 
-    /// The vendor stops data nodes before their DolphinDB agent. That order is safe only if no controller restarts
-    /// them. Otherwise the agent is stopped first, unless that would kill them too.
+    /// The vendor stops data nodes before their DolphinDB agent. They are signalled in that order, and exit together, if
+    /// no controller restarts them. Otherwise the agent is stopped first, unless that would kill them too.
     async fn execute(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
         if ctx.captured(&DOWN)?.is_none() {
             // A node may have exited since the guard's probe: the host agent may have been down meanwhile.
@@ -97,14 +97,13 @@ impl HostStep for QuiesceStep {
             seen.push(format!("the data nodes went before the DolphinDB agent: {why}"));
             seen.push(stop_nodes(host, ctx, &working).await?);
             seen.push(take_agents_down(host, ctx, &agents).await?);
-        } else if is_auto_restart_off(host, ctx).await? {
-            seen.push(take_down_with_follower(host, ctx, &working).await?);
-            seen.push(take_agents_down(host, ctx, &agents).await?);
+        } else if !working.is_empty() && is_auto_restart_off(host, ctx).await? {
+            seen.push(take_down_with_follower(host, ctx, &working, &agents).await?);
             fail_point("step.quiesce.agent_down");
         } else {
             seen.push(take_agents_down(host, ctx, &agents).await?);
             fail_point("step.quiesce.agent_down");
-            seen.push(take_down_with_follower(host, ctx, &working).await?);
+            seen.push(take_down_with_follower(host, ctx, &working, &[]).await?);
         }
         seen.push(take_down_restarted(host, ctx).await?);
         seen.push(describe_losses(ctx)?);
@@ -166,19 +165,29 @@ async fn take_down_restarted(host: &HostSteps, ctx: &Context) -> Result<String, 
     Ok(join_summaries(seen).0)
 }
 
-/// Stops data and compute nodes and, while they exit, a follower controller: they do not need it, and the host is back
-/// sooner. It gets its own permit and guard. If it may not stop yet, it is left to step `stop`, which asks again.
+/// Stops data and compute nodes, `agents` with them and, while they exit, a follower controller: they do not need it, and
+/// the host is back sooner. It gets its own permit and guard. If it may not stop yet, it is left to step `stop`, which asks again.
 async fn take_down_with_follower(
     host: &HostSteps,
     ctx: &Context,
     working: &[LocalNode],
+    agents: &[LocalNode],
 ) -> Result<String, StepError> {
     if working.is_empty() {
         return Ok(String::new());
     }
-    record_stop_intent(host, ctx, working).await?;
-    signal_to_stop(ctx, working)?;
-    let mut ending = Box::pin(wait_for_exit(ctx, working));
+    // The guard's result may be stale: a host agent that crashed since resumes here.
+    if ctx.captured(&DOWN)?.is_none() {
+        ensure_restartable(host, ctx).await?;
+    }
+    let all = [working, agents].concat();
+    record_stop_intent(host, ctx, &all).await?;
+    signal_to_stop(ctx, &all)?;
+    let mut ending = Box::pin(async {
+        let (ended, agents_ended) =
+            tokio::join!(wait_for_exit(ctx, working), wait_for_agents(ctx, agents));
+        Ok::<_, StepError>(join_summaries([ended?, agents_ended?]).0)
+    });
     let asking = Box::pin(stoppable_follower(host, ctx));
     let follower = tokio::select! {
         biased;
@@ -262,6 +271,16 @@ async fn take_agents_down(
     if !agents.is_empty() {
         settle_node_units(ctx, |one| one.spec.role == NodeRole::DdbAgent).await?;
     }
+    Ok(ended)
+}
+
+/// The same for agents that are signalled already.
+async fn wait_for_agents(ctx: &Context, agents: &[LocalNode]) -> Result<String, StepError> {
+    if agents.is_empty() {
+        return Ok(String::new());
+    }
+    let ended = wait_for_exit(ctx, agents).await?;
+    settle_node_units(ctx, |one| one.spec.role == NodeRole::DdbAgent).await?;
     Ok(ended)
 }
 

@@ -714,9 +714,23 @@ async fn data_nodes_go_before_their_agent_only_where_no_controller_restarts_them
         host.run_to(Step::Quiesce).await;
         let asked = host.double.permit_requests();
         let stopped: Vec<&str> = asked[1..].iter().flatten().map(NodeAlias::as_str).collect();
-        assert_eq!(stopped, order);
+        // With restarts off, the agent's exit does not follow the data nodes' inside the downtime.
+        assert_eq!((stopped, asked[1].len()), (order.into(), if restarts_off { 2 } else { 1 }));
         host.undo_from(Step::Quiesce).await;
         assert_eq!(host.count(), 3);
+    }
+}
+
+#[tokio::test]
+async fn what_could_not_start_again_is_found_before_the_first_stop_in_either_order() {
+    for restarts_off in [true, false] {
+        let host = Host::up().await;
+        host.run_to(Step::Guard).await;
+        let (subject, detail) = ("node43".to_owned(), "since the guard".to_owned());
+        let obstacles = vec![Problem { code: Code::MayNotRestart, subject, detail }];
+        host.fake.set(|inner| (inner.restarts_off, inner.obstacles) = (restarts_off, obstacles));
+        let refused = host.run(Step::Quiesce).await.unwrap_err();
+        assert_eq!((refused.code, host.count()), (Code::MayNotRestart, 3), "{restarts_off}");
     }
 }
 

@@ -15,7 +15,7 @@ use crate::{
     world::World,
 };
 
-/// The seeds in which data nodes go before their DolphinDB agent, where every controller confirms a restart interval
+/// The seeds in which data nodes and their DolphinDB agent go together, where every controller confirms a restart interval
 /// of 0. The others play host agents that never do so, and stay what they were.
 pub const VENDOR_ORDER: Range<u64> = 7_500_000_000_000..SITES_FROM;
 
@@ -27,7 +27,7 @@ const NO_GO_MS: u64 = 900;
 /// An older one is not used: something stood still between.
 const PERMIT_OLD_MS: u64 = 150;
 
-const AGENT_LAST: &str = "DolphinDB agent stopped after its data nodes";
+const TOGETHER: &str = "DolphinDB agent stopped with its data nodes";
 const AGENT_FIRST: &str = "DolphinDB agent stopped first: restart interval not confirmed";
 
 impl World {
@@ -53,17 +53,13 @@ impl World {
             return Flow::Wait(5);
         }
         self.cluster.hosts[h].units_on = false;
-        let mut order = [NodeRole::DdbAgent, NodeRole::DataNode];
-        if self.vendor_order && self.restarts_are_off() {
-            order.reverse();
-        }
-        for role in order {
-            let wave = self.nodes_with_role(h, |one| one == role && self.stops_early(one));
+        let together = self.vendor_order && self.restarts_are_off();
+        for role in [NodeRole::DdbAgent, NodeRole::DataNode] {
+            let wave =
+                self.nodes_with_role(h, |one| (together || one == role) && self.stops_early(one));
             if !wave.is_empty() {
                 if self.vendor_order && role == NodeRole::DdbAgent {
-                    let is_last =
-                        self.nodes_with_role(h, |one| one == NodeRole::DataNode).is_empty();
-                    self.tally.record(if is_last { AGENT_LAST } else { AGENT_FIRST });
+                    self.tally.record(if together { TOGETHER } else { AGENT_FIRST });
                 }
                 return self.take_down(h, call, wave);
             }

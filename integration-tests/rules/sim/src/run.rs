@@ -57,7 +57,7 @@ pub fn replay_command(seed: u64, mutation: Option<&str>) -> String {
 /// | 10^12 | changes to settings of the cluster |
 /// | 1.1 · 10^12 | calls that come late; in every fourth thousand, steps take the time that they say |
 /// | 5 · 10^12 | a host's DolphinDB agent goes down before its data nodes; a service that restarts nodes while hosts are prepared |
-/// | 7.5 · 10^12 | the same, but data nodes go before their DolphinDB agent where no controller restarts them |
+/// | 7.5 · 10^12 | the same, but data nodes and their DolphinDB agent go together where no controller restarts them |
 /// | 9 · 10^12 | the same, but the operator restarts the cluster, or one host of it |
 /// | 10^13 | what goes wrong at sites |
 /// | 2 · 10^13 | fleets, with all of that |
