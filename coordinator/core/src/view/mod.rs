@@ -386,6 +386,9 @@ impl View {
         let clusters: BTreeSet<&ClusterId> = shared.chain([cluster]).collect();
         let hosts = clusters.iter().flat_map(|cluster| state.hosts_of(cluster));
         let seen = hosts.filter_map(|known| self.hosts.get_key_value(&known.host));
+        let own = state.hosts_of(cluster);
+        let transfers = own.filter_map(|known| self.packages.by_host.get_key_value(&known.host));
+        let by_host = transfers.map(|(host, it)| (host.clone(), it.clone())).collect();
         let looks = clusters.iter().filter_map(|cluster| self.clusters.get_key_value(*cluster));
         Self {
             hosts: seen.map(|(host, seen)| (host.clone(), seen.clone())).collect(),
@@ -393,6 +396,7 @@ impl View {
             fleet: self.fleet.clone(),
             renewals: self.renewals.clone(),
             stages: self.stages.clone(),
+            packages: PackageTransfers { by_host },
             ..Self::default()
         }
     }

@@ -421,7 +421,8 @@ impl World {
 
     /// Makes a plan from what is seen now.
     pub(crate) fn plan(&self, request: &PlanRequest) -> PlanResponse {
-        plan::build(&self.state, &self.view, request, &self.policy, &hasher, self.now_ms)
+        let view = self.view.for_plan(&self.state, &request.cluster);
+        plan::build(&self.state, &view, request, &self.policy, &hasher, self.now_ms)
     }
 
     pub(crate) fn start(&mut self, request: &PlanRequest) -> PlanResponse {
