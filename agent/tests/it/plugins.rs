@@ -59,7 +59,7 @@ fn plugins(host: &Host) -> BTreeMap<PathBuf, Vec<u8>> {
 #[tokio::test]
 async fn two_archives_are_installed_with_the_server() {
     let host = host_with_archives().await;
-    host.run_to(Step::Join).await;
+    host.run_to(Step::Upgrade).await;
     let found = plugins(&host);
     let text = |name: &str| found.get(&PathBuf::from(name)).map(|it| str::from_utf8(it).unwrap());
     let names =

@@ -200,9 +200,11 @@ fn a_plan_pins_the_newest_archive_and_none_that_would_downgrade_a_plugin() {
     let script = PlanRequest { mode: UpgradeMode::Script, ..native.clone() };
     assert!(!bench.world.plan(&script).ready);
 
-    let plan = bench.world.start(&native).plan.unwrap();
+    let plan = bench.world.plan(&native).plan.unwrap();
     assert_eq!(plan.plugins.iter().map(|it| it.file.as_str()).collect::<Vec<_>>(), [newest]);
     assert!(plan.schema() > grayfin_types::SCHEMA, "older host agents would drop it");
+    bench.world.apply(wish("zip", "zip-Linux-X86-2.00.8-2.00.8.1.zip", PackageAction::Remove));
+    assert!(bench.world.start(&native).ready);
     let removed = bench.world.apply(wish("remove", newest, PackageAction::Remove));
     assert_eq!(code(&removed), Some(Code::WrongState));
 }
