@@ -12,7 +12,7 @@ use grayfin_proto::{certificate_files, certificates::Identity, documents};
 use grayfin_types::{ClusterId, plan::Policy, text};
 use serde::Deserialize;
 
-use crate::notifiers;
+use crate::{notifiers, site_command};
 
 /// `[packages]` of the configuration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
@@ -101,6 +101,7 @@ struct RawConfig {
     #[serde(default)]
     language: Language,
     notify: Option<notifiers::RawNotifyConfig>,
+    check: Option<CheckConfig>,
     web: Option<RawWebConfig>,
     metrics: Option<RawMetricsConfig>,
     #[serde(default)]
@@ -119,6 +120,42 @@ struct RawClusterConfig {
     #[serde(default)]
     #[expect(dead_code, reason = "checked while it is read")]
     policy: Policy,
+    check: Option<CheckConfig>,
+}
+
+/// `[check]` of `coordinator.toml`: the site's own check.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct CheckConfig {
+    /// A program and its arguments.
+    pub command: Vec<String>,
+    /// The pause between two runs.
+    #[serde(default = "default_check_interval_ms")]
+    pub interval_ms: u64,
+    #[serde(default = "default_check_timeout_ms")]
+    pub timeout_ms: u64,
+}
+
+const fn default_check_interval_ms() -> u64 {
+    10_000
+}
+
+const fn default_check_timeout_ms() -> u64 {
+    30_000
+}
+
+impl CheckConfig {
+    fn validate(self, section: &str, config: &Config, base: &Path) -> Result<Self, Error> {
+        for (key, ms) in [("interval_ms", self.interval_ms), ("timeout_ms", self.timeout_ms)] {
+            if !(100..=3_600_000).contains(&ms) {
+                let why = "must be from 100 milliseconds to an hour";
+                return Err(config.value_error(&format!("{section}.{key}"), why));
+            }
+        }
+        let command = site_command::resolve(self.command, base)
+            .map_err(|why| config.value_error(&format!("{section}.command"), why))?;
+        Ok(Self { command, ..self })
+    }
 }
 
 /// `[metrics]` of `coordinator.toml`, before validation.
@@ -237,6 +274,8 @@ pub struct Config {
     pub language: Language,
     /// Notifications about rollouts; `None` if disabled.
     pub notify: Option<notifiers::NotifyConfig>,
+    /// The site check of each cluster that has its own, and under `None` that of all others.
+    pub checks: BTreeMap<Option<ClusterId>, CheckConfig>,
     /// The web page; `None` if disabled.
     pub web: Option<WebConfig>,
     /// The address that Prometheus scrapes; `None` if disabled.
@@ -296,6 +335,7 @@ impl Config {
             packages: raw.packages,
             language: raw.language,
             notify: notify.transpose()?,
+            checks: BTreeMap::new(),
             web: None,
             metrics: metrics.transpose()?,
             issuer_dir: raw.issuer_dir.map(|dir| base.join(dir)),
@@ -310,7 +350,21 @@ impl Config {
         };
         config.validate()?;
         config.web = raw.web.map(|web| web.validate(&config, base)).transpose()?;
+        let own = raw.cluster.into_iter().map(|(cluster, it)| (Some(cluster), it.check));
+        for (cluster, check) in own.chain([(None, raw.check)]) {
+            let Some(check) = check else { continue };
+            let section = cluster
+                .as_ref()
+                .map_or_else(|| "check".to_owned(), |it| format!("cluster.{it}.check"));
+            let check = check.validate(&section, &config, base)?;
+            config.checks.insert(cluster, check);
+        }
         Ok(config)
+    }
+
+    /// Returns the site check of a cluster, if it has one.
+    pub fn check(&self, cluster: &ClusterId) -> Option<&CheckConfig> {
+        self.checks.get(&Some(cluster.clone())).or_else(|| self.checks.get(&None))
     }
 
     /// Returns the effective policy of a cluster.

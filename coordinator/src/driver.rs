@@ -32,6 +32,7 @@ use crate::{
     event_text::EventLogger,
     fleet,
     raft::{Leadership, StoreRefusal, monotonic_ms},
+    site_check,
     windows::{self, ClockReading, Windows},
 };
 
@@ -95,6 +96,7 @@ async fn drive(ctx: &Arc<CoordinatorContext>, term: Term) -> DriverExit {
         _ = leadership.wait_for(lost) => DriverExit::LeadLost,
         () = run_rounds(ctx, term) => DriverExit::LeadLost,
         () = fleet::run(ctx) => DriverExit::LeadLost,
+        () = site_check::run(ctx) => DriverExit::LeadLost,
     }
 }
 

@@ -89,6 +89,10 @@ fn quote_skip_reason(stored: &str) -> String {
 
 /// Describes an event, for the log and for watchers.
 pub(crate) fn describe_event(event: &Event) -> String {
+    if let Some(finding) = event.body.site_check() {
+        let evidence = finding.decision.reasons().first().map(|why| &why.evidence);
+        return evidence.or(finding.note.as_ref()).cloned().unwrap_or_default();
+    }
     match &event.body {
         EventBody::Started { plan } => {
             with_change(describe_start(&event.by, plan), plan.schedule.change.as_deref())

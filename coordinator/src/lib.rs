@@ -23,5 +23,7 @@ pub mod packages;
 mod planning;
 pub mod raft;
 pub mod serve;
+mod site_check;
+mod site_command;
 pub mod web;
 pub mod windows;

@@ -40,6 +40,7 @@ pub(crate) async fn plan(
     by: String,
 ) -> Result<PlanResponse, Status> {
     request.by = by;
+    request.site_check = ctx.config.check(&request.cluster).is_some();
     if let Some(time) = &mut request.schedule.not_before {
         time.text = format_start_time(time.at_ms)?;
     }

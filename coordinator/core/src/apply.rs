@@ -141,6 +141,9 @@ impl Applier<'_> {
                 self.set_temporary(cluster, asked, *copies)
             }
             Cmd::Former {} => Response::ignored("debts are not made any more"),
+            Cmd::SiteChecked { rollout, result, findings } => {
+                self.apply_site_check(rollout, result, findings)
+            }
             Cmd::LeaderSeen { rollout, leader } => self.record_leader(rollout, leader),
             Cmd::Waiting { rollout, reasons } => {
                 if mutant_active("no-release-by-time") {

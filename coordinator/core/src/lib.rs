@@ -42,6 +42,7 @@ pub mod plan;
 mod proofs;
 pub mod requests;
 mod rollout;
+pub mod site_check;
 mod staging;
 pub mod state;
 pub mod status_view;

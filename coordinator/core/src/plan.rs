@@ -353,6 +353,7 @@ fn assemble_plan(
         point_of_no_return: if input.restart { "" } else { POINT_OF_NO_RETURN }.to_owned(),
         restart: input.restart,
         schedule: request.schedule.clone(),
+        site_check: request.site_check && request.turn.is_none(),
         turn: request.turn.as_ref().map(|turn| turns::planned_turn(input.view, turn)),
     };
     plan.hash = hash(&plan, hasher);

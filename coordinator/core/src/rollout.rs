@@ -108,6 +108,7 @@ impl Applier<'_> {
             exits: BTreeMap::new(),
             probes_before: BTreeMap::new(),
             probes_after: None,
+            site_check: None,
             waiting: Vec::new(),
             waiting_since_ms: None,
             halted: None,

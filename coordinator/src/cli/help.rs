@@ -41,6 +41,7 @@ const PAGES: &[(&str, &str)] = &[
     ("rules", include_str!("../../../docs/rules.md")),
     ("scripts", include_str!("../../../docs/operate/scripts.md")),
     ("security", include_str!("../../../docs/operate/security.md")),
+    ("site-check", include_str!("../../../docs/operate/site-check.md")),
     ("trial", include_str!("../../../docs/operate/trial.md")),
     ("upgrade", include_str!("../../../docs/operate/upgrade.md")),
     ("web", include_str!("../../../docs/operate/web.md")),

@@ -413,6 +413,9 @@ fn draw_settings(out: &mut Text, plan: &Plan, verbose: bool, width: usize) {
     line("canary", &describe_canary(&plan.canary));
     let soak = format!("the cluster must be healthy for {}", format_duration(plan.policy.soak_ms));
     line("after each host", &soak);
+    if plan.site_check && !plan.is_overridden(grayfin_types::plan::SITE_CHECK) {
+        line("site check", "must pass before each host, and all through that time");
+    }
     if verbose && !plan.restart {
         line("SHA-256", &package.sha256);
     }

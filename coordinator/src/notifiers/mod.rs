@@ -309,18 +309,9 @@ impl RawNotifyConfig {
     pub fn validate(self, base: &Path) -> Result<NotifyConfig, (String, String)> {
         let wrong = |field: &str, why: &str| Err((field.to_owned(), why.to_owned()));
         let mut ways = Vec::new();
-        if let Some(mut command) = self.command {
-            let Some(program) = command.first_mut().filter(|program| !program.is_empty()) else {
-                return wrong("notify.command", "needs a program, and its arguments apart from it");
-            };
-            if program.contains('/') {
-                let path = base.join(&*program);
-                if !path.is_file() {
-                    let why = format!("there is no program `{}`", path.display());
-                    return wrong("notify.command", &why);
-                }
-                *program = path.to_string_lossy().into_owned();
-            }
+        if let Some(command) = self.command {
+            let command = crate::site_command::resolve(command, base)
+                .map_err(|why| ("notify.command".to_owned(), why))?;
             ways.push(Notifier::Command(command));
         }
         let Self { ca, proxy, proxy_login_file, token_file, .. } = self;

@@ -253,7 +253,8 @@ fn checks_section(
     is_report: bool,
 ) -> Markup {
     let recorded = || {
-        let mut all = events.iter().rev().filter_map(|event| {
+        let all = events.iter().rev().filter(|event| event.body.site_check().is_none());
+        let mut all = all.filter_map(|event| {
             let EventBody::Gates { findings, .. } = &event.body else { return None };
             Some((
                 format!("Checks at {}", page_ctx.format_time(event.at_ms, "%H:%M:%S")),

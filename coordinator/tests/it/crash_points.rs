@@ -24,7 +24,8 @@ use crate::{
 };
 
 /// Kinds that nothing here commits, each with the reason.
-const ELSEWHERE: [(&str, &str); 11] = [
+const ELSEWHERE: [(&str, &str); 12] = [
+    ("site_checked", "the site has a check; the next leader runs it again"),
     (
         "clock_changed",
         "the clock jumps, or another coordinator takes over; only displayed times depend on it",

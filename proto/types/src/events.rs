@@ -60,6 +60,15 @@ impl HasReasons for Event {
     }
 }
 
+impl EventBody {
+    /// The result of the site check, if the event has nothing else. It is no kind of its own, which older clients could
+    /// not read.
+    pub fn site_check(&self) -> Option<&Finding> {
+        let Self::Gates { findings, .. } = self else { return None };
+        findings.first().filter(|it| findings.len() == 1 && it.gate == crate::plan::SITE_CHECK)
+    }
+}
+
 const fn is_zero(count: &u64) -> bool {
     *count == 0
 }

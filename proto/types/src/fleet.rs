@@ -507,6 +507,7 @@ impl RolloutOptions {
             by: by.to_owned(),
             turn: None,
             restart: None,
+            site_check: false,
             schedule: crate::plan::Schedule::default(),
             for_fleet: true,
         }

@@ -35,6 +35,9 @@ pub struct Override {
 /// The check whose override covers only the findings that were listed with it.
 pub const HOST_CHECKS: &str = "host-checks";
 
+/// The name of the site's own check.
+pub const SITE_CHECK: &str = "site-check";
+
 /// The subject of the finding that a package needs a newer C library than a host has. Only staging finds it.
 pub const C_LIBRARY: &str = "C library";
 
@@ -397,6 +400,9 @@ pub struct Plan {
     pub restart: bool,
     #[serde(default, skip_serializing_if = "Schedule::is_empty")]
     pub schedule: Schedule,
+    /// The site's own check must pass, whichever coordinator leads.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub site_check: bool,
 }
 
 /// What can be done if an upgrade goes wrong.
@@ -451,6 +457,7 @@ impl Plan {
             point_of_no_return: "start".to_owned(),
             turn: None,
             restart: false,
+            site_check: false,
             schedule: Schedule::default(),
         }
     }
@@ -569,6 +576,9 @@ pub struct PlanRequest {
     /// `grayfin rollout restart`, with the hosts of `--host`; empty for all. It has no `target`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restart: Option<Vec<HostId>>,
+    /// The cluster has a site check; set by the coordinator from its configuration.
+    #[serde(skip)]
+    pub site_check: bool,
     #[serde(default, skip_serializing_if = "Schedule::is_empty")]
     pub schedule: Schedule,
 }
@@ -599,6 +609,7 @@ impl PlanRequest {
             turn: None,
             for_fleet: false,
             restart: None,
+            site_check: false,
             schedule: Schedule::default(),
         }
     }

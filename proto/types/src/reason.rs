@@ -184,6 +184,9 @@ codes! {
     NodeSlow = "GF0427", You, "an upgraded node is much slower than before";
     WritesRefused = "GF0428", You, "an upgraded data node does not accept writes";
     ClockSkew = "GF0429", HostAdmin, "the clocks of a coordinator and of hosts differ";
+    SiteCheckWaits = "GF0430", Automatic, "the site check has not passed yet";
+    SiteCheckFailed = "GF0431", You, "the site check has failed";
+    SiteCheckBroken = "GF0432", You, "the site check gives no answer";
     StepTimeout = "GF0501", You, "a step took longer than its limit";
     StopFailed = "GF0502", You, "a process did not end";
     ProcessAppeared = "GF0503", You, "a DolphinDB process appeared while none may run";
@@ -246,6 +249,7 @@ impl Code {
                 | Self::LastServing
                 | Self::NodeSlow
                 | Self::WritesRefused
+                | Self::SiteCheckFailed
         )
     }
 

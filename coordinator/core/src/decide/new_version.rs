@@ -22,6 +22,7 @@ impl RolloutDecider<'_> {
             return false;
         }
         self.record_processes();
+        self.record_site_check();
         if self.commands.is_empty()
             && self.rollout.state != RolloutState::Halted
             && let Some(why) = self.exit_halt_reason().or_else(|| self.probe_halt_reason())
@@ -68,7 +69,7 @@ impl RolloutDecider<'_> {
             return None;
         }
         let findings = gates::evaluate_gates(
-            [Gate::Serves, Gate::AcceptsWrites],
+            [Gate::Serves, Gate::AcceptsWrites, Gate::SiteCheck],
             &self.gate_input(GatePhase::Grant, None),
         );
         let mut failed = findings.iter().filter(|finding| !gates::is_passing(finding));

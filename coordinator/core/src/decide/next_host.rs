@@ -52,8 +52,9 @@ impl RolloutDecider<'_> {
             self.now_ms,
         );
         if is_postponed(&gates::failures(&findings)) {
-            // The rollout is postponed, so it does not wait for the canary.
-            findings.retain(|finding| finding.gate != Gate::Canary.name());
+            // The rollout is postponed, so it waits neither for the canary nor for the site check.
+            let idle = [Gate::Canary.name(), Gate::SiteCheck.name()];
+            findings.retain(|finding| !idle.contains(&finding.gate.as_str()));
             self.idle_canary(Some(&choice.host));
         } else {
             self.run_canary(Some(&choice.host));

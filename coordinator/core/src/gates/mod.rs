@@ -15,6 +15,7 @@ mod replicas;
 pub(crate) mod restart;
 mod schedule;
 pub(crate) mod serving;
+pub(crate) mod site_check;
 pub(crate) mod software;
 mod start_options;
 mod stays_up;
@@ -115,6 +116,7 @@ pub fn evaluate_all(input: &GateInput<'_>) -> Vec<Finding> {
         GateScope::Rollouts => input.turn.is_none(),
         GateScope::Upgrades => input.turn.is_none() && !input.restart,
         GateScope::Restarts => input.restart,
+        GateScope::SiteCheck => input.rollout.is_some_and(|it| it.plan.site_check),
         GateScope::FirstHost => input.schedule.first.is_some(),
         GateScope::StartTime => input.schedule.not_before.is_some(),
     };
@@ -318,6 +320,8 @@ enum GateScope {
     FirstHost,
     /// Rollouts with `--not-before`.
     StartTime,
+    /// Rollouts of a cluster with a `[check]`.
+    SiteCheck,
 }
 
 const fn row(
@@ -444,6 +448,9 @@ gates! {
     /// No upgraded node is much slower than before, unless the old nodes are too.
     Latency: "no restarted node is much slower than before"
         => row("latency", "S7", &[Grant, After], latency::latency).overridable().for_rollouts(),
+    /// The site's own command has passed since the last host came up.
+    SiteCheck: "the site check passes"
+        => row("site-check", "S7", &[Grant, After], site_check::site_check).overridable().only(GateScope::SiteCheck),
     /// A data node that answers queries stays up.
     ServingElsewhere: "a data node that answers queries stays up"
         => row("serving-elsewhere", "S4", &[Grant, FirstPermit], serving::serving_elsewhere).for_rollouts(),

@@ -239,6 +239,13 @@ pub enum Cmd {
         /// The new leader.
         leader: NodeAlias,
     },
+    /// The site check has a new result.
+    SiteChecked {
+        rollout: RolloutId,
+        result: (super::CheckMoment, super::CheckVerdict),
+        /// Its finding, for the event log.
+        findings: Vec<Finding>,
+    },
     /// What a rollout waits for changed.
     Waiting {
         rollout: RolloutId,
@@ -318,6 +325,7 @@ kinds! {
     Temporary => "temporary",
     Former => "former",
     LeaderSeen => "leader_seen",
+    SiteChecked => "site_checked",
     Waiting => "waiting",
     Halt => "halt",
     Verify => "verify",

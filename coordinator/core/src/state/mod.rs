@@ -42,7 +42,10 @@ pub use joining::{
     TOKENS_KEPT, TokenScope, TokenUse,
 };
 pub use proofs::{PROVEN_MAX, ProofRecord, Proofs, Trial, TrialStage, VersionPair};
-pub use rollout::{CanaryPhase, CanaryRun, ReadBackRound, Rollout, StagingWatch, WriterStatus};
+pub use rollout::{
+    CanaryPhase, CanaryRun, CheckMoment, CheckVerdict, ReadBackRound, Rollout, StagingWatch,
+    WriterStatus,
+};
 
 /// The format version of [`State`]; a reader refuses a newer one.
 pub const STATE_VERSION: u32 = 1;

@@ -79,6 +79,9 @@ pub struct Rollout {
     /// The read probes when a host was last verified, or the rollout was held back. Shown while there are no newer ones.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub probes_after: Option<ProbeSnapshot>,
+    /// The last result of the site check that is in the events.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub site_check: Option<(CheckMoment, CheckVerdict)>,
     /// What it waits for.
     pub waiting: Vec<Reason>,
     /// Since when, milliseconds since 1970.
@@ -166,6 +169,21 @@ impl Rollout {
         self.hosts.iter().filter(move |run| run.is_upgraded() && !is_unnamed(run))
     }
 
+    /// What a result of the site check must be about to count now; `None` without a check, and while a host is down.
+    pub fn check_moment(&self) -> Option<CheckMoment> {
+        let finished = self.hosts.iter().filter(|run| run.has_ended()).count();
+        let moment = match self.current_host().map(|run| (run, run.phase())) {
+            None | Some((_, HostPhase::Granting)) if finished < self.hosts.len() => {
+                CheckMoment { finished, host: None, attempt: 0 }
+            }
+            Some((run, HostPhase::Recovering)) => {
+                CheckMoment { finished, host: Some(run.host.clone()), attempt: run.attempt.into() }
+            }
+            None | Some(_) => return None,
+        };
+        self.plan.site_check.then_some(moment)
+    }
+
     /// The command that starts a rollout for the hosts that this one has not finished.
     pub fn start_command(&self) -> String {
         let is_left = |run: &&HostRun| !run.is_upgraded();
@@ -190,6 +208,28 @@ impl Rollout {
             check_rule("prepared-before-lock", h.has_ended() || prepared)
         })
     }
+}
+
+/// A point of a rollout at which the site check runs.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CheckMoment {
+    /// How many hosts are done or skipped.
+    pub finished: usize,
+    /// The host that has just come up; `None` before the next one.
+    pub host: Option<HostId>,
+    /// That host's attempt.
+    pub attempt: u64,
+}
+
+/// What the site check says.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum CheckVerdict {
+    Pass,
+    Wait,
+    Halt,
+    /// It did not start, hung, or has an exit code without a meaning.
+    Broken,
 }
 
 /// The processes of the first staged host: staging must not restart its nodes (S15).

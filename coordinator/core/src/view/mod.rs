@@ -26,7 +26,9 @@ use grayfin_types::{
     windows::Span,
 };
 
-use crate::state::{CanaryPhase, HostRun, Rollout, StagingProgress, State};
+use crate::state::{
+    CanaryPhase, CheckMoment, CheckVerdict, HostRun, Rollout, StagingProgress, State,
+};
 
 pub use cluster::{AdHocProbe, ChunkScan, ClusterView, Observer};
 pub(crate) use cluster::{exceeds_baseline_max, is_majority, under_replicated, votes_for};
@@ -106,6 +108,20 @@ pub struct ActiveHost {
     pub since_ms: Option<u64>,
 }
 
+/// The result of a run of the site check.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CheckResult {
+    /// The rollout's moment when the run began.
+    pub moment: CheckMoment,
+    pub verdict: CheckVerdict,
+    /// The end of its output.
+    pub output: String,
+    /// Why it is broken; otherwise empty.
+    pub error: String,
+    /// By then the next run has ended, unless something is stuck.
+    pub valid_until_ms: u64,
+}
+
 /// All current observations.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct View {
@@ -139,6 +155,8 @@ pub struct View {
     pub held: BTreeMap<RolloutId, Timestamped<(Token, RolloutState)>>,
     /// Since when time counts for upgrades that may prove something, with what is recorded, and whether it counts.
     pub trials: BTreeMap<RolloutId, Timestamped<(u64, u64, bool)>>,
+    /// The latest result of each rollout's site check.
+    pub site_checks: BTreeMap<RolloutId, CheckResult>,
     /// The progress of package transfers to the hosts.
     pub packages: PackageTransfers,
     /// Fleet-wide observations.
@@ -456,6 +474,11 @@ impl View {
         self.renewals.retain(|id, _| active(id));
         self.staged.retain(|id, _| active(id));
         self.canary_phases.retain(|id, _| active(id));
+        // A resume needs a new result.
+        let is_halted = |id: &RolloutId| {
+            state.rollouts.get(id).is_some_and(|it| it.state == RolloutState::Halted)
+        };
+        self.site_checks.retain(|id, _| active(id) && !is_halted(id));
     }
 
     /// Tracks since when rollouts and canaries have been in their current states.

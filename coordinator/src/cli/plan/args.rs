@@ -225,6 +225,7 @@ pub(super) fn build_request(args: &PlanArgs, cluster: ClusterId) -> PlanRequest 
         by: String::new(),
         turn: None,
         for_fleet: false,
+        site_check: false,
         restart: args.restart.then(|| args.hosts.clone()),
         schedule: Schedule {
             first: args.cluster.first.clone(),

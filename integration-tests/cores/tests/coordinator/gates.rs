@@ -44,6 +44,7 @@ fn gates_that_judge_by_facts_hold_when_these_are_missing_or_stale() {
         Gate::RecoveryWait,
         Gate::ControllersEnd,
         Gate::Window,
+        Gate::SiteCheck,
         Gate::FirstHost,
         Gate::NotBefore,
         Gate::FleetRollout,

@@ -48,6 +48,7 @@ mod rollout;
 mod schedule;
 mod serving;
 mod sessions;
+mod site_check;
 mod staging;
 mod status_views;
 mod stays_up;

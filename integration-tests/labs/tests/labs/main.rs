@@ -112,6 +112,7 @@ mod restarts;
 mod restored;
 mod scale;
 mod services;
+mod site_check;
 mod sites;
 mod starts;
 mod topologies;

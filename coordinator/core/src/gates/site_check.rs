@@ -1,0 +1,62 @@
+//! The check that the site's own command has passed (S7).
+
+use grayfin_types::{Code, reason::Reason, rollout::RolloutState, text::quoted};
+
+use crate::{
+    gates::{Gate, GateInput, GatePhase, GateResult, GateVerdict, serving::override_commands},
+    state::CheckVerdict,
+    view::CheckResult,
+};
+
+/// The latest result, if it is of the rollout's present moment and not outdated.
+pub(crate) fn current_result<'a>(input: &GateInput<'a>) -> Option<&'a CheckResult> {
+    let rollout = input.rollout?;
+    let result = input.view.site_checks.get(&rollout.id)?;
+    let is_current = rollout.check_moment().as_ref() == Some(&result.moment);
+    (is_current && input.now_ms <= result.valid_until_ms).then_some(result)
+}
+
+pub(super) fn site_check(input: &GateInput<'_>) -> GateResult {
+    let mut verdict = GateVerdict::default();
+    let Some(rollout) = input.rollout.filter(|it| it.check_moment().is_some()) else {
+        return Ok(verdict);
+    };
+    if rollout.state == RolloutState::Halted && input.moment != GatePhase::After {
+        // It does not run now, and is asked again after the resume.
+        return Ok(verdict);
+    }
+    let why = |code, evidence: String, remedy: &str| {
+        let remedy = format!(
+            "{remedy}. To continue without it: {}",
+            override_commands(input, Gate::SiteCheck)
+        );
+        Reason::new(code, input.cluster.as_str(), evidence, remedy)
+    };
+    let Some(result) = current_result(input) else {
+        let evidence = "the site check has no result yet";
+        return Err(Reason::new(Code::SiteCheckWaits, input.cluster.as_str(), evidence, AGAIN));
+    };
+    let says = |text: &str| match result.output.as_str() {
+        "" => text.to_owned(),
+        output => format!("{text}; it says {}", quoted(output)),
+    };
+    match result.verdict {
+        CheckVerdict::Pass => verdict.set_note(says("the site check passes")),
+        CheckVerdict::Wait => {
+            verdict.wait(why(Code::SiteCheckWaits, says("the site check asks to wait"), AGAIN));
+        }
+        CheckVerdict::Halt => {
+            let evidence = says("the site check has failed");
+            verdict.block(why(Code::SiteCheckFailed, evidence, "find the cause"));
+        }
+        CheckVerdict::Broken => {
+            let evidence = says(&format!("the site check gives no answer: {}", result.error));
+            let remedy =
+                "repair `[check]` of the leading coordinator, and it continues automatically";
+            verdict.wait(why(Code::SiteCheckBroken, evidence, remedy));
+        }
+    }
+    Ok(verdict)
+}
+
+const AGAIN: &str = "it continues automatically when the check passes";

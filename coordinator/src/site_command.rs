@@ -1,0 +1,152 @@
+//! Runs a command of the site. Its document is its standard input, never an argument that `ps` would show.
+
+use std::{
+    io,
+    path::Path,
+    process::{ExitStatus, Stdio},
+    time::Duration,
+};
+
+use grayfin_types::text::{format_duration, millis};
+use rustix::process::{Pid, Signal, kill_process_group};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::unix::pipe,
+    process::{Child, Command},
+};
+
+/// How many trailing bytes of the output are kept.
+const OUTPUT_MAX: usize = 300;
+
+/// The timeout for draining the output after the exit: a descendant may hold it open.
+const REST_MAX: Duration = Duration::from_millis(200);
+
+/// Checks a configured command, and resolves a relative path of its program against `base`.
+pub(crate) fn resolve(mut words: Vec<String>, base: &Path) -> Result<Vec<String>, String> {
+    let Some(program) = words.first_mut().filter(|program| !program.is_empty()) else {
+        return Err("needs a program, and its arguments apart from it".to_owned());
+    };
+    if program.contains('/') {
+        let path = base.join(&*program);
+        if !path.is_file() {
+            return Err(format!("there is no program `{}`", path.display()));
+        }
+        *program = path.to_string_lossy().into_owned();
+    }
+    Ok(words)
+}
+
+/// Which output is kept.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Capture {
+    Errors,
+    All,
+}
+
+#[derive(Debug)]
+pub(crate) struct SiteCommand<'a> {
+    pub(crate) words: &'a [String],
+    pub(crate) environment: &'a [(&'a str, String)],
+    pub(crate) capture: Capture,
+    pub(crate) limit: Duration,
+}
+
+#[derive(Debug)]
+pub(crate) struct Finished {
+    /// The error says why there is none.
+    pub(crate) status: Result<ExitStatus, String>,
+    /// The end of the output, as one line.
+    pub(crate) output: String,
+}
+
+impl SiteCommand<'_> {
+    /// Runs it to completion or, on timeout or cancellation, kills it with all its descendants.
+    pub(crate) async fn run(&self, document: &str) -> Finished {
+        let mut output = Vec::new();
+        let status = match self.spawn() {
+            Err(error) => Err(format!("it does not start: {error}")),
+            Ok((mut child, pipe)) => {
+                let running = communicate(&mut child.0, pipe, document, &mut output);
+                match tokio::time::timeout(self.limit, running).await {
+                    Ok(ended) => ended.map_err(|error| format!("it was lost: {error}")),
+                    Err(_) => {
+                        let limit = format_duration(millis(self.limit));
+                        Err(format!("it did not end within {limit} and was ended"))
+                    }
+                }
+            }
+        };
+        // The cut may have split a character.
+        let is_split = |byte: &&u8| output.len() == OUTPUT_MAX && **byte & 0xc0 == 0x80;
+        let whole = output.get(output.iter().take(3).take_while(is_split).count()..);
+        let text = grayfin_proto::documents::decode(whole.unwrap_or_default()).text;
+        Finished { status, output: text.trim().lines().collect::<Vec<_>>().join(" | ") }
+    }
+
+    fn spawn(&self) -> io::Result<(ChildGuard, pipe::Receiver)> {
+        let (program, arguments) =
+            self.words.split_first().ok_or_else(|| io::Error::other("no command"))?;
+        let (writer, reader) = pipe::pipe()?;
+        let writer = writer.into_blocking_fd()?;
+        let stdout = match self.capture {
+            Capture::All => writer.try_clone()?.into(),
+            Capture::Errors => Stdio::null(),
+        };
+        let child = Command::new(program)
+            .args(arguments)
+            .envs(self.environment.iter().map(|(name, value)| (name, value)))
+            .stdin(Stdio::piped())
+            .stdout(stdout)
+            .stderr(writer)
+            .process_group(0)
+            .spawn()?;
+        Ok((ChildGuard(child), reader))
+    }
+}
+
+async fn communicate(
+    child: &mut Child,
+    mut pipe: pipe::Receiver,
+    document: &str,
+    output: &mut Vec<u8>,
+) -> io::Result<ExitStatus> {
+    let input = child.stdin.take();
+    let writing = async {
+        if let Some(mut input) = input {
+            // A command that ignores its input may still do its work.
+            drop(input.write_all(format!("{document}\n").as_bytes()).await);
+        }
+    };
+    let reading = async {
+        let mut buffer = [0; 1024];
+        while let Ok(count @ 1..) = pipe.read(&mut buffer).await {
+            output.extend_from_slice(buffer.get(..count).unwrap_or_default());
+            let surplus = output.len().saturating_sub(OUTPUT_MAX);
+            output.drain(..surplus);
+        }
+    };
+    let both = async { tokio::join!(writing, reading) };
+    tokio::pin!(both);
+    tokio::select! {
+        status = child.wait() => {
+            let status = status?;
+            // Its last output explains a failure.
+            tokio::time::timeout(REST_MAX, both).await.ok();
+            Ok(status)
+        }
+        ((), ()) = &mut both => child.wait().await,
+    }
+}
+
+/// Kills a child process and its descendants on drop.
+struct ChildGuard(Child);
+
+impl Drop for ChildGuard {
+    fn drop(&mut self) {
+        // `None` once it has exited: the pid may then be reused.
+        let pid = self.0.id().and_then(|pid| i32::try_from(pid).ok());
+        if let Some(group) = pid.and_then(Pid::from_raw) {
+            kill_process_group(group, Signal::KILL).unwrap_or_default();
+        }
+    }
+}
