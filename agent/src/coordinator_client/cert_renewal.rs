@@ -72,15 +72,43 @@ impl CertExpiryCache {
     }
 }
 
-/// Returns a warning if the certificate expires soon. Blocks.
-pub(super) fn certificate_expiry_warning(
+/// The state of a certificate that needs attention.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Expiry {
+    Soon(Problem),
+    /// The open session lives on, and hides that no new one would be accepted.
+    Past(Problem),
+}
+
+/// Blocks.
+pub(super) fn certificate_expiry(
     tls: &certificate_files::TlsFiles,
     known: &CertExpiryCache,
-) -> Option<Problem> {
-    let (life, now_ms) = (known.lifetime(tls)?, system_ms());
-    life.is_renewal_due(now_ms).then(|| Problem {
-        code: Code::CertificateEnds,
-        subject: tls.cert.display().to_string(),
-        detail: format!("the host agent's certificate expires in {} days", life.days_left(now_ms)),
-    })
+) -> Option<Expiry> {
+    judge_expiry(&tls.cert.display().to_string(), known.lifetime(tls)?, system_ms())
+}
+
+fn judge_expiry(file: &str, life: Validity, now_ms: u64) -> Option<Expiry> {
+    let problem =
+        |detail| Problem { code: Code::CertificateEnds, subject: file.to_owned(), detail };
+    if life.until_ms <= now_ms {
+        let detail = "the host agent's certificate has expired: its next connection is refused";
+        return Some(Expiry::Past(problem(detail.to_owned())));
+    }
+    let detail = format!("the host agent's certificate expires in {} days", life.days_left(now_ms));
+    life.is_renewal_due(now_ms).then(|| Expiry::Soon(problem(detail)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_certificate_is_a_note_near_its_end_and_a_problem_after_it() {
+        let judge = |now_ms| judge_expiry("f", Validity { from_ms: 0, until_ms: 900 }, now_ms);
+        assert!(matches!(
+            [100, 899, 900].map(judge),
+            [None, Some(Expiry::Soon(_)), Some(Expiry::Past(_))]
+        ));
+    }
 }

@@ -52,7 +52,7 @@ use crate::{
     probe::FactSource,
 };
 
-use self::cert_renewal::{CertExpiryCache, certificate_expiry_warning, renewal_loop};
+use self::cert_renewal::{CertExpiryCache, Expiry, certificate_expiry, renewal_loop};
 pub use canary::CanaryLoop;
 
 /// The initial reconnect backoff, doubled up to [`BACKOFF_MAX`]. A restarting coordinator is back in a second or two,

@@ -239,14 +239,15 @@ impl<L: FactSource> ProbeScheduler<L> {
     ) -> HostFacts {
         let looks = Arc::clone(self);
         let note = move || {
-            coordinator_client::certificate_expiry_warning(
-                &looks.link.settings.tls,
-                &looks.certificate,
-            )
+            coordinator_client::certificate_expiry(&looks.link.settings.tls, &looks.certificate)
         };
         let note = tokio::task::spawn_blocking(note);
         let mut facts = look.await;
-        facts.notes.extend(note.await.ok().flatten());
+        match note.await.ok().flatten() {
+            Some(coordinator_client::Expiry::Soon(note)) => facts.notes.push(note),
+            Some(coordinator_client::Expiry::Past(problem)) => facts.problems.push(problem),
+            None => {}
+        }
         facts
     }
 

@@ -73,7 +73,9 @@ impl WaitTracker {
                 Some(told_ms) if told_ms >= first_ms => since_ms,
                 Some(_) | None => first_ms,
             };
-            if now_ms.saturating_sub(counts_from_ms) >= after_ms {
+            if now_ms.saturating_sub(counts_from_ms) >= after_ms
+                || rollout.second_host_down().is_some()
+            {
                 late.push(NoticeAction::Overdue { rollout: rollout.id.clone(), since_ms });
             }
         }
@@ -243,6 +245,9 @@ fn notice_text(rollout: &Rollout, event: NoticeKind, reason: Option<&Reason>) ->
     });
     match event {
         NoticeKind::Halted => format!("{what} has halted and needs you{because}"),
+        NoticeKind::Waiting if rollout.second_host_down().is_some() => {
+            format!("{what} needs you now{because}")
+        }
         NoticeKind::Waiting => format!("{what} does not continue{because}"),
         NoticeKind::Ended | NoticeKind::Test => match rollout.state {
             RolloutState::Succeeded if rollout.plan.turn.is_some() => {

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use grayfin_types::{
     ClusterId, Code, HostId, NodeAlias, RolloutId, Token,
+    host::{NodeFacts, NodeSpec},
     host_sequence::SequenceState,
     ids::NodeRole,
     reason::Reason,
@@ -57,6 +58,29 @@ pub fn next_restart_action(rollout: &RolloutId, sequence: Option<&SequenceState>
         )
         | None => next_action(rollout, sequence),
     }
+}
+
+/// Says how to start a node that nothing may restart.
+pub(crate) fn start_now_remedy(host: &HostId, node: &NodeFacts) -> String {
+    let NodeSpec { role, address, port, .. } = &node.spec;
+    let command = match role {
+        _ if !node.unit.is_empty() => format!("systemctl start {}", node.unit),
+        NodeRole::Controller => "sh startController.sh".to_owned(),
+        NodeRole::DdbAgent => "sh startAgent.sh".to_owned(),
+        NodeRole::DataNode | NodeRole::ComputeNode => {
+            let call = format!("startDataNode([\"{address}:{port}\"])");
+            return format!("start it now: `{call}` on the leading DolphinDB controller");
+        }
+    };
+    format!("start it now: `{command}` on {host}")
+}
+
+/// Says how a host gets a certificate in place of one that has expired. A higher generation would make its host agent
+/// read-only.
+pub fn renew_certificate_remedy(host: &HostId, generation: u64) -> String {
+    format!(
+        "`grayfin pki issue --dir DIR --out {host} agent {host} --generation {generation}` makes a new one, where DIR has the CA's key; put both files where `[tls]` in its agent.toml names them"
+    )
 }
 
 /// Returns the command that declares a host dead. It includes the fencing token, so that nobody types it from memory.

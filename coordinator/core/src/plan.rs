@@ -284,6 +284,7 @@ fn is_done(facts: &HostFacts, target: &DdbVersion) -> bool {
     let answers =
         |probe: &Observed<DdbVersion>| probe.known().is_some_and(|v| is_target(v, target));
     !facts.nodes.is_empty()
+        && !facts.has_replaced_executable()
         && facts.nodes.iter().all(|n| answers(&n.version))
         && facts.installed.known().is_none_or(|v| is_target(v, target))
 }

@@ -185,6 +185,12 @@ pub(crate) fn closed_reason(
             Some(at_ms),
         ));
     }
+    // Only an operator can end these waits.
+    let why = |evidence: String| {
+        let remedy =
+            format!("`grayfin window next {cluster}` shows them: add some, or longer ones");
+        Reason::new(Code::NoWindow, cluster.as_str(), evidence, remedy)
+    };
     if openings.iter().any(|opening| now_ms < opening.span.until_ms) {
         let none = "none of the next two months is long enough";
         return Some((why(format!("{closed}; {none}")), None));
@@ -205,7 +211,7 @@ pub(crate) fn insufficient_reason(state: &State, cluster: &ClusterId) -> Reason 
             format!("`grayfin window next {cluster}` shows them: add some, or longer ones"),
         ),
     };
-    Reason::new(Code::WindowClosed, cluster.as_str(), evidence, remedy)
+    Reason::new(Code::NoWindow, cluster.as_str(), evidence, remedy)
 }
 
 fn active_freeze<'a>(state: &'a State, cluster: &ClusterId, now_ms: u64) -> Option<&'a Freeze> {
@@ -217,6 +223,8 @@ pub(crate) const fn is_postponement(code: Code) -> bool {
     matches!(
         code,
         Code::WindowClosed
+            | Code::NoWindow
+            | Code::BadIdentity
             | Code::ClockSkew
             | Code::FleetRolloutHeld
             | Code::PartnerBusy

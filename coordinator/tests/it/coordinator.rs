@@ -45,6 +45,7 @@ pub fn configuration(pki: &Pki, state_dir: &Path, port: u16) -> Config {
         join: false,
         look_interval: Duration::from_millis(50),
         host_agents_max: 1_000,
+        checks: std::collections::BTreeMap::new(),
         package_dir: None,
         packages: PackageLimits::default(),
         language: grayfin_language::Language::English,

@@ -408,6 +408,12 @@ impl HostFacts {
         self.memory.known().or(partial).map_or(&[], Vec::as_slice)
     }
 
+    /// Whether a node runs an executable that has been replaced or removed since.
+    pub fn has_replaced_executable(&self) -> bool {
+        let is_replaced = |node: &NodeFacts| matches!(&node.process, ProcessState::Running(it) if it.executable_deleted);
+        self.nodes.iter().any(is_replaced)
+    }
+
     /// The processes of the nodes that are seen to run.
     pub fn running_processes(&self) -> Processes {
         let running = self.nodes.iter().filter_map(|node| match &node.process {

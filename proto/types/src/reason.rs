@@ -187,6 +187,9 @@ codes! {
     SiteCheckWaits = "GF0430", Automatic, "the site check has not passed yet";
     SiteCheckFailed = "GF0431", You, "the site check has failed";
     SiteCheckBroken = "GF0432", You, "the site check gives no answer";
+    SecondHostDown = "GF0433", DatabaseAdmin, "a node of another host has exited while one host is down";
+    ExecutableReplaced = "GF0434", HostAdmin, "the executable on disk is not the one that runs";
+    NoWindow = "GF0435", You, "no maintenance window will open";
     StepTimeout = "GF0501", You, "a step took longer than its limit";
     StopFailed = "GF0502", You, "a process did not end";
     ProcessAppeared = "GF0503", You, "a DolphinDB process appeared while none may run";

@@ -34,6 +34,7 @@ impl RolloutDecider<'_> {
             HostPhase::Granting => self.drive_grant(&run.host, token),
             HostPhase::Working { .. } => {
                 self.run_canary(Some(&run.host));
+                self.report_other_hosts(&run.host);
                 self.waiting.extend(self.rollout.exits.values().cloned());
                 if run.is_lent() {
                     self.waiting.extend(turns::taken_reasons(self.view, self.rollout, self.now_ms));
@@ -75,6 +76,26 @@ impl RolloutDecider<'_> {
             | HostPhase::Staged
             | HostPhase::Done
             | HostPhase::Skipped => {}
+        }
+    }
+
+    /// Names the nodes of other hosts that have exited. Only a missing process counts: an election silences nodes too.
+    fn report_other_hosts(&mut self, down: &HostId) {
+        let input = self.gate_input(GatePhase::Permit, None);
+        let accepted = input.accepted_down();
+        let others =
+            self.state.hosts_of(input.cluster).filter(|it| it.host != *down && it.gone.is_none());
+        for host in others.map(|it| &it.host) {
+            let nodes = input.host_facts(host).into_iter().flat_map(|facts| &facts.nodes);
+            for node in nodes.filter(|it| it.process == ProcessState::Absent) {
+                let NodeSpec { alias, role, .. } = &node.spec;
+                if !accepted.contains(alias) {
+                    let evidence =
+                        format!("this {role} of {host} has exited while {down} is being worked on");
+                    let remedy = operator_actions::start_now_remedy(host, node);
+                    self.wait(Reason::new(Code::SecondHostDown, alias.as_str(), evidence, remedy));
+                }
+            }
         }
     }
 

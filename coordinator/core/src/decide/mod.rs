@@ -43,6 +43,7 @@ use grayfin_types::{
     cluster::BaselineRequest,
     plan::ReadProbe,
     reason::{Reason, ReasonKey},
+    rollout::HostPhase,
     rollout::{CanaryStatus, RolloutState},
     rule::mutant_active,
     temporary_settings::TemporarySettings,
@@ -198,7 +199,7 @@ impl<'a> RolloutDecider<'a> {
             self.commands.push(change);
             return;
         }
-        if self.watch_new_version() {
+        if self.wait_for_duplicates() || self.watch_new_version() {
             return;
         }
         let in_turn = self.rollout.current_host();
@@ -232,6 +233,21 @@ impl<'a> RolloutDecider<'a> {
             | RolloutState::Aborted
             | RolloutState::Failed => {}
         }
+    }
+
+    /// While no host is at work, a known duplicate of a host agent is the only reason given.
+    fn wait_for_duplicates(&mut self) -> bool {
+        let goes_on = matches!(
+            self.rollout.state,
+            RolloutState::Staging | RolloutState::Running | RolloutState::Verifying
+        );
+        let is_idle =
+            self.rollout.current_host().is_none_or(|run| run.phase() == HostPhase::Recovering);
+        if goes_on && is_idle {
+            let input = self.gate_input(GatePhase::Grant, None);
+            self.waiting.extend(crate::gates::host_agents::duplicates(&input));
+        }
+        !self.waiting.is_empty()
     }
 
     /// Adds this rollout's commands and wait reasons to the decision.

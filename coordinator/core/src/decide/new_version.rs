@@ -25,7 +25,7 @@ impl RolloutDecider<'_> {
         self.record_site_check();
         if self.commands.is_empty()
             && self.rollout.state != RolloutState::Halted
-            && let Some(why) = self.exit_halt_reason().or_else(|| self.probe_halt_reason())
+            && let Some(why) = self.halt_reason()
         {
             self.halt_when_up(why);
         }
@@ -45,6 +45,13 @@ impl RolloutDecider<'_> {
                 exits: changes.exits,
             }));
         }
+    }
+
+    fn halt_reason(&self) -> Option<Reason> {
+        let input = self.gate_input(GatePhase::Grant, None);
+        self.exit_halt_reason()
+            .or_else(|| gates::replaced_executables(&input).next())
+            .or_else(|| self.probe_halt_reason())
     }
 
     fn exit_halt_reason(&self) -> Option<Reason> {

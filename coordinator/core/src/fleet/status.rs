@@ -6,7 +6,7 @@ use grayfin_types::{
         ClusterLine, ClusterState, ClusterStatus, FleetOverview, FleetRolloutState,
         FleetRolloutStatus, WaveState, WaveStatus, WindowStatus,
     },
-    reason::{Reason, Responsible},
+    reason::Reason,
     rollout::HostPhase,
     text::{format_time_progress, pluralize, with_quoted_reason},
 };
@@ -272,16 +272,7 @@ impl FleetRolloutView<'_> {
         let hindrance = if waiting { self.blocker(cluster, member) } else { None };
         let hindrance = hindrance.and_then(|it| self.describe(cluster, member, it));
         let until_ms = hindrance.as_ref().and_then(|(_, until_ms)| *until_ms);
-        // If no window is in sight, none will open without an operator.
-        let windows_known = self.view.fleet.openings.contains_key(cluster);
-        let never = hindrance.is_some() && until_ms.is_none() && windows_known;
-        let who = |why: &Reason| {
-            if never && why.code == Code::WindowClosed {
-                Responsible::You
-            } else {
-                why.code.responsible()
-            }
-        };
+        let who = |why: &Reason| why.code.responsible();
         let rollout = member.rollout.as_ref().and_then(|id| self.state.rollouts.get(id));
         // An abort leaves no other reason.
         let aborted = || {

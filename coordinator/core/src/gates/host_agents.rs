@@ -84,6 +84,7 @@ pub(super) fn agents_connected(input: &GateInput<'_>) -> GateResult {
             verdict.block_at_start(input, why);
         }
     }
+    duplicates(input).for_each(|why| verdict.block_at_start(input, why));
     if !any {
         verdict.block(Reason::new(
             Code::AgentMissing,
@@ -93,6 +94,16 @@ pub(super) fn agents_connected(input: &GateInput<'_>) -> GateResult {
         ));
     }
     Ok(verdict)
+}
+
+/// Hosts whose agent has a duplicate. Their facts may be those of the copy, so nothing else about them counts.
+pub(crate) fn duplicates(input: &GateInput<'_>) -> impl Iterator<Item = Reason> {
+    input.state.hosts_of(input.cluster).filter_map(|enrolment| {
+        let facts = &input.view.facts(&enrolment.host, input.cluster)?.value;
+        let problem = facts.problems.iter().find(|it| it.code == Code::BadIdentity)?;
+        let remedy = "it continues automatically a minute after the copy is gone";
+        Some(Reason::new(Code::BadIdentity, enrolment.host.as_str(), &problem.detail, remedy))
+    })
 }
 
 pub(super) fn locks_closed(input: &GateInput<'_>) -> GateResult {
@@ -284,7 +295,10 @@ pub(super) fn config_equal(input: &GateInput<'_>) -> GateResult {
 pub(super) fn host_checks(input: &GateInput<'_>) -> GateResult {
     let mut verdict = GateVerdict::default();
     for (host, Problem { code, subject, detail }) in host_findings(input) {
-        let remedy = format!("fix it on {host}; `grayfin help {code}` says how");
+        let remedy = match input.state.hosts.get(&host).filter(|_| code == Code::CertificateEnds) {
+            Some(known) => operator_actions::renew_certificate_remedy(&host, known.generation.0),
+            None => format!("fix it on {host}; `grayfin help {code}` says how"),
+        };
         verdict.block(Reason::new(code, format!("{host}: {subject}"), detail, remedy));
     }
     if is_host_checks_overridden(input) {

@@ -43,7 +43,7 @@ pub(crate) use input::host_version;
 pub use input::{GateInput, GatePhase};
 pub(crate) use plugins::mismatched_plugins;
 pub(crate) use software::{WITHOUT_SHOULD, package_of};
-pub(crate) use stays_up::process_changes;
+pub(crate) use stays_up::{process_changes, replaced_executables};
 
 /// How many reasons one check gives; the rest are counted.
 const REASONS_MAX: usize = 10;
@@ -121,6 +121,10 @@ pub fn evaluate_all(input: &GateInput<'_>) -> Vec<Finding> {
         GateScope::StartTime => input.schedule.not_before.is_some(),
     };
     let mut findings = evaluate_gates(Gate::for_phase(input.moment).filter(counts), input);
+    // That a window is open would not be true: before the start it only matters whether one will be.
+    findings.retain(|it| {
+        input.moment != Start || it.gate != Gate::Window.name() || !it.decision.is_pass()
+    });
     for cluster in input.state.colocated_clusters(input.cluster, input.turn) {
         findings.extend(colocated_cluster_findings(cluster, input));
     }
@@ -528,7 +532,7 @@ gates! {
         => row("not-before", "S9", &[Grant], schedule::not_before).only(GateScope::StartTime),
     /// A maintenance window is open.
     Window: "a maintenance window is open"
-        => row("window", "S9", &[Grant, FirstPermit], start_options::window).overridable(),
+        => row("window", "S9", &[Start, Grant, FirstPermit], start_options::window).overridable().may_wait(),
     /// The fleet rollout that this rollout belongs to may continue.
     FleetRollout: "no paused fleet rollout stops it"
         => row("campaign", "S9", &[Grant, FirstPermit], start_options::fleet_rollout),

@@ -379,7 +379,9 @@ pub(super) fn window(input: &GateInput<'_>) -> GateResult {
         Some(Forecast::new(input.state, &rollout.plan, Some(rollout)).host_ms(host))
     });
     let closed = closed_reason(input.state, input.view, input.cluster, host_ms.unwrap_or_default());
-    pass_unless(closed.map(|(why, _)| why))
+    // A rollout may start long before its window, but should know if none will come.
+    let counts = |why: &Reason| input.moment != GatePhase::Start || why.code == Code::NoWindow;
+    pass_unless(closed.map(|(why, _)| why).filter(counts))
 }
 
 /// No partner of the cluster is being upgraded, or was left with a host that may be down. Partners may have been

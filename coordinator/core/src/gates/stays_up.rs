@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use grayfin_types::{
     Code, HostId, NodeAlias,
     host::{HostFacts, NodeFacts, ProcessState},
+    plan::{start_again, upgrade_command},
     reason::Reason,
 };
 
@@ -36,7 +37,30 @@ pub(super) fn stays_up(input: &GateInput<'_>) -> GateResult {
         changes.exits.into_values().for_each(|why| verdict.block(why));
         changes.unknown.into_iter().for_each(|why| verdict.wait(why));
     }
+    replaced_executables(input).for_each(|why| verdict.block(why));
     Ok(verdict)
+}
+
+/// An upgraded host whose executable was replaced would not come up as it runs now.
+pub(crate) fn replaced_executables(input: &GateInput<'_>) -> impl Iterator<Item = Reason> {
+    let runs = input
+        .rollout
+        .into_iter()
+        .flat_map(|it| it.upgraded_hosts().map(move |run| (it, &run.host)));
+    let is_replaced = |host| input.host_facts(host).is_ok_and(HostFacts::has_replaced_executable);
+    runs.filter(move |(_, host)| is_replaced(host)).map(|(rollout, host)| {
+        let upgrade = upgrade_command(&rollout.cluster, &rollout.plan.target);
+        let again = start_again(&rollout.id, &upgrade);
+        let remedy = format!(
+            "keep whoever replaced it from doing so again; to install it once more: {again}"
+        );
+        Reason::new(
+            Code::ExecutableReplaced,
+            host.as_str(),
+            Code::ExecutableReplaced.title(),
+            remedy,
+        )
+    })
 }
 
 /// Compares the processes of every upgraded host that is not declared dead.

@@ -169,6 +169,11 @@ impl Rollout {
         self.hosts.iter().filter(move |run| run.is_upgraded() && !is_unnamed(run))
     }
 
+    /// The first node of another host that has exited while one host is down.
+    pub fn second_host_down(&self) -> Option<&Reason> {
+        self.waiting.iter().find(|why| why.code == grayfin_types::Code::SecondHostDown)
+    }
+
     /// What a result of the site check must be about to count now; `None` without a check, and while a host is down.
     pub fn check_moment(&self) -> Option<CheckMoment> {
         let finished = self.hosts.iter().filter(|run| run.has_ended()).count();

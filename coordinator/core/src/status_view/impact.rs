@@ -40,6 +40,10 @@ pub fn for_rollout(state: &State, view: &View, rollout: &Rollout, now_ms: u64) -
             format_count(lost)
         ));
     }
+    if let Some(why) = rollout.second_host_down() {
+        let text = format!("The database may not serve: {}: {}.", why.subject, why.evidence);
+        return ImpactSummary::urgent(text);
+    }
     let input = GateInput::for_rollout(state, view, rollout, GatePhase::Permit, None, now_ms);
     // After the rollout has ended, the cluster as a whole is no longer probed.
     let seen = if rollout.state.is_final() {

@@ -218,6 +218,10 @@ pub fn enrolled_hosts(state: &State, view: &View, now_ms: u64) -> Vec<HostLine> 
             let mut notes = facts.iter().flat_map(|f| &f.value.notes);
             problems.extend(notes.find(|it| it.code == Code::CertificateEnds).cloned());
             let own = |code, detail| Problem { code, subject: enrolment.host.to_string(), detail };
+            if facts.iter().any(|it| it.value.has_replaced_executable()) {
+                let code = Code::ExecutableReplaced;
+                problems.push(own(code, code.title().to_owned()));
+            }
             let skew = crate::clocks::host_skew(view, &enrolment.host);
             problems.extend(skew.map(|it| own(Code::ClockSkew, it)));
             if let Some(why) = &enrolment.stale_ledger {

@@ -7,7 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use grayfin_coordinator_core::State;
+use grayfin_coordinator_core::{State, operator_actions::renew_certificate_remedy};
 use grayfin_proto::{
     certificates::Identity,
     server::{self, RejectedClient, RejectionReason},
@@ -219,7 +219,12 @@ fn describe_tls_rejection(
             .or_else(|| HostId::new(address.replace(':', "-")).ok())?,
     };
     // The name is unverified: anybody can create a certificate with it.
-    let (remedy, reason) = (certificate_remedy(&host, config), &turned.reason);
+    let reason = &turned.reason;
+    let remedy =
+        match state.hosts.get(&host).filter(|_| matches!(reason, RejectionReason::Expired(_))) {
+            Some(known) => renew_certificate_remedy(&host, known.generation.0),
+            None => certificate_remedy(&host, config),
+        };
     let somebody = if turned.who.is_some() {
         format!("somebody at {address} calls itself {host}, but {reason}")
     } else {

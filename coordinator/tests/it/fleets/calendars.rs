@@ -126,7 +126,7 @@ fn a_missing_calendar_keeps_hosts_up_and_everybody_is_told_why() {
     let status = world.status();
     let a = &status.waves[0].clusters[0];
     let why = "its DolphinDB does not tell calendar `XSHG`: no permission";
-    assert_eq!((a.code, a.who), (Some(Code::WindowClosed), Some(Responsible::You)));
+    assert_eq!((a.code, a.who), (Some(Code::NoWindow), Some(Responsible::You)));
     assert!(a.text.ends_with(why) && a.remedy.contains("list the trading days"), "{a:?}");
     assert!(world.begun.is_empty());
 

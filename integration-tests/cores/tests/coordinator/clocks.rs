@@ -75,7 +75,7 @@ fn a_skew_of_minutes_is_shown_and_a_small_one_is_not() {
 
 #[test]
 fn a_wait_for_a_clock_is_notified_and_one_for_a_window_is_not() {
-    for (code, notices) in [(Code::ClockSkew, 1), (Code::WindowClosed, 0)] {
+    for (code, notices) in [(Code::ClockSkew, 1), (Code::NoWindow, 1), (Code::WindowClosed, 0)] {
         let mut world = World::started(3, CanarySpec::Off);
         let rollout = world.state.rollouts.get_mut(&world.id).unwrap();
         (rollout.waiting, rollout.waiting_since_ms) =
@@ -98,4 +98,15 @@ fn a_host_that_was_timed_by_two_coordinators_is_left_out_of_the_forecast() {
     };
     assert!(basis(false).contains("1 host of this rollout"));
     assert!(basis(true).contains("size of the backups"));
+}
+
+#[test]
+fn that_no_window_will_open_is_said_before_the_start_and_notified() {
+    let found = |window| {
+        let answer = bench(window, [None; 3]).world.plan(&crate::world::request(CanarySpec::Off));
+        let codes = grayfin_coordinator_core::gates::failures(&answer.findings).into_iter();
+        (answer.ready, codes.map(|why| why.code).collect::<Vec<_>>())
+    };
+    assert_eq!(found([HOUR, 2 * HOUR]), (true, vec![]));
+    assert_eq!(found([-2 * HOUR, -HOUR]), (true, vec![Code::NoWindow]));
 }

@@ -32,6 +32,7 @@ mod mutation_cases;
 mod notifications;
 mod operator_actions;
 mod operator_commands;
+mod other_hosts;
 mod packages;
 mod plans;
 mod powered_off;

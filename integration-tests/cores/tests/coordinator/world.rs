@@ -112,6 +112,8 @@ pub(crate) struct World {
     pub(crate) reads: Option<ReadProber>,
     pub(crate) writes: Option<WriteProber>,
     pub(crate) policy: Policy,
+    /// Changes the facts that a host agent reports.
+    pub(crate) tamper: fn(&mut grayfin_types::host::HostFacts),
     pub(crate) leaders_host_at: Vec<HostId>,
 }
 
@@ -139,6 +141,7 @@ impl World {
             reads: None,
             writes: None,
             policy: policy(),
+            tamper: |_| {},
             leaders_host_at: Vec::new(),
         };
         world.apply(Cmd::Found {
@@ -284,6 +287,7 @@ impl World {
         let standing = standing(&agent.ledger, agent.position, agent.floor, agent.open_token());
         let mut facts = self.model.host_facts(host, standing, number);
         self.model.garble(&mut facts);
+        (self.tamper)(&mut facts);
         facts.temporary = Some(agent.temporary_facts(&mut self.model));
         self.view.ingest_host_facts(&self.state, facts, self.now_ms);
         let observer = self.view.clusters.get(&cluster()).and_then(|c| c.observer.clone());

@@ -178,7 +178,8 @@ impl World {
             let node = &self.cluster.nodes[n];
             node.spec.role == NodeRole::DataNode && !node.up
         };
-        let closed = reasons.iter().any(|why| why.code == Code::WindowClosed);
+        let closed =
+            reasons.iter().any(|why| matches!(why.code, Code::WindowClosed | Code::NoWindow));
         if closed && self.truth.hosts[h].disturbed.is_some() && self.cluster.nodes_of(h).any(data) {
             self.tally.record("host turned back for its window with its data node down");
         }

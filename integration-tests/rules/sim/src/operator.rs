@@ -322,8 +322,9 @@ impl World {
                 // A host agent that will not come back, or is read-only, is a person's affair. A window that
                 // opens, and a partner's end, are waited for.
                 let rollout = self.groups[0].state.rollouts.get(id);
-                let passes =
-                    |why: &Reason| matches!(why.code, Code::WindowClosed | Code::PartnerBusy);
+                let passes = |why: &Reason| {
+                    matches!(why.code, Code::WindowClosed | Code::NoWindow | Code::PartnerBusy)
+                };
                 let passes = rollout.is_some_and(|rollout| rollout.waiting.iter().any(passes));
                 if self.operator.stuck > if passes { 204 } else { 24 } {
                     self.last_resort(id);

@@ -1,0 +1,112 @@
+//! What happens on other hosts than the one at work is seen, and named. The order of hosts is db2, db3, db1.
+
+use grayfin_coordinator_core::{
+    gates::failures,
+    notices::WaitTracker,
+    state::commands::ControlAction,
+    status_view::{impact, lists},
+};
+use grayfin_types::{
+    Code, RolloutId,
+    host::{HostFacts, Problem, ProcessState},
+    plan::{CanarySpec, PauseAfter, PlanRequest},
+    rollout::{HostPhase, RolloutState},
+    step::Step,
+};
+
+use crate::{
+    model::{alias, host},
+    world::{World, request},
+};
+
+fn paused_after_the_first_host() -> World {
+    let mut world = World::new(3);
+    let request = PlanRequest { pause_after: PauseAfter::First, ..request(CanarySpec::Off) };
+    assert!(world.start(&request).ready);
+    world.until_state(RolloutState::Paused);
+    world
+}
+
+fn problem(code: Code) -> Problem {
+    Problem { code, subject: "file".to_owned(), detail: "seen".to_owned() }
+}
+
+#[test]
+fn a_node_that_dies_while_another_host_is_down_is_notified_at_once_with_its_start_command() {
+    let mut world = World::started(3, CanarySpec::Off);
+    world.until_phase(2, HostPhase::Working { step: Step::Backup });
+    let overdue = |world: &World| WaitTracker::default().overdue_waits(&world.state, 0, u64::MAX);
+    assert_eq!(overdue(&world), []);
+    world.model.set_up(&alias("node3"), false, world.now_ms);
+    let why = world.until_waiting(Code::SecondHostDown);
+    assert!(matches!(world.phase(2), HostPhase::Working { .. }) && why.subject == "node3");
+    assert!(why.remedy.contains("`startDataNode([\""), "{}", why.remedy);
+    assert!(world.screen().waits.iter().any(|it| it.code == Code::SecondHostDown));
+    assert_eq!(overdue(&world).len(), 1);
+    let rollout = &world.state.rollouts[&world.id];
+    assert!(impact::for_rollout(&world.state, &world.view, rollout, world.now_ms).urgent);
+
+    world.model.set_up(&alias("node3"), true, world.now_ms);
+    world.finish(RolloutState::Succeeded);
+}
+
+/// Until the host has been restarted twice.
+fn replace_executable<const HOST: usize>(facts: &mut HostFacts) {
+    for node in facts.nodes.iter_mut().filter(|_| facts.host == host(HOST)) {
+        if let ProcessState::Running(process) = &mut node.process {
+            process.executable_deleted = process.start_ticks == 2;
+        }
+    }
+}
+
+#[test]
+fn a_replaced_executable_halts_before_the_next_host_and_the_remedy_installs_it_again() {
+    let mut world = paused_after_the_first_host();
+    world.tamper = replace_executable::<2>;
+    let why = world.until_halted();
+    assert_eq!((why.code, world.granted()), (Code::ExecutableReplaced, vec![host(2)]));
+    let lines = lists::hosts(&world.state, &world.view, world.now_ms);
+    assert_eq!(lines[1].problems[0].code, Code::ExecutableReplaced);
+
+    world.follow_remedy(&why, ControlAction::Abort);
+    world.finish(RolloutState::Aborted);
+    world.id = RolloutId::new("again").unwrap();
+    let plan = world.start(&request(CanarySpec::Off)).plan.unwrap();
+    assert!(!plan.host(&host(2)).unwrap().already_done);
+    world.finish(RolloutState::Succeeded);
+}
+
+#[test]
+fn a_replaced_executable_on_the_last_host_is_no_success() {
+    let mut world = World::started(3, CanarySpec::Off);
+    world.tamper = replace_executable::<1>;
+    assert_eq!((world.until_halted().code, world.granted().len()), (Code::ExecutableReplaced, 3));
+}
+
+#[test]
+fn a_known_duplicate_is_the_only_reason_whatever_the_copy_reports() {
+    let mut world = paused_after_the_first_host();
+    world.tamper = |facts| {
+        if facts.host == host(3) {
+            facts.problems.push(problem(Code::BadIdentity));
+            facts.nodes.iter_mut().for_each(|node| node.process = ProcessState::Absent);
+        }
+    };
+    world.steps(20);
+    world.control(ControlAction::Resume);
+    world.steps(200);
+    let waiting = &world.state.rollouts[&world.id].waiting;
+    assert_eq!(waiting.iter().map(|why| why.code).collect::<Vec<_>>(), [Code::BadIdentity]);
+    assert_eq!(world.granted(), [host(2)]);
+    world.tamper = |_| {};
+    world.finish(RolloutState::Succeeded);
+}
+
+#[test]
+fn an_expired_certificate_blocks_a_start_and_the_remedy_keeps_its_generation() {
+    let mut world = World::new(3);
+    world.tamper = |facts| facts.problems.push(problem(Code::CertificateEnds));
+    let answer = world.start(&request(CanarySpec::Off));
+    let remedy = &failures(&answer.findings)[0].remedy;
+    assert!(!answer.ready && remedy.contains("agent db1 --generation 1`"), "{remedy}");
+}
