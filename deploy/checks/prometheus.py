@@ -1,6 +1,6 @@
 #!/usr/bin/env python3
 # It also runs on Python 3.6, which CentOS 7 has.
-# ruff: noqa: UP, FA
+# ruff: noqa: UP006, UP035
 """A site check: asks Prometheus. Like an alerting rule, an expression is bad if it returns any series.
 
 In an expression, `$NEW` and `$OLD` become regular expressions for the addresses of the new and the old nodes:

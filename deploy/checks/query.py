@@ -1,6 +1,6 @@
 #!/usr/bin/env python3
 # It also runs on Python 3.6, which CentOS 7 has.
-# ruff: noqa: UP, FA
+# ruff: noqa: UP006, UP035, UP045
 """A site check: runs your query through each node. Needs the vendor's client: `pip install dolphindb`.
 
 It halts if the query fails through a new node and works through an old one, or if no old node is left and it works
