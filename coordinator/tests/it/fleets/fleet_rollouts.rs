@@ -353,7 +353,7 @@ trading_days = [2026-12-17, 2026-12-18]
     world.pass(MINUTE);
     let a = &world.status().waves[0].clusters[0];
     let text = "no maintenance window is open; none opens in the next two months, and calendar `sse` ends on 2026-12-18";
-    assert_eq!((a.code, a.text.as_str()), (Some(Code::WindowClosed), text));
+    assert_eq!((a.code, a.text.as_str()), (Some(Code::NoWindow), text));
 }
 
 #[test]

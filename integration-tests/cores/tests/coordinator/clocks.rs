@@ -1,7 +1,11 @@
 //! Hosts' clocks check the coordinator's, and its jumps stretch nothing.
 
 use grayfin_coordinator_core::{
-    Cmd, gates::Gate, notices::WaitTracker, state::fleet::FleetAction, status_view::lists,
+    Cmd,
+    gates::{Gate, GatePhase},
+    notices::WaitTracker,
+    state::fleet::FleetAction,
+    status_view::lists,
     view::OpenWindow,
 };
 use grayfin_types::{
@@ -22,6 +26,7 @@ const NOW_MS: u64 = 1_800_000_000_000;
 /// The only window is open between these times, counted from the coordinator's present. Hosts are ahead by `skews`.
 fn bench(window: [i64; 2], skews: [Option<i64>; 3]) -> Bench {
     let mut bench = Bench::new(3);
+    bench.moment = GatePhase::Grant;
     let select = Selector::default();
     wish(
         &mut bench.world,

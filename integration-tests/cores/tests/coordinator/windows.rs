@@ -124,7 +124,7 @@ fn a_host_that_clients_miss_already_is_not_turned_back_when_its_window_closes() 
     assert!(controller.allowed, "{controller:?}");
     // If they had come back, nobody would miss anything yet.
     let data = ask(&["node2"]);
-    assert!(data.reasons.iter().any(|why| why.code == Code::WindowClosed), "{data:?}");
+    assert!(data.reasons.iter().any(|why| why.code == Code::NoWindow), "{data:?}");
 }
 
 /// Its fleet rollout went on while it still asked.
