@@ -46,3 +46,15 @@ tests:
           - {labels: '{alertname="GrayfinHostAgentAway"}', value: 1}
           - {labels: '{alertname="GrayfinNoticeUnsent"}', value: 1}
           - {labels: '{alertname="GrayfinCertificateEnds"}', value: 1}
+  - name: a host that dies after minute 10 is reported by minute 15, and one that restarts its host agent is not
+    interval: 1m
+    input_series:
+      - {series: 'grayfin_coordinator_leader{instance="a"}', values: 1x30}
+      - {series: 'grayfin_node_up{cluster="c",host="dead",node="n"}', values: 1x10 stale}
+      - {series: 'grayfin_host_connected{cluster="c",host="dead"}', values: 1x10 0x20}
+      - {series: 'grayfin_host_connected{cluster="c",host="h"}', values: 1x12 0 0 1x15}
+    promql_expr_test:
+      - expr: count by (alertname, host) (ALERTS{alertstate="firing"})
+        eval_time: 14m
+        exp_samples:
+          - {labels: '{alertname="GrayfinHostAgentAway",host="dead"}', value: 1}

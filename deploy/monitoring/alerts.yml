@@ -48,13 +48,14 @@ groups:
         annotations:
           summary: "{{ $labels.node }} of {{ $labels.cluster }} is down, and not for an upgrade"
           description: "Type: grayfin hosts"
+      # A dead host has no `grayfin_node_up`. With scrapes and evaluations every minute, this fires within five.
       - alert: GrayfinHostAgentAway
         expr: grayfin_host_connected == 0
-        for: 15m
+        for: 2m30s
         labels: {severity: warning}
         annotations:
-          summary: "The host agent of {{ $labels.host }} is not connected"
-          description: "Its cluster cannot be upgraded. Type there: sudo systemctl status grayfin-agent"
+          summary: "{{ $labels.host }} may be down: its host agent is not connected, and its nodes are unknown"
+          description: "Check the machine. If it runs, type there: sudo systemctl status grayfin-agent"
       - alert: GrayfinNoticeUnsent
         expr: grayfin_rollout_notice_unsent == 1
         for: 10m

@@ -1,6 +1,6 @@
 //! Notification texts, and when a wait warrants a notification.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use grayfin_types::{
     Code, HostId, RolloutId,
@@ -30,6 +30,20 @@ const fn is_self_resolving(code: Code) -> bool {
             | Code::RecoveryRunning
             | Code::StagingWatched
     )
+}
+
+/// Returns whether a notification only says that a rollout has succeeded.
+pub fn is_success(notice: &Notice) -> bool {
+    notice.state == Some(RolloutState::Succeeded) && notice.code.is_none()
+}
+
+/// Returns whether a notification only says that a rollout is paused, as somebody asked.
+pub fn is_pause(notice: &Notice) -> bool {
+    is_paused(notice.state, notice.code)
+}
+
+fn is_paused(state: Option<RolloutState>, code: Option<Code>) -> bool {
+    state == Some(RolloutState::Paused) && code == Some(Code::WrongState)
 }
 
 /// Returns whether the reason persists until an operator acts.
@@ -248,6 +262,10 @@ fn notice_text(rollout: &Rollout, event: NoticeKind, reason: Option<&Reason>) ->
         NoticeKind::Waiting if rollout.second_host_down().is_some() => {
             format!("{what} needs you now{because}")
         }
+        NoticeKind::Waiting if is_paused(Some(rollout.state), reason.map(|it| it.code)) => {
+            let done = rollout.hosts.iter().filter(|run| run.has_ended()).count();
+            format!("{what} is paused as requested, after {done} of {} hosts", rollout.hosts.len())
+        }
         NoticeKind::Waiting => format!("{what} does not continue{because}"),
         NoticeKind::Ended | NoticeKind::Test => match rollout.state {
             RolloutState::Succeeded if rollout.plan.turn.is_some() => {
@@ -313,10 +331,14 @@ impl Applier<'_> {
     fn queue_notice(&mut self, id: &RolloutId, event: NoticeKind) {
         let Some(rollout) = self.state.rollouts.get(id) else { return };
         let notice: Notice = rollout_notice(rollout, event, self.at_ms);
-        let pending = &mut self.state.notices.pending;
-        pending.push_back(notice);
-        while pending.len() > WAITING_MAX {
-            pending.pop_front();
-        }
+        enqueue(&mut self.state.notices.pending, notice);
     }
+}
+
+/// A full queue drops its oldest success, or else its oldest notification.
+fn enqueue(pending: &mut VecDeque<Notice>, notice: Notice) {
+    if pending.len() >= WAITING_MAX {
+        pending.remove(pending.iter().position(is_success).unwrap_or(0));
+    }
+    pending.push_back(notice);
 }

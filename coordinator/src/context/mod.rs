@@ -217,7 +217,8 @@ mod tests {
     fn a_way_that_works_again_is_not_complained_about() {
         let unsent = DeliveryFailures::default();
         let mut notice = Notice::for_test("a".to_owned(), String::new(), 0);
-        let failed = DeliveryError { why: "it ended with 1".to_owned(), said: "s3cret".to_owned() };
+        let failed =
+            DeliveryError { said: "s3cret".to_owned(), .."it ended with 1".to_owned().into() };
         unsent.record(&notice, "command x", &Err(failed.clone()));
         let rollout: RolloutId = "933f2e6c".parse().unwrap();
         assert!(unsent.describe(&rollout, true).is_empty(), "it is about no rollout");

@@ -1,18 +1,32 @@
 //! Group chat bots: each service's request format, and how it reports errors. Most report them in a 200 response.
 
-use std::path::PathBuf;
+use std::{path::PathBuf, time::Duration};
 
 use data_encoding::BASE64;
+use grayfin_types::text::{format_duration, millis};
+use hyper::StatusCode;
 use ring::hmac;
 use serde_json::{Value, json};
 
 use crate::notifiers::{
-    DeliveryError, Message, read_secret,
+    DeliveryError, Message, RATE_LIMIT_DELAY, Retry, read_secret,
     webhook::{Webhook, WebhookResponse, status_hint},
 };
 
 /// WeCom's limit for a text, in bytes. It is enough for a phone.
 const TEXT_MAX: usize = 2_048;
+
+/// The limits of `mention`.
+const MENTIONS_MAX: usize = 10;
+const MENTION_BYTES_MAX: usize = 64;
+
+/// In `mention`: everybody in the group.
+const EVERYBODY: &str = "all";
+
+fn is_phone_number(who: &str) -> bool {
+    who.len() == 11 && who.starts_with('1') && who.bytes().all(|it| it.is_ascii_digit())
+        || who.starts_with('+')
+}
 
 /// A chat service that gets notifications by webhook.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,6 +50,64 @@ impl ChatService {
 
     pub(super) const fn supports_signing(self) -> bool {
         matches!(self, Self::DingTalk | Self::Feishu)
+    }
+
+    /// The least time between two messages. It leaves room for `notify test`.
+    pub(super) const fn interval(self) -> Duration {
+        Duration::from_secs(match self {
+            // 20 a minute.
+            Self::DingTalk | Self::WeCom => 4,
+            // 100 a minute.
+            Self::Feishu => 1,
+            // One a second.
+            Self::Slack => 2,
+        })
+    }
+
+    pub(super) fn check_mentions(self, all: &[String]) -> Result<(), String> {
+        if all.len() > MENTIONS_MAX {
+            return Err(format!("has more than {MENTIONS_MAX} entries: use `all`"));
+        }
+        for who in all {
+            let is_plain =
+                who.bytes().all(|it| it.is_ascii_alphanumeric() || b"+-_.@".contains(&it));
+            if !is_plain || who.starts_with('@') || !(1..=MENTION_BYTES_MAX).contains(&who.len()) {
+                return Err(format!("`{who}` is no user ID and no mobile number, and not `all`"));
+            }
+            if is_phone_number(who) && matches!(self, Self::Feishu | Self::Slack) {
+                return Err(format!(
+                    "has `{who}`, but this service knows people only by their user ID"
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds mentions to a request's body.
+    fn mention(self, document: &mut Value, all: &[String]) {
+        let (phones, users): (Vec<&str>, Vec<&str>) =
+            all.iter().map(String::as_str).partition(|who| is_phone_number(who));
+        let append = |text: &mut Value, tag: fn(&str) -> String| {
+            let tags: Vec<String> = users.iter().map(|who| tag(who)).collect();
+            *text = format!("{}\n{}", text.as_str().unwrap_or_default(), tags.join(" ")).into();
+        };
+        match self {
+            Self::DingTalk => {
+                let named: Vec<&&str> = users.iter().filter(|who| **who != EVERYBODY).collect();
+                document["at"] = json!({ "atMobiles": phones, "atUserIds": named, "isAtAll": users.contains(&EVERYBODY) });
+            }
+            Self::WeCom => {
+                let users = users.iter().map(|who| if *who == EVERYBODY { "@all" } else { who });
+                document["text"]["mentioned_list"] = users.collect();
+                document["text"]["mentioned_mobile_list"] = phones.into();
+            }
+            Self::Feishu => append(&mut document["content"]["text"], |who| {
+                format!("<at user_id=\"{who}\"></at>")
+            }),
+            Self::Slack => append(&mut document["text"], |who| {
+                if who == EVERYBODY { "<!channel>".to_owned() } else { format!("<@{who}>") }
+            }),
+        }
     }
 
     /// Escapes untrusted text, so that it is not parsed as a mention or a link. Feishu has no escape syntax.
@@ -104,6 +176,8 @@ pub(crate) struct Chat {
     pub(super) secret: Option<PathBuf>,
     /// The keyword that the bot requires in each message.
     pub(super) keyword: Option<String>,
+    /// Who is mentioned in all but routine messages.
+    pub(super) mention: Vec<String>,
 }
 
 impl Chat {
@@ -112,9 +186,22 @@ impl Chat {
             Some(file) => Some(read_secret("secret_file", file).await?),
             None => None,
         };
-        let (query, document) =
-            self.service.build_request(&self.render_text(message), secret.as_deref(), now_ms);
+        let (query, document) = self.build_request(message, secret.as_deref(), now_ms);
         self.service.check_response(&self.webhook.post(&query, document.to_string()).await?)
+    }
+
+    fn build_request(
+        &self,
+        message: &Message,
+        secret: Option<&str>,
+        now_ms: u64,
+    ) -> (String, Value) {
+        let (query, mut document) =
+            self.service.build_request(&self.render_text(message), secret, now_ms);
+        if !self.mention.is_empty() && !message.is_routine() {
+            self.service.mention(&mut document, &self.mention);
+        }
+        (query, document)
     }
 
     /// Truncates the longest lines until the text fits: the command to type comes last, and must stay.
@@ -134,9 +221,13 @@ impl Chat {
 
 /// Checks any webhook's response for a refusal: a status other than 2xx, or one of the chat services' error formats.
 pub(super) fn ensure_accepted(answer: &WebhookResponse) -> Result<(), DeliveryError> {
+    if answer.status == StatusCode::TOO_MANY_REQUESTS {
+        return Err(rate_limit_error(RATE_LIMIT_DELAY, answer));
+    }
     if !answer.status.is_success() {
         let why = format!("it answered {}{}", answer.status.as_u16(), status_hint(answer.status));
-        return Err(response_error(why, answer));
+        let retry = answer.retry_after.map_or(Retry::Backoff, Retry::After);
+        return Err(DeliveryError { retry, ..response_error(why, answer) });
     }
     let document: Value = serde_json::from_slice(&answer.body).unwrap_or_default();
     // Other services send `"code": 200` for success, so only Feishu's own codes count here.
@@ -158,6 +249,10 @@ fn integer_field(document: &Value, name: &str) -> Option<i64> {
 
 fn refusal_error(code: i64, answer: &WebhookResponse) -> DeliveryError {
     let remedy = match code {
+        // DingTalk bans for ten minutes.
+        130_101 | 410_100 => return rate_limit_error(Duration::from_mins(10), answer),
+        // WeCom and Feishu count by the minute.
+        45_009 | 11_232 => return rate_limit_error(RATE_LIMIT_DELAY, answer),
         310_000 => ": compare `keyword`, `secret_file` and the allowed addresses with the robot's",
         19_021 => ": compare `secret_file` with the robot's, and look at this machine's clock",
         19_022 => ": the robot does not allow this machine's address",
@@ -167,16 +262,27 @@ fn refusal_error(code: i64, answer: &WebhookResponse) -> DeliveryError {
     response_error(format!("it refused with code {code}{remedy}"), answer)
 }
 
+fn rate_limit_error(usual: Duration, answer: &WebhookResponse) -> DeliveryError {
+    let delay = answer.retry_after.unwrap_or(usual);
+    let why = format!(
+        "its rate limit was exceeded, so it takes nothing for {}: give Grayfin a robot or webhook of its own",
+        format_duration(millis(delay))
+    );
+    DeliveryError { retry: Retry::After(delay), ..response_error(why, answer) }
+}
+
 /// Keeps the response body apart from the reason: it may echo a secret from the URL.
 fn response_error(why: String, answer: &WebhookResponse) -> DeliveryError {
     let said = String::from_utf8_lossy(&answer.body).replace(char::is_control, " ");
-    DeliveryError { why, said: grayfin_types::text::truncate_foreign(said.trim()).into_owned() }
+    DeliveryError {
+        said: grayfin_types::text::truncate_foreign(said.trim()).into_owned(),
+        ..why.into()
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use grayfin_types::notices::Notice;
-    use hyper::StatusCode;
 
     use super::*;
     use crate::notifiers::webhook::WebhookUrl;
@@ -197,7 +303,11 @@ mod tests {
 
     #[test]
     fn only_the_word_for_success_counts_as_told() {
-        let answer = |body: &str| WebhookResponse { status: StatusCode::OK, body: body.into() };
+        let answer = |body: &str| WebhookResponse {
+            status: StatusCode::OK,
+            body: body.into(),
+            retry_after: None,
+        };
         for (service, yes, no) in [
             (ChatService::DingTalk, r#"{"errcode":0}"#, r#"{"errcode":310000,"errmsg":"sign"}"#),
             (ChatService::WeCom, r#"{"errcode":0,"errmsg":"ok"}"#, r#"{"errcode":"93000"}"#),
@@ -218,6 +328,48 @@ mod tests {
     }
 
     #[test]
+    fn people_are_mentioned_in_each_services_way_but_not_for_good_news() {
+        let address = WebhookUrl::new("https://chat.example/", "").unwrap();
+        let webhook = Webhook { address, token: None, ca: None, proxy: None, proxy_login: None };
+        let test = Notice::for_test("a".into(), "x".into(), 0);
+        let success =
+            Notice { state: Some(grayfin_types::rollout::RolloutState::Succeeded), ..test.clone() };
+        let with_phone = ["ann", "all", "13800000000"].map(str::to_owned);
+        for (service, mention, expected) in [
+            (
+                ChatService::DingTalk,
+                &with_phone[..],
+                r#""at":{"atMobiles":["13800000000"],"atUserIds":["ann"],"isAtAll":true}"#,
+            ),
+            (
+                ChatService::WeCom,
+                &with_phone[..],
+                r#""mentioned_list":["ann","@all"],"mentioned_mobile_list":["13800000000"]"#,
+            ),
+            (
+                ChatService::Feishu,
+                &with_phone[..2],
+                r#"x\n<at user_id=\"ann\"></at> <at user_id=\"all\"></at>"#,
+            ),
+            (ChatService::Slack, &with_phone[..2], r"x\n<@ann> <!channel>"),
+        ] {
+            assert_eq!(service.check_mentions(mention), Ok(()));
+            let chat = Chat {
+                service,
+                webhook: webhook.clone(),
+                secret: None,
+                keyword: None,
+                mention: mention.to_vec(),
+            };
+            let body = |notice: &Notice| {
+                chat.build_request(&Message::for_test(notice.clone()), None, 0).1.to_string()
+            };
+            assert!(body(&test).contains(expected), "{}", body(&test));
+            assert!(!body(&success).contains("ann"), "{}", body(&success));
+        }
+    }
+
+    #[test]
     fn a_long_text_keeps_keyword_and_command_and_mentions_nobody() {
         let text = format!("<!channel> <at user_id=\"all\"> {}", "节点".repeat(3_000));
         let notice =
@@ -226,7 +378,13 @@ mod tests {
         let webhook = Webhook { address, token: None, ca: None, proxy: None, proxy_login: None };
         for service in [ChatService::WeCom, ChatService::Feishu, ChatService::Slack] {
             let keyword = Some("告警".to_owned());
-            let chat = Chat { service, webhook: webhook.clone(), secret: None, keyword };
+            let chat = Chat {
+                service,
+                webhook: webhook.clone(),
+                secret: None,
+                keyword,
+                mention: Vec::new(),
+            };
             let text = chat.render_text(&Message::for_test(notice.clone()));
             assert!(text.len() <= TEXT_MAX && !text.contains('<'), "{text}");
             assert!(text.starts_with("告警\n") && text.contains("`grayfin x`"), "{text}");

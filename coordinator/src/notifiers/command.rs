@@ -16,8 +16,8 @@ pub(super) async fn run_command(
     let Finished { status, output: said } = command.run(document).await;
     match status {
         Ok(status) if status.success() => Ok(()),
-        Ok(status) => Err(DeliveryError { why: format!("it ended with {status}"), said }),
-        Err(why) => Err(DeliveryError { why, said }),
+        Ok(status) => Err(DeliveryError { said, ..format!("it ended with {status}").into() }),
+        Err(why) => Err(DeliveryError { said, ..why.into() }),
     }
 }
 

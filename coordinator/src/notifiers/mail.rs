@@ -1,25 +1,40 @@
 //! Mail, by SMTP: the coordinator's service may not run `sendmail`.
 
-use std::path::{Path, PathBuf};
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use lettre::{
-    AsyncSmtpTransport, AsyncTransport, Tokio1Executor,
-    message::{Mailbox, header::ContentType},
+    Address,
+    message::{
+        Mailbox,
+        header::{ContentType, MIME_VERSION_1_0},
+    },
     transport::smtp::{
         self,
-        authentication::Credentials,
-        client::{Certificate, CertificateStore, Tls, TlsParameters},
+        authentication::{Credentials, DEFAULT_MECHANISMS},
+        client::{AsyncSmtpConnection, Certificate, CertificateStore, TlsParameters},
+        commands,
+        extension::{ClientId, MailParameter},
     },
 };
 use serde::Deserialize;
 
-use crate::notifiers::{DeliveryError, FieldError, Message, load_root_certificates, read_secret};
+use crate::notifiers::{
+    DeliveryError, FieldError, Message, RATE_LIMIT_DELAY, Retry, load_root_certificates,
+    read_secret, tls_hint,
+};
+
+/// On this port, servers expect TLS from the first byte.
+const IMPLICIT_TLS_PORT: u16 = 465;
+
+const QUIT_MAX: Duration = Duration::from_secs(1);
 
 /// How the connection to the mail server is encrypted.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 enum SmtpSecurity {
-    #[default]
     StartTls,
     Tls,
     None,
@@ -32,8 +47,7 @@ pub(super) struct RawMailConfig {
     server: String,
     from: String,
     to: Vec<String>,
-    #[serde(default)]
-    security: SmtpSecurity,
+    security: Option<SmtpSecurity>,
     user: Option<String>,
     password_file: Option<PathBuf>,
     ca: Option<PathBuf>,
@@ -51,12 +65,15 @@ impl RawMailConfig {
         if self.to.is_empty() {
             return Err(wrong("to", "names nobody"));
         }
+        let usual =
+            if port == IMPLICIT_TLS_PORT { SmtpSecurity::Tls } else { SmtpSecurity::StartTls };
+        let security = self.security.unwrap_or(usual);
         let login = match (self.user, self.password_file) {
             (None, None) => None,
             (Some(_), None) | (None, Some(_)) => {
                 return Err(wrong("user", "and `password_file` go together"));
             }
-            (Some(_), Some(_)) if self.security == SmtpSecurity::None => {
+            (Some(_), Some(_)) if security == SmtpSecurity::None => {
                 return Err(wrong("security", "is `none`: no password is sent without TLS"));
             }
             (Some(user), Some(file)) => Some((user, base.join(file))),
@@ -64,7 +81,7 @@ impl RawMailConfig {
         Ok(Mail {
             host: host.trim_matches(['[', ']']).to_owned(),
             port,
-            security: self.security,
+            security,
             from: mailbox("from", &self.from)?,
             to: self.to.iter().map(|to| mailbox("to", to)).collect::<Result<_, _>>()?,
             login,
@@ -91,25 +108,77 @@ impl Mail {
         format!("{}:{}", self.host, self.port)
     }
 
-    pub(super) async fn send(&self, message: &Message) -> Result<(), DeliveryError> {
-        let letter = lettre::Message::builder().from(self.from.clone()).subject(message.subject());
-        let letter = self.to.iter().cloned().fold(letter, |letter, to| letter.to(to));
-        let letter = letter.header(ContentType::TEXT_PLAIN).body(message.lines().join("\n\n"));
-        let letter = letter.map_err(|e| e.to_string())?;
-        // The timeout of the whole attempt applies instead.
-        let mut server = AsyncSmtpTransport::<Tokio1Executor>::builder_dangerous(&self.host)
-            .port(self.port)
-            .timeout(None)
-            .tls(match self.security {
-                SmtpSecurity::StartTls => Tls::Required(self.tls_parameters().await?),
-                SmtpSecurity::Tls => Tls::Wrapper(self.tls_parameters().await?),
-                SmtpSecurity::None => Tls::None,
-            });
-        if let Some((user, file)) = &self.login {
-            let password = read_secret("password_file", file).await?;
-            server = server.credentials(Credentials::new(user.clone(), password));
+    /// Sends one mail to all recipients but those `reached` before. One that is refused does not stop the others.
+    pub(super) async fn send(
+        &self,
+        message: &Message,
+        reached: &[String],
+    ) -> Result<(), DeliveryError> {
+        let letter = self.compose(message)?;
+        let mut server = self.connect().await?;
+        let is_ascii = self.to.iter().chain([&self.from]).all(|it| it.email.to_string().is_ascii());
+        let options = if is_ascii { Vec::new() } else { vec![MailParameter::SmtpUtfEight] };
+        server
+            .command(commands::Mail::new(Some(self.from.email.clone()), options))
+            .await
+            .map_err(smtp_error)?;
+        let (mut accepted, mut refused) = (Vec::new(), Vec::new());
+        for to in self.to.iter().map(|it| &it.email).filter(|it| !reached.contains(&it.to_string()))
+        {
+            match server.command(commands::Rcpt::new(to.clone(), Vec::new())).await {
+                Ok(_) => accepted.push(to.to_string()),
+                Err(error) if error.status().is_some() => refused.push((to, error)),
+                Err(error) => return Err(smtp_error(error)),
+            }
         }
-        server.build().send(letter).await.map(drop).map_err(|error| smtp_error(&error))
+        if !accepted.is_empty() {
+            server.command(commands::Data).await.map_err(smtp_error)?;
+            server.message(&letter.formatted()).await.map_err(smtp_error)?;
+        }
+        // The mail is sent, so a server that hangs now must not fail the attempt.
+        drop(tokio::time::timeout(QUIT_MAX, server.quit()).await);
+        if refused.is_empty() {
+            return Ok(());
+        }
+        let others_have_it = !accepted.is_empty() || !reached.is_empty();
+        Err(DeliveryError { reached: accepted, ..recipients_error(&refused, others_have_it) })
+    }
+
+    fn compose(&self, message: &Message) -> Result<lettre::Message, String> {
+        // A repeated mail has the same id, so that it is shown once. A merged one is another mail.
+        let id = match message.merged.last() {
+            Some(last) => format!("{}.{}", message.notice.id, last.id),
+            None => message.notice.id.clone(),
+        };
+        let letter = lettre::Message::builder()
+            .from(self.from.clone())
+            .subject(message.subject())
+            .message_id(Some(format!("<{id}.grayfin@{}>", self.from.email.domain())))
+            .header(MIME_VERSION_1_0)
+            .header(ContentType::TEXT_PLAIN);
+        let letter = self.to.iter().cloned().fold(letter, |letter, to| letter.to(to));
+        letter.body(message.lines().join("\n\n")).map_err(|e| e.to_string())
+    }
+
+    /// Connects and logs in. The caller must set a timeout.
+    async fn connect(&self) -> Result<AsyncSmtpConnection, DeliveryError> {
+        let (address, name) = ((self.host.as_str(), self.port), ClientId::default());
+        let implicit = match self.security {
+            SmtpSecurity::Tls => Some(self.tls_parameters().await?),
+            SmtpSecurity::StartTls | SmtpSecurity::None => None,
+        };
+        let server = AsyncSmtpConnection::connect_tokio1(address, None, &name, implicit, None);
+        let mut server = Box::pin(server).await.map_err(smtp_error)?;
+        if self.security == SmtpSecurity::StartTls {
+            // It fails if the server does not offer it.
+            server.starttls(self.tls_parameters().await?, &name).await.map_err(smtp_error)?;
+        }
+        if let Some((user, file)) = &self.login {
+            let credentials =
+                Credentials::new(user.clone(), read_secret("password_file", file).await?);
+            server.auth(DEFAULT_MECHANISMS, &credentials).await.map_err(smtp_error)?;
+        }
+        Ok(server)
     }
 
     async fn tls_parameters(&self) -> Result<TlsParameters, String> {
@@ -124,19 +193,50 @@ impl Mail {
 }
 
 /// Keeps the server's reply apart from the reason: it may echo what it was sent.
-fn smtp_error(error: &smtp::Error) -> DeliveryError {
-    match error.status() {
-        Some(code) => {
-            DeliveryError { why: format!("it refused with {code}"), said: error.to_string() }
+fn smtp_error(error: smtp::Error) -> DeliveryError {
+    let said = error.to_string();
+    let why = match error.status().map(u16::from) {
+        Some(421) => {
+            let why = "it is busy, or its rate limit was exceeded (421)".to_owned();
+            return DeliveryError { said, retry: Retry::After(RATE_LIMIT_DELAY), ..why.into() };
         }
-        None => error.to_string().into(),
+        Some(535) => format!("it refused the login (535): {LOGIN_HINT}"),
+        Some(code) => format!("it refused with {code}"),
+        // Its text is lost, and with it the code.
+        None if said.contains("valid UTF-8") => {
+            format!("its answer is not in UTF-8, which is mostly a refused login: {LOGIN_HINT}")
+        }
+        None => match tls_hint(&said) {
+            Some(hint) => hint.to_owned(),
+            None => return said.into(),
+        },
+    };
+    DeliveryError { said, ..why.into() }
+}
+
+const LOGIN_HINT: &str = "check `user` and `password_file`; QQ Mail and 163 Mail want the authorisation code (授权码), not the password";
+
+/// If the server took the mail for others, a permanent refusal is about the address, and a retry would not help.
+fn recipients_error(refused: &[(&Address, smtp::Error)], others_have_it: bool) -> DeliveryError {
+    let name = |(to, error): &(&Address, smtp::Error)| {
+        format!("{to} ({})", error.status().map_or(0, u16::from))
+    };
+    let recipients = refused.iter().map(name).collect::<Vec<_>>().join(", ");
+    let why = if others_have_it {
+        format!("it refused {recipients}; the other recipients have it")
+    } else {
+        format!("it refused every recipient: {recipients}")
+    };
+    let is_final = others_have_it && refused.iter().all(|(_, error)| error.is_permanent());
+    DeliveryError {
+        said: refused.first().map(|(_, error)| error.to_string()).unwrap_or_default(),
+        retry: if is_final { Retry::Never } else { Retry::Backoff },
+        ..why.into()
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use data_encoding::BASE64;
     use grayfin_types::notices::Notice;
     use rustls::{ServerConfig, pki_types::PrivateKeyDer};
@@ -168,6 +268,58 @@ mod tests {
             };
         }
         heard
+    }
+
+    fn mail(server: &str, more: &str, base: &Path) -> Mail {
+        let text =
+            format!("server = '{server}'\nfrom = 'g@a.example'\nto = ['dba@a.example']\n{more}");
+        toml::from_str::<RawMailConfig>(&text).unwrap().validate(base).unwrap()
+    }
+
+    #[test]
+    fn port_465_has_tls_from_the_first_byte() {
+        let security = |server, more| mail(server, more, Path::new("/")).security;
+        assert_eq!(security("h:465", ""), SmtpSecurity::Tls);
+        assert_eq!(security("h:587", ""), SmtpSecurity::StartTls);
+        assert_eq!(security("h:465", "security = 'starttls'"), SmtpSecurity::StartTls);
+    }
+
+    #[tokio::test]
+    async fn obscure_failures_name_their_cause() {
+        let dir = tempfile::tempdir().unwrap();
+        grayfin_proto::certificate_files::install_provider();
+        // As `openssl req -x509` makes it.
+        let mut params = rcgen::CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
+        params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+        let key = rcgen::KeyPair::generate().unwrap();
+        let certificate = params.self_signed(&key).unwrap();
+        std::fs::write(dir.path().join("ca"), certificate.pem()).unwrap();
+        let key = PrivateKeyDer::try_from(key.serialize_der()).unwrap();
+        let config = ServerConfig::builder().with_no_client_auth();
+        let config = config.with_single_cert(vec![certificate.der().clone()], key).unwrap();
+        let acceptor = TlsAcceptor::from(std::sync::Arc::new(config));
+        let in_gbk = &b"535 \xc7\xeb\xca\xb9\xd3\xc3\r\n"[..];
+        let handshake_failure = &[0x15, 3, 3, 0, 2, 2, 40][..];
+        for (security, answer, expected) in [
+            ("none", Some(in_gbk), "授权码"),
+            ("tls", Some(handshake_failure), "send through a relay"),
+            ("tls", None, "CA:FALSE"),
+        ] {
+            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let more = format!("security = '{security}'\nca = 'ca'");
+            let mail = mail(&listener.local_addr().unwrap().to_string(), &more, dir.path());
+            let server = async {
+                let (mut stream, _) = listener.accept().await.unwrap();
+                match answer {
+                    Some(bytes) => stream.write_all(bytes).await.unwrap(),
+                    None => drop(acceptor.accept(&mut stream).await),
+                }
+                stream
+            };
+            let message = Message::for_test(Notice::for_test("a".to_owned(), String::new(), 0));
+            let (sent, _stream) = tokio::join!(Box::pin(mail.send(&message, &[])), server);
+            assert!(sent.as_ref().is_err_and(|it| it.why.contains(expected)), "{sent:?}");
+        }
     }
 
     #[tokio::test]
@@ -205,7 +357,7 @@ mod tests {
             };
             let message =
                 Message::for_test(Notice::for_test("a".to_owned(), "Hello".to_owned(), 0));
-            let both = async { tokio::join!(Box::pin(mail.send(&message)), server) };
+            let both = async { tokio::join!(Box::pin(mail.send(&message, &[])), server) };
             let (told, heard) = tokio::time::timeout(Duration::from_secs(60), both).await.unwrap();
             assert_eq!((told.is_ok(), heard.is_some()), (ca == "ours", ca == "ours"), "{told:?}");
             let login = BASE64.encode(b"\0ann\0s3cret");

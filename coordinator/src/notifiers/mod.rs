@@ -10,7 +10,10 @@ use std::{
     time::Duration,
 };
 
-use grayfin_coordinator_core::status_view::impact::ImpactSummary;
+use grayfin_coordinator_core::{
+    notices::{is_pause, is_success},
+    status_view::impact::ImpactSummary,
+};
 use grayfin_language::Language;
 use grayfin_proto::{clock::wall_ms, documents};
 use grayfin_types::{
@@ -47,11 +50,29 @@ pub(crate) struct DeliveryError {
     pub(crate) why: String,
     /// The other side's own output. It may hold secrets, so it is only for operators.
     pub(crate) said: String,
+    pub(crate) retry: Retry,
+    /// The recipients of a mail who got it all the same.
+    pub(crate) reached: Vec<String>,
 }
+
+/// When a failed delivery is repeated.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Retry {
+    Backoff,
+    /// The service's rate limit was hit: it takes nothing for this long.
+    After(Duration),
+    Never,
+}
+
+/// The wait after a refusal for rate that names no time.
+const RATE_LIMIT_DELAY: Duration = Duration::from_secs(60);
+
+/// Exchange Online takes 30 mails a minute.
+const MAIL_INTERVAL: Duration = Duration::from_secs(4);
 
 impl From<String> for DeliveryError {
     fn from(why: String) -> Self {
-        Self { why, said: String::new() }
+        Self { why, said: String::new(), retry: Retry::Backoff, reached: Vec::new() }
     }
 }
 
@@ -78,10 +99,20 @@ impl Notifier {
         }
     }
 
-    /// Sends a message, with `limit` as the timeout.
+    /// The least time between two messages; `None` without a rate limit.
+    pub(crate) const fn interval(&self) -> Option<Duration> {
+        match self {
+            Self::Command(_) | Self::Webhook(_) => None,
+            Self::Chat(chat) => Some(chat.service.interval()),
+            Self::Mail(_) => Some(MAIL_INTERVAL),
+        }
+    }
+
+    /// Sends a message to all recipients but those `reached` before, with `limit` as the timeout.
     pub(crate) async fn send(
         &self,
         message: &Message,
+        reached: &[String],
         limit: Duration,
     ) -> Result<(), DeliveryError> {
         let document = serde_json::to_string(message).map_err(|e| e.to_string())?;
@@ -94,7 +125,7 @@ impl Notifier {
                 .await
             }
             Self::Chat(chat) => with_timeout(limit, Box::pin(chat.send(message, wall_ms()))).await,
-            Self::Mail(mail) => with_timeout(limit, Box::pin(mail.send(message))).await,
+            Self::Mail(mail) => with_timeout(limit, Box::pin(mail.send(message, reached))).await,
         }
     }
 }
@@ -105,6 +136,24 @@ async fn with_timeout(
 ) -> Result<(), DeliveryError> {
     let late = |_| format!("no answer within {}", format_duration(millis(limit)));
     tokio::time::timeout(limit, telling).await.map_err(late)?
+}
+
+/// Explains the TLS errors whose own words name no cause.
+fn tls_hint(error: &str) -> Option<&'static str> {
+    if error.contains("CaUsedAsEndEntity") {
+        Some(
+            "the server presents a CA certificate as its own, as `openssl req -x509` makes them: give it one with `basicConstraints=CA:FALSE`",
+        )
+    } else if ["HandshakeFailure", "ProtocolVersion", "peer is incompatible"]
+        .iter()
+        .any(|it| error.contains(it))
+    {
+        Some(
+            "the server has no TLS that Grayfin speaks, which is 1.2 with ECDHE and GCM, or 1.3: send through a relay of your own",
+        )
+    } else {
+        None
+    }
 }
 
 /// Reads a secret from its file on each use, as it may be rotated.
@@ -155,6 +204,9 @@ pub(crate) struct Message {
     /// The language for chats and mail. The document is in English.
     #[serde(skip)]
     pub(crate) language: Language,
+    /// More successes, which share a chat message or mail with this one.
+    #[serde(skip)]
+    pub(crate) merged: Vec<Notice>,
 }
 
 impl Message {
@@ -164,7 +216,17 @@ impl Message {
             outlook: ImpactSummary::default(),
             page: String::new(),
             language: Language::English,
+            merged: Vec::new(),
         }
+    }
+
+    pub(crate) fn notices(&self) -> impl Iterator<Item = &Notice> {
+        [&self.notice].into_iter().chain(&self.merged)
+    }
+
+    /// Whether it is good news, or a pause that somebody asked for.
+    fn is_routine(&self) -> bool {
+        !self.outlook.urgent && (is_success(&self.notice) || is_pause(&self.notice))
     }
 
     /// The subject line, which a phone's lock screen shows.
@@ -175,6 +237,10 @@ impl Message {
             notice.cluster.as_ref().map_or_else(|| say("fleet rollout"), ToString::to_string);
         match (notice.event, notice.state) {
             (NoticeKind::Test, _) => say("Grayfin: a test"),
+            _ if !self.merged.is_empty() => {
+                say(&format!("Grayfin: {} rollouts have succeeded", self.merged.len() + 1))
+            }
+            _ if is_pause(notice) => format!("{urgent}Grayfin: {about} {}", say("paused")),
             (NoticeKind::Waiting, _) | (_, None) => {
                 format!("{urgent}Grayfin: {about} {}", say("waits"))
             }
@@ -186,21 +252,22 @@ impl Message {
 
     /// The human-readable text: what happened, whether the database is serving, whether it can wait, and what to type.
     fn lines(&self) -> Vec<String> {
-        let Self { notice, outlook, page, language } = self;
-        let names = notice
-            .cluster
-            .iter()
-            .map(|it| it.as_str())
-            .chain(notice.host.iter().map(|it| it.as_str()));
-        language.with_language(|| grayfin_language::keep_names(names));
-        let code = notice.code.map(|code| format!(" ({code})")).unwrap_or_default();
+        let Self { notice, outlook, page, language, merged } = self;
+        let clusters = self.notices().filter_map(|it| Some(it.cluster.as_ref()?.as_str()));
+        let hosts = self.notices().filter_map(|it| Some(it.host.as_ref()?.as_str()));
+        language.with_language(|| grayfin_language::keep_names(clusters.chain(hosts)));
+        if !merged.is_empty() {
+            let texts = self.notices().map(|it| language.translate(&it.text).into_owned());
+            return [self.subject()].into_iter().chain(texts).collect();
+        }
+        let code = notice.code.filter(|_| !is_pause(notice)).map(|code| format!(" ({code})"));
         let labelled = |label: &str, text: &str| match text {
             "" => String::new(),
             _ => format!("{label}{text}"),
         };
-        let explain = notice.rollout.as_ref().filter(|_| notice.code.is_some() || outlook.urgent);
+        let explain = notice.rollout.as_ref().filter(|_| code.is_some() || outlook.urgent);
         let lines = [
-            format!("{}{code}", notice.text),
+            format!("{}{}", notice.text, code.unwrap_or_default()),
             outlook.serves.clone(),
             outlook.urgency.clone(),
             labelled("To do: ", &notice.remedy),
@@ -250,6 +317,8 @@ struct RawChatConfig {
     url: String,
     secret_file: Option<PathBuf>,
     keyword: Option<String>,
+    #[serde(default)]
+    mention: Vec<String>,
     ca: Option<PathBuf>,
     proxy: Option<String>,
     proxy_login_file: Option<PathBuf>,
@@ -279,8 +348,9 @@ impl RawChatConfig {
             return Err((format!("{table}.secret_file"), why));
         }
         let webhook = self.to_webhook(&table, base)?;
+        service.check_mentions(&self.mention).map_err(|why| (format!("{table}.mention"), why))?;
         let secret = self.secret_file.map(|file| base.join(file));
-        Ok(Chat { service, webhook, secret, keyword: self.keyword })
+        Ok(Chat { service, webhook, secret, keyword: self.keyword, mention: self.mention })
     }
 }
 
@@ -374,6 +444,21 @@ mod tests {
     }
 
     #[test]
+    fn a_requested_pause_has_no_error_code() {
+        let notice = Notice {
+            event: NoticeKind::Waiting,
+            state: Some(grayfin_types::rollout::RolloutState::Paused),
+            code: Some(grayfin_types::Code::WrongState),
+            cluster: "trade".parse().ok(),
+            rollout: "r1".parse().ok(),
+            ..Notice::for_test("a".to_owned(), "It is paused".to_owned(), 0)
+        };
+        let message = Message::for_test(notice);
+        assert!(message.is_routine());
+        assert_eq!(message.lines(), ["Grayfin: trade paused", "It is paused"]);
+    }
+
+    #[test]
     fn what_cannot_work_is_named() {
         for (text, expected) in [
             ("", "needs a `command` or a `url`"),
@@ -383,6 +468,11 @@ mod tests {
             ("command = [\"true\"]\ntimeout_ms = 1", "notify.timeout_ms must be from 100"),
             ("wecom = { url = 'http://h', secret_file = 's' }", "wecom.secret_file this service"),
             ("slack = { url = 'http://h', proxy = 'http://u:p@x' }", "use `proxy_login_file`"),
+            (
+                "wecom = { url = 'http://h', mention = ['@ann'] }",
+                "wecom.mention `@ann` is no user ID",
+            ),
+            ("feishu = { url = 'http://h', mention = ['13800000000'] }", "only by their user ID"),
             ("proxy = 'http://x'\nslack = { url = 'http://h' }", "go into its own table"),
             ("mail = { server = 'h', from = 'a@b', to = ['a@b'] }", "server must be `HOST:PORT`"),
             ("mail = { server = 'h:25', from = 'a@b', to = ['ann'] }", "`ann` is no mail address"),

@@ -4,16 +4,19 @@ use std::{
     fmt,
     path::{Path, PathBuf},
     sync::Arc,
+    time::Duration,
 };
 
 use data_encoding::BASE64;
-use grayfin_proto::dial;
+use grayfin_proto::{clock::system_ms, dial};
 use http_body_util::{BodyExt, Limited};
 use hyper::{
     Request, Response, StatusCode, Uri,
     body::Incoming,
     client::conn::http1,
-    header::{AUTHORIZATION, CONNECTION, CONTENT_TYPE, HOST, PROXY_AUTHORIZATION, USER_AGENT},
+    header::{
+        AUTHORIZATION, CONNECTION, CONTENT_TYPE, HOST, PROXY_AUTHORIZATION, RETRY_AFTER, USER_AGENT,
+    },
     http::request::Builder,
 };
 use hyper_util::rt::TokioIo;
@@ -24,7 +27,7 @@ use tokio::{
 };
 use tokio_rustls::TlsConnector;
 
-use crate::notifiers::{load_root_certificates, read_secret};
+use crate::notifiers::{load_root_certificates, read_secret, tls_hint};
 
 /// The maximum size of a response body.
 const ANSWER_MAX: usize = 64 << 10;
@@ -91,6 +94,16 @@ pub(crate) struct Webhook {
 pub(super) struct WebhookResponse {
     pub(super) status: StatusCode,
     pub(super) body: Vec<u8>,
+    pub(super) retry_after: Option<Duration>,
+}
+
+/// Parses `Retry-After`: seconds, or a date. The result is between a second and an hour.
+fn parse_retry_after(value: &str, now_ms: u64) -> Option<Duration> {
+    let seconds = value.trim().parse().ok().or_else(|| {
+        let at = jiff::fmt::rfc2822::parse(value).ok()?.timestamp().as_second();
+        Some(u64::try_from(at).ok()?.saturating_sub(now_ms / 1_000))
+    })?;
+    Some(Duration::from_secs(seconds.clamp(1, 3_600)))
 }
 
 /// The tasks that drive a request's connections; dropping the set aborts them.
@@ -128,9 +141,13 @@ impl Webhook {
             send(self.connect_tls(stream).await?, request, &mut serving).await?
         };
         let status = answer.status();
+        let retry_after = answer.headers().get(RETRY_AFTER);
+        let retry_after =
+            retry_after.and_then(|it| parse_retry_after(it.to_str().ok()?, system_ms()));
         let body = Limited::new(answer.into_body(), ANSWER_MAX).collect().await;
         Ok(WebhookResponse {
             status,
+            retry_after,
             body: body.map(|all| all.to_bytes().into()).unwrap_or_default(),
         })
     }
@@ -164,7 +181,10 @@ impl Webhook {
     ) -> Result<tokio_rustls::client::TlsStream<S>, String> {
         let connector = TlsConnector::from(Arc::new(tls_config(self.ca.as_deref()).await?));
         let name = ServerName::try_from(self.address.host.clone()).map_err(|e| e.to_string())?;
-        connector.connect(name, stream).await.map_err(|e| format!("no TLS with it: {e}"))
+        connector.connect(name, stream).await.map_err(|e| {
+            let e = e.to_string();
+            format!("no TLS with it: {}", tls_hint(&e).unwrap_or(&e))
+        })
     }
 
     async fn build_request(
@@ -245,6 +265,13 @@ mod tests {
     use tokio_rustls::TlsAcceptor;
 
     use super::*;
+
+    #[test]
+    fn retry_after_is_seconds_or_a_date() {
+        let seconds = |value| parse_retry_after(value, 1_798_545_610_000).map(|it| it.as_secs());
+        let values = ["30", "0", "999999", "Tue, 29 Dec 2026 12:02:10 GMT", "soon"];
+        assert_eq!(values.map(seconds), [Some(30), Some(1), Some(3_600), Some(120), None]);
+    }
 
     /// A server with a certificate of this CA, which is made.
     fn acceptor(ca: &Path) -> TlsAcceptor {

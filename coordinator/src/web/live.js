@@ -7,6 +7,8 @@ let heard = Date.now();
 
 function listen() {
   source?.close();
+  // Without HTTP/2 a browser has six connections to a host, so hidden tabs give theirs up.
+  if (document.hidden) return;
   source = new EventSource("/events" + location.pathname + location.search);
   source.onmessage = (message) => {
     const { id, html } = JSON.parse(message.data);
@@ -29,10 +31,16 @@ function put(part, html) {
 }
 
 listen();
+document.addEventListener("visibilitychange", () => {
+  // What it shows is old until the first message.
+  if (Date.now() - heard > SILENT_MAX_MS) document.body.classList.add("old");
+  listen();
+});
 document.addEventListener("selectionchange", () => {
   if (getSelection().isCollapsed) last.forEach((html, part) => put(part, html));
 });
 setInterval(() => {
+  if (document.hidden) return;
   const silent = Date.now() - heard > SILENT_MAX_MS;
   if (silent || source.readyState !== EventSource.OPEN) document.body.classList.add("old");
   if (silent || source.readyState === EventSource.CLOSED) listen();

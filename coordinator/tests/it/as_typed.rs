@@ -44,13 +44,20 @@ fn visible_text(html: &str) -> String {
 async fn texts_by_name(names: &[&str]) -> Vec<Vec<String>> {
     let (lab, posted) = (Lab::new(), Posted::default());
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let chat = format!("wait_ms = 1000\nwecom.url = 'http://{}/'", listener.local_addr().unwrap());
-    tokio::spawn(listen(listener, Arc::clone(&posted), [("200 OK", r#"{"errcode":0}"#); 2]));
+    let chat = format!("wait_ms = 1000\nfeishu.url = 'http://{}/'", listener.local_addr().unwrap());
+    tokio::spawn(listen(listener, Arc::clone(&posted), [("200 OK", r#"{"code":0}"#); 2]));
     let running = start_with(Config { language: Language::Chinese, ..with(&lab, &chat) }).await;
     let all = names.iter().enumerate().flat_map(|(at, name)| cluster_with_rollout(at, name));
     running.context().store.propose_all(all.collect()).await.unwrap();
     let viewer = lab.pki.files(&Identity::Viewer("vera".to_owned()));
     let web = WebClient::new(viewer.channel(&running.address().to_string()).unwrap());
+    // Pages are compared, so the note about a coordinator that has just started must be gone from all.
+    let request = PageWish { path: format!("/cluster/{NEUTRAL}"), ..PageWish::default() };
+    until_told("the start to be over", async || {
+        let page = web.clone().draw(request.clone()).await.ok()?.into_inner();
+        (!String::from_utf8_lossy(&page.json).contains("刚刚启动")).then_some(())
+    })
+    .await;
     let mut by_name = Vec::new();
     for (number, name) in names.iter().enumerate() {
         let explain = format!("explain r-{number}`");
@@ -84,7 +91,7 @@ fn words_of_the_catalogue_can_be_names() {
         for (neutral, text) in texts[0].iter().zip(own) {
             let expected = neutral.matches(NEUTRAL).count();
             assert!(expected > 0 && !neutral.is_ascii(), "{neutral}");
-            assert!(text.matches(name).count() >= expected, "`{name}` in {text}");
+            assert!(text.matches(name).count() >= expected, "`{name}` in {text}\nbeside {neutral}");
         }
     }
 }

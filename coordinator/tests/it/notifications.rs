@@ -289,7 +289,7 @@ fn a_mail_counts_when_the_server_has_taken_it() {
         );
         let (running, _fakes) = lab.up_with(with(&lab, &mail)).await;
         let refused = grayfin(&lab, &["notify", "test"]).await.expect(1).out;
-        assert!(refused.contains("it refused with 550"), "{refused}");
+        assert!(refused.contains("it refused every recipient: dba@a.example (550)"), "{refused}");
         grayfin(&lab, &["notify", "test"]).await.expect(0);
         let letter = letter.await.unwrap();
         for words in ["Subject: Grayfin: a test", "To: dba@a.example", "can send you notifications"]

@@ -419,8 +419,8 @@ pub struct PackageRecord {
     pub at_ms: u64,
 }
 
-/// The maximum number of queued notifications; if the site is unreachable for that long, it gets the newest ones.
-pub const WAITING_MAX: usize = 100;
+/// The maximum number of queued notifications; beyond it, old successes are dropped first.
+pub const WAITING_MAX: usize = 500;
 
 /// Notifications that are not delivered yet.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -29,6 +29,7 @@ mod latency;
 mod locks;
 mod model;
 mod mutation_cases;
+mod notice_queue;
 mod notifications;
 mod operator_actions;
 mod operator_commands;

@@ -70,7 +70,7 @@ fn a_wait_for_a_person_is_told_once_when_it_has_lasted() {
     assert_eq!(late(&world, 900_000), []);
     let notice = told(&mut world);
     assert_eq!((notice.event, notice.at_ms), (NoticeKind::Waiting, wall_ms(&world)));
-    assert!(notice.text.contains("does not continue: "), "{notice:?}");
+    assert!(notice.text.contains("is paused as requested"), "{notice:?}");
     // The next wait is another one.
     world.control(ControlAction::Resume);
     world.control(ControlAction::Pause);

@@ -1,0 +1,158 @@
+//! Notifications: the leader notifies the site when a rollout halts, waits for an operator or ends, and when a fleet
+//! rollout waits for an operator.
+//!
+//! Pending notifications are part of the replicated state, written atomically with their cause, and removed only after
+//! delivery on every channel. Until then, each new leader sends them on all channels, as it does not know what its
+//! predecessor delivered; the id in the document stays the same.
+
+mod outbox;
+
+use std::{sync::Arc, time::Duration};
+
+use grayfin_coordinator_core::{
+    Cmd, State, notices::WaitTracker, state::commands::NoticeAction, status_view::impact,
+};
+use grayfin_proto::{
+    clock::wall_ms,
+    v1::{Empty, NoticeWay, NoticesTried, notices_server::Notices},
+};
+use grayfin_types::{notices::Notice, text::millis};
+use tokio::{task::JoinSet, time::Instant};
+use tonic::{Request, Response, Status};
+
+use self::outbox::{DeliveryContext, Outbox};
+use crate::{auth, context::CoordinatorContext, notifiers::Message, raft::monotonic_ms};
+
+/// The poll interval for pending notifications.
+const TICK: Duration = Duration::from_millis(500);
+
+/// A new leader has no observations yet. For this long, that is no reason to page anybody.
+const FIRST_LOOKS_MS: u64 = 20_000;
+
+/// Delivers pending notifications until the coordinator stops.
+pub async fn run(ctx: Arc<CoordinatorContext>) {
+    tokio::select! {
+        () = ctx.stopped() => {}
+        () = delivery_loop(&ctx) => {}
+    }
+}
+
+async fn delivery_loop(ctx: &CoordinatorContext) {
+    let mut outbox = Outbox::default();
+    let mut waits = WaitTracker::default();
+    loop {
+        tokio::time::sleep(TICK).await;
+        if !ctx.is_driving() {
+            // The new leader sends them anyway, but a running command of the site is not killed for that.
+            outbox.abandon();
+            waits = WaitTracker::default();
+            continue;
+        }
+        let state = ctx.store.state();
+        let mut commands: Vec<Cmd> = Vec::new();
+        let mut pending: Vec<Notice> = state.notices.pending.iter().cloned().collect();
+        // Without `[notify]`, pending notifications are dropped, so a site that configures it later gets no stale ones.
+        let mut ids: Vec<String> = pending.iter().map(|notice| notice.id.clone()).collect();
+        if let Some(settings) = &ctx.config.notify {
+            let (now_ms, wait_ms) = (wall_ms(), millis(settings.wait));
+            commands
+                .extend(waits.overdue_waits(&state, now_ms, wait_ms).into_iter().map(Cmd::Notice));
+            pending.extend(waits.overdue_fleet_notice(&state, now_ms, wait_ms));
+            let message = &|notice: &Notice| build_message(ctx, &state, notice);
+            let since_ms = ctx.view.read(|view| view.fleet.since_ms);
+            let led_ms = since_ms.map_or(0, |ms| monotonic_ms().saturating_sub(ms));
+            pending.retain(|it| outbox.contains(&it.id) || can_send(led_ms, || message(it)));
+            let delivery = DeliveryContext { settings, unsent: &ctx.unsent, message };
+            let over = outbox.advance(&delivery, &pending, Instant::now());
+            ids.retain(|id| over.contains(id));
+        }
+        drop(state);
+        if !ids.is_empty() {
+            commands.push(Cmd::Notice(NoticeAction::Delivered { ids }));
+        }
+        if !commands.is_empty()
+            && let Err(refused) = ctx.store.propose_all(commands).await
+        {
+            tracing::debug!(%refused, "what was told is not recorded yet");
+        }
+    }
+}
+
+/// Whether a coordinator that has been the leader for `led_ms` may send a message.
+fn can_send(led_ms: u64, message: impl FnOnce() -> Message) -> bool {
+    led_ms >= FIRST_LOOKS_MS || !message().outlook.urgent
+}
+
+fn build_message(ctx: &CoordinatorContext, state: &State, notice: &Notice) -> Message {
+    let rollout = notice.rollout.as_ref().and_then(|id| state.rollouts.get(id));
+    let outlook = ctx.view.read(|view| match rollout {
+        Some(rollout) => impact::for_rollout(state, view, rollout, monotonic_ms()),
+        None => impact::for_fleet(state, view, monotonic_ms()),
+    });
+    let path = rollout.map_or_else(|| "fleet".to_owned(), |it| format!("rollout/{}", it.id));
+    let page = ctx.config.web.as_ref().map(|web| format!("{}/{path}", web.url));
+    let (page, language) = (page.unwrap_or_default(), ctx.config.language);
+    Message { notice: notice.clone(), outlook, page, language, merged: Vec::new() }
+}
+
+/// The `Notices` service of this coordinator.
+#[derive(Debug, Clone)]
+pub(crate) struct NoticeService {
+    ctx: Arc<CoordinatorContext>,
+}
+
+impl NoticeService {
+    /// Serves operators.
+    pub(crate) const fn new(ctx: Arc<CoordinatorContext>) -> Self {
+        Self { ctx }
+    }
+}
+
+#[tonic::async_trait]
+impl Notices for NoticeService {
+    /// Works on any coordinator: each may become the leader and have to notify.
+    async fn test(&self, request: Request<Empty>) -> Result<Response<NoticesTried>, Status> {
+        let by = auth::require_operator(&request)?.name;
+        let coordinator = self.ctx.store.id();
+        let text = format!("A test by {by}: coordinator {coordinator} can send you notifications");
+        let id = format!("test-{}", uuid::Uuid::new_v4().simple());
+        let language = self.ctx.config.language;
+        let message =
+            Message { language, ..Message::for_test(Notice::for_test(id, text, wall_ms())) };
+        let mut trying = JoinSet::new();
+        let Some(settings) = &self.ctx.config.notify else {
+            return Ok(Response::new(NoticesTried { coordinator, ways: Vec::new() }));
+        };
+        for (number, way) in settings.ways.iter().cloned().enumerate() {
+            let (message, limit) = (message.clone(), settings.limit);
+            trying.spawn(async move {
+                let problem = match way.send(&message, &[], limit).await {
+                    Ok(()) => String::new(),
+                    Err(failure) => failure.describe(),
+                };
+                (number, NoticeWay { way: way.name(), problem })
+            });
+        }
+        let mut tried = trying.join_all().await;
+        tried.sort_by_key(|(number, _)| *number);
+        let ways = tried.into_iter().map(|(_, way)| way).collect();
+        Ok(Response::new(NoticesTried { coordinator, ways }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_new_leader_wakes_nobody_before_it_has_looked() {
+        let message = |urgent| {
+            let outlook = impact::ImpactSummary { urgent, ..impact::ImpactSummary::default() };
+            let notice = Notice::for_test("a".to_owned(), String::new(), 0);
+            Message { outlook, ..Message::for_test(notice) }
+        };
+        assert!(can_send(0, || message(false)));
+        assert!(!can_send(FIRST_LOOKS_MS - 1, || message(true)));
+        assert!(can_send(FIRST_LOOKS_MS, || message(true)));
+    }
+}

@@ -1,0 +1,253 @@
+//! What is sent when: retries, and each channel's rate limit.
+//!
+//! A channel with a rate limit sends one message per interval, so a new leader needs no history to keep below it. The
+//! most urgent notification goes first, and queued successes share a message. Nothing here is replicated.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use grayfin_coordinator_core::notices::{is_pause, is_success};
+use grayfin_proto::backoff::Backoff;
+use grayfin_types::{
+    Code,
+    notices::{Notice, NoticeKind},
+};
+use tokio::{
+    task::{self, JoinSet},
+    time::Instant,
+};
+
+use crate::{
+    context::DeliveryFailures,
+    notifiers::{DeliveryError, Message, Notifier, NotifyConfig, Retry},
+};
+
+/// Retries last some three hours: a site's alerting may be down for an hour, and the news still counts then.
+const BACKOFF: Backoff = Backoff::starting_at(Duration::from_secs(5));
+const BACKOFF_MAX: Duration = Duration::from_mins(60);
+const ATTEMPTS_MAX: usize = 13;
+
+/// The limits of a merged message, which must fit a chat's 2,048 bytes in any language.
+const MERGED_MAX: usize = 12;
+const MERGED_BYTES_MAX: usize = 1_200;
+
+/// What the outbox needs: the configuration, past failures and the rendering.
+pub(super) struct DeliveryContext<'a> {
+    pub(super) settings: &'a NotifyConfig,
+    pub(super) unsent: &'a DeliveryFailures,
+    /// Adds the current status to a notification.
+    pub(super) message: &'a dyn Fn(&Notice) -> Message,
+}
+
+/// The order on a channel with a rate limit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Priority {
+    UrgentFailure,
+    /// A rollout has succeeded, but its nodes are down now, or not known to be up.
+    UrgentSuccess,
+    Failure,
+    Wait,
+    Pause,
+    Success,
+}
+
+impl Priority {
+    fn of(Message { notice, outlook, .. }: &Message) -> Self {
+        match (outlook.urgent, is_success(notice)) {
+            (true, false) => Self::UrgentFailure,
+            (true, true) => Self::UrgentSuccess,
+            (false, true) => Self::Success,
+            (false, false) if is_pause(notice) => Self::Pause,
+            (false, false) if notice.event == NoticeKind::Waiting => Self::Wait,
+            (false, false) => Self::Failure,
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum DeliveryState {
+    Due(Instant),
+    /// It is not awaited: another notification may be more urgent.
+    InFlight(task::Id),
+    /// Sent, or given up.
+    Finished,
+}
+
+/// One notification on one channel.
+#[derive(Debug, Clone)]
+struct Delivery {
+    state: DeliveryState,
+    attempts: usize,
+    backoff: Backoff,
+    /// The recipients who have it already.
+    reached: Vec<String>,
+}
+
+impl Delivery {
+    const fn new(now: Instant) -> Self {
+        Self { state: DeliveryState::Due(now), attempts: 0, backoff: BACKOFF, reached: Vec::new() }
+    }
+
+    fn record(
+        &mut self,
+        notice: &str,
+        way: &str,
+        result: &Result<(), DeliveryError>,
+        now: Instant,
+    ) {
+        self.state = DeliveryState::Finished;
+        let Err(DeliveryError { why, retry, reached, .. }) = result else {
+            tracing::info!(notice, way, "a notification was sent");
+            return;
+        };
+        self.reached.extend_from_slice(reached);
+        let code = Code::NoticeFailed;
+        tracing::warn!(%code, notice, way, attempt = self.attempts + 1, why, "a notification could not be sent");
+        match retry {
+            // The whole channel waits, and this is no failed attempt.
+            Retry::After(_) => self.state = DeliveryState::Due(now),
+            Retry::Backoff if self.attempts + 1 < ATTEMPTS_MAX => {
+                self.attempts += 1;
+                self.state = DeliveryState::Due(now + self.backoff.advance(BACKOFF_MAX));
+            }
+            Retry::Backoff | Retry::Never => {
+                tracing::error!(%code, notice, way, "a notification could not be sent, and is not retried");
+            }
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Outbox {
+    /// Each pending notification by its id, with a delivery for each channel.
+    entries: BTreeMap<String, (Notice, Vec<Delivery>)>,
+    /// When each channel may send again, by its index.
+    free_at: BTreeMap<usize, Instant>,
+    in_flight: JoinSet<Result<(), DeliveryError>>,
+}
+
+impl Outbox {
+    pub(super) fn contains(&self, id: &str) -> bool {
+        self.entries.contains_key(id)
+    }
+
+    /// Forgets all but what is in flight, because another coordinator leads.
+    pub(super) fn abandon(&mut self) {
+        self.entries.clear();
+        while self.in_flight.try_join_next().is_some() {}
+    }
+
+    /// Collects results, and starts the deliveries that are due. Returns the ids of finished notifications.
+    pub(super) fn advance(
+        &mut self,
+        ctx: &DeliveryContext<'_>,
+        pending: &[Notice],
+        now: Instant,
+    ) -> Vec<String> {
+        let channels = &ctx.settings.ways;
+        let is_finished =
+            |all: &[Delivery]| all.iter().all(|it| it.state == DeliveryState::Finished);
+        while let Some(joined) = self.in_flight.try_join_next_with_id() {
+            let (task, result) = joined.unwrap_or_else(|e| (e.id(), Err(e.to_string().into())));
+            self.record(ctx, task, &result, now);
+        }
+        self.entries.retain(|id, (notice, deliveries)| {
+            let stays = pending.iter().any(|it| &it.id == id);
+            // That of a fleet rollout is withdrawn when its wait ends.
+            if !stays && !is_finished(deliveries) && notice.rollout.is_some() {
+                tracing::error!(code = %Code::NoticeFailed, notice = id, "a notification was dropped: too many are queued");
+            }
+            stays
+        });
+        for notice in pending {
+            let new = || (notice.clone(), vec![Delivery::new(now); channels.len()]);
+            self.entries.entry(notice.id.clone()).or_insert_with(new);
+        }
+        for (index, channel) in channels.iter().enumerate() {
+            if self.free_at.get(&index).is_none_or(|at| *at <= now) {
+                self.start_due(ctx, (index, channel), pending, now);
+            }
+        }
+        self.entries
+            .iter()
+            .filter(|(_, (_, all))| is_finished(all))
+            .map(|(id, _)| id.clone())
+            .collect()
+    }
+
+    fn record(
+        &mut self,
+        ctx: &DeliveryContext<'_>,
+        task: task::Id,
+        result: &Result<(), DeliveryError>,
+        now: Instant,
+    ) {
+        for (notice, deliveries) in self.entries.values_mut() {
+            let all = deliveries.iter_mut().zip(&ctx.settings.ways).enumerate();
+            for (index, (delivery, channel)) in
+                all.filter(|(_, (it, _))| it.state == DeliveryState::InFlight(task))
+            {
+                ctx.unsent.record(notice, &channel.name(), result);
+                delivery.record(&notice.id, &channel.name(), result, now);
+                if let Err(DeliveryError { retry: Retry::After(delay), .. }) = result {
+                    let free_at = self.free_at.entry(index).or_insert(now);
+                    *free_at = (*free_at).max(now + *delay);
+                }
+            }
+        }
+    }
+
+    fn start_due(
+        &mut self,
+        ctx: &DeliveryContext<'_>,
+        (index, channel): (usize, &Notifier),
+        pending: &[Notice],
+        now: Instant,
+    ) {
+        let due = |notice: &Notice| {
+            let delivery = self.entries.get(&notice.id)?.1.get(index)?;
+            let is_due = matches!(delivery.state, DeliveryState::Due(at) if at <= now);
+            is_due.then(|| ((ctx.message)(notice), delivery.reached.clone()))
+        };
+        let mut batch: Vec<(Message, Vec<String>)> = pending.iter().filter_map(due).collect();
+        if let Some(interval) = channel.interval().filter(|_| !batch.is_empty()) {
+            batch = next_message(batch).into_iter().collect();
+            self.free_at.insert(index, now + interval);
+        }
+        for (message, reached) in batch {
+            let ids: Vec<String> = message.notices().map(|it| it.id.clone()).collect();
+            let (channel, limit) = (channel.clone(), ctx.settings.limit);
+            let task = self
+                .in_flight
+                .spawn(async move { channel.send(&message, &reached, limit).await })
+                .id();
+            for id in ids {
+                if let Some(delivery) =
+                    self.entries.get_mut(&id).and_then(|(_, all)| all.get_mut(index))
+                {
+                    delivery.state = DeliveryState::InFlight(task);
+                }
+            }
+        }
+    }
+}
+
+/// Picks the most urgent message, and the oldest among equals. If that is a success, others join it.
+fn next_message(mut due: Vec<(Message, Vec<String>)>) -> Option<(Message, Vec<String>)> {
+    due.sort_by_key(|(message, _)| Priority::of(message));
+    let mut due = due.into_iter();
+    let (mut first, reached) = due.next()?;
+    if Priority::of(&first) == Priority::Success {
+        let mut bytes = first.notice.text.len();
+        let others =
+            due.filter(|(_, others)| *others == reached).map(|(message, _)| message.notice);
+        let fit = others.take_while(|notice| {
+            bytes += notice.text.len();
+            bytes <= MERGED_BYTES_MAX
+        });
+        first.merged = fit.take(MERGED_MAX - 1).collect();
+    }
+    Some((first, reached))
+}
+
+#[cfg(test)]
+mod tests;
