@@ -74,6 +74,7 @@ pub(crate) async fn report(
     let written = tokio::fs::write(file, page.to_standalone_html()).await;
     written.map_err(|e| Error::usage(format!("write `{}`: {e}", file.display())))?;
     let text = || format!("The report of {} is in {}.\n", page.title, file.display());
-    output.print_json_or_text(&json!({ "id": id, "file": file.to_string_lossy() }), text)?;
+    let document = json!({ "id": id, "file": file.to_string_lossy(), "summary": page.summary });
+    output.print_json_or_text(&document, text)?;
     Ok(Exit::Done)
 }

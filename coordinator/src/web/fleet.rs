@@ -15,16 +15,11 @@ use maud::{Markup, html};
 use crate::{
     event_text::{cluster_label, display_rank, wave_label},
     web::{
+        chart::{describe_zone, week_chart},
         lists::{cluster_link, format_labels},
-        page::{
-            LocalizedText, Page, PageContext, Query, Tone, badge, render_remedy, row, span_bars,
-        },
+        page::{LocalizedText, Page, PageContext, Query, Tone, badge, render_remedy, row},
     },
 };
-
-/// The time span over which windows are shown.
-const WEEK_MS: u64 = 7 * 24 * HOUR_MS;
-const HOUR_MS: u64 = 3_600_000;
 
 pub(super) fn fleet_page(page_ctx: &PageContext<'_>, query: &Query) -> Page {
     let shown = fleet::fleet_overview(page_ctx.state, page_ctx.view);
@@ -50,7 +45,7 @@ pub(super) fn fleet_page(page_ctx: &PageContext<'_>, query: &Query) -> Page {
     });
     let list = html! {
         h2 { (translate("Clusters and their windows")) }
-        p.faint { (translate("A bar is the next seven days. Hosts may be stopped where it is green.")) }
+        p.faint { (translate(&format!("Hosts may be stopped where a bar is blue. Days are in the time zone {}.", describe_zone(&page_ctx.zone, page_ctx.wall_ms)))) }
         (query.render_list(&lines, "No host has joined yet.", |line| cluster_row(page_ctx, line, members.get(&line.cluster))))
     };
     let none = || html! { p.faint { (LocalizedText("There was no fleet rollout yet: `grayfin help fleets.md`")) } };
@@ -113,12 +108,6 @@ fn cluster_row(
     line: &ClusterLine,
     member: Option<&(&str, &ClusterStatus)>,
 ) -> Markup {
-    let from_ms = page_ctx.wall_ms - page_ctx.wall_ms % HOUR_MS;
-    let mut open: Vec<(u64, u64)> =
-        line.window.next.iter().map(|it| (it.from_ms, it.until_ms)).collect();
-    if open.is_empty() && line.window.open {
-        open.push((0, u64::MAX));
-    }
     let middle = html! {
         @if let Some((wave, it)) = member {
             div {
@@ -127,7 +116,7 @@ fn cluster_row(
             }
             @if it.state != ClusterState::Waiting || it.code != Some(grayfin_types::Code::ApprovalMissing) { (remedy_note(render_remedy(it.who, &it.remedy))) }
         }
-        (span_bars(Tone::Good, (from_ms, from_ms + WEEK_MS), open))
+        (week_chart(&line.window, page_ctx.wall_ms, &page_ctx.zone))
         .faint { (LocalizedText(&format!("Window: {}. ", line.window.text))) (format_labels(line)) }
     };
     let state = member.map(|(_, it)| {

@@ -11,6 +11,8 @@ use grayfin_language::translate;
 use grayfin_types::{
     ClusterId,
     fleet::ClusterLine,
+    host::{NodeFacts, NodeSpec},
+    reason::Observed,
     rollout::{HostLine, RolloutStatus},
     status_view::{HostGroup, StatusView},
     text::{format_duration, pluralize},
@@ -213,6 +215,16 @@ pub(super) fn cluster_page(page_ctx: &PageContext<'_>, name: &str, query: &Query
     Some(page_ctx.build_page(name, [("sums", sums), ("hosts", hosts), ("rollouts", rollouts)]))
 }
 
+/// Whether a running controller names itself as the leader.
+fn is_leader(node: &NodeFacts) -> bool {
+    let named = node.leader.as_ref().and_then(Observed::known);
+    named == Some(&node.spec.alias) && lists::is_running(node) == Some(true)
+}
+
+fn format_address(NodeSpec { address, port, .. }: &NodeSpec) -> String {
+    if address.contains(':') { format!("[{address}]:{port}") } else { format!("{address}:{port}") }
+}
+
 fn host_row(page_ctx: &PageContext<'_>, cluster: &ClusterId, line: &HostLine) -> Markup {
     let seen = page_ctx.view.facts(&line.host, cluster);
     let middle = html! {
@@ -224,7 +236,8 @@ fn host_row(page_ctx: &PageContext<'_>, cluster: &ClusterId, line: &HostLine) ->
             };
             div {
                 (node.spec.alias) " " span class={ "word " (tone) } { (translate(word)) } " "
-                span.faint { (translate(&node.spec.role.to_string())) @if let Some(version) = node.version.known() { ", " (version) } }
+                @if is_leader(node) { (badge(Tone::Plain, "leads")) " " }
+                span.faint { (format_address(&node.spec)) ", " (translate(&node.spec.role.to_string())) @if let Some(version) = node.version.known() { ", " (version) } }
             }
         }
         @for problem in &line.problems { p.note.wait { (problem.subject) ": " (LocalizedText(&problem.detail)) " (" (problem.code) ")" } }

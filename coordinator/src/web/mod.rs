@@ -2,6 +2,8 @@
 //!
 //! The leader renders. The other coordinators fetch the page from it, so that a URL stays valid.
 
+mod chart;
+mod event_log;
 mod feeds;
 mod fleet;
 mod lists;
@@ -9,6 +11,8 @@ mod login;
 mod page;
 mod rollout;
 mod routes;
+mod summary;
+mod timeline;
 
 use std::{sync::Arc, time::Duration};
 
@@ -32,6 +36,7 @@ use tonic::{Request, Response, Status, transport::Channel};
 use self::{
     login::{LINK_MS, Logins, Principal},
     page::PageContext,
+    timeline::TimelineCache,
 };
 use crate::{
     auth,
@@ -149,13 +154,19 @@ struct WebContext {
     logins: Option<Arc<Logins>>,
     /// The channel to the last known leader.
     leader: Mutex<Option<(String, Channel)>>,
+    timelines: TimelineCache,
 }
 
 impl WebService {
     /// Serves users and follower coordinators.
     pub fn new(ctx: &Arc<CoordinatorContext>, entrance: Option<&WebListener>) -> Self {
         let logins = entrance.map(|it| Arc::clone(&it.logins));
-        Self(Arc::new(WebContext { ctx: Arc::clone(ctx), logins, leader: Mutex::default() }))
+        Self(Arc::new(WebContext {
+            ctx: Arc::clone(ctx),
+            logins,
+            leader: Mutex::default(),
+            timelines: TimelineCache::default(),
+        }))
     }
 
     /// Has the leader render a page.
@@ -197,7 +208,7 @@ impl WebService {
         let ctx = &self.0.ctx;
         require_leader(ctx).await?;
         let _turn = ctx.drawing.lock().await;
-        let ctx = Arc::clone(ctx);
+        let (ctx, web) = (Arc::clone(ctx), Arc::clone(&self.0));
         let draw = move || {
             // A copy, so that rendering never blocks a decision.
             let (state, view) = (ctx.store.state(), ctx.view.read(View::clone));
@@ -205,6 +216,7 @@ impl WebService {
                 ctx: &ctx,
                 state: &state,
                 view: &view,
+                timelines: &web.timelines,
                 now_ms: monotonic_ms(),
                 wall_ms: wall_ms(),
                 zone: TimeZone::system(),

@@ -7,13 +7,15 @@ use grayfin_types::{
     reason::Responsible,
     rollout::{RolloutState, RolloutStatus},
     status_view::{RolloutHealth, StatusView},
-    text::format_count,
+    text::{format_count, format_duration},
 };
 use jiff::tz::TimeZone;
 use maud::{DOCTYPE, Markup, PreEscaped, Render, html};
 use serde::{Deserialize, Serialize};
 
-use crate::{context::CoordinatorContext, event_text::format_timestamp};
+use crate::{
+    context::CoordinatorContext, event_text::format_timestamp, web::timeline::TimelineCache,
+};
 
 pub(super) const STYLE: &str = include_str!("style.css");
 pub(super) const SCRIPT: &str = include_str!("live.js");
@@ -32,6 +34,7 @@ pub(super) struct PageContext<'a> {
     pub(super) ctx: &'a CoordinatorContext,
     pub(super) state: &'a State,
     pub(super) view: &'a View,
+    pub(super) timelines: &'a TimelineCache,
     /// By the view's clock.
     pub(super) now_ms: u64,
     pub(super) wall_ms: u64,
@@ -69,6 +72,7 @@ impl PageContext<'_> {
             find: None,
             is_missing: false,
             language: Language::current_language(),
+            summary: None,
         }
     }
 }
@@ -84,6 +88,9 @@ pub(crate) struct Page {
     pub(crate) is_missing: bool,
     #[serde(default)]
     pub(super) language: Language,
+    /// Of a report, for `--json`. Older coordinators send none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) summary: Option<serde_json::Value>,
 }
 
 impl Page {
@@ -256,23 +263,19 @@ pub(super) fn tile(tone: Tone, number: usize, what: &str) -> Markup {
     html! { div class=(if number == 0 { Tone::Plain } else { tone }) { b { (format_count(number as u64)) } (translate(what)) } }
 }
 
-/// Bars on a track that represents the range `whole`; each span is a start and an end.
-pub(super) fn span_bars(
-    tone: Tone,
-    whole: (u64, u64),
-    spans: impl IntoIterator<Item = (u64, u64)>,
-) -> Markup {
-    let (from, until) = (whole.0, whole.1.max(whole.0 + 1));
-    let percent = |at: u64| (at.clamp(from, until) - from) as f64 * 100.0 / (until - from) as f64;
+/// A bar on a track that stands for `whole`.
+pub(super) fn gauge(tone: Tone, value: u64, whole: u64) -> Markup {
+    let percent = (value.min(whole) as f64 * 100.0 / whole.max(1) as f64).max(0.4);
     html! {
         svg class=(tone) height="10" aria-hidden="true" {
             rect.track width="100%" height="10" rx="2" {}
-            @for (begins, ends) in spans.into_iter().filter(|(begins, _)| *begins <= until) {
-                @let width = (percent(ends) - percent(begins)).max(0.4);
-                rect x=(format!("{:.1}%", percent(begins))) width=(format!("{width:.1}%")) height="10" rx="2" {}
-            }
+            rect width=(format!("{percent:.1}%")) height="10" rx="2" {}
         }
     }
+}
+
+pub(super) fn localized_duration(ms: u64) -> String {
+    translate(&format_duration(ms)).into_owned()
 }
 
 /// The search text and page number of a long list.

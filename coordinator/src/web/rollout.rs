@@ -11,26 +11,32 @@ use grayfin_types::{
     events::{Event, EventBody},
     reason::{Finding, Responsible},
     rollout::{RolloutState, RolloutStatus},
-    status_view::{Check, CheckResult, HostGroup, Progress, RolloutHealth, StatusView},
-    text::{format_bytes, format_count, format_duration, format_estimate},
+    status_view::{
+        Check, CheckResult, HostGroup, HostSummary, Progress, RolloutHealth, StatusView,
+    },
+    text::{format_bytes, format_count, format_duration, format_estimate, pluralize},
 };
 use maud::{Markup, html};
 
 use crate::{
-    event_text::{describe_event, rollout_title},
+    event_text::rollout_title,
     web::{
+        chart::rollout_chart,
+        event_log::{event_row, folded_events, is_notable},
         lists::{cluster_link, host_progress_bar},
         page::{
-            LocalizedText, Page, PageContext, Tone, badge, health_label, render_remedy, row,
-            span_bars,
+            LocalizedText, Page, PageContext, Tone, badge, gauge, health_label, localized_duration,
+            render_remedy, row,
         },
+        summary::Summary,
+        timeline::Timeline,
     },
 };
 
-/// Events that the live page shows.
-const EVENTS_SHOWN: usize = 20;
+/// Events that the live page shows at most, without those of the canary.
+const EVENTS_SHOWN: usize = 200;
 
-/// Events that the live page reads: gaps and checks are derived from them.
+/// Events that the live page reads. The last checks are among them.
 const EVENTS_READ: u64 = 1_000;
 
 pub(super) fn live_page(page_ctx: &PageContext<'_>, id: &str) -> Option<Page> {
@@ -50,24 +56,56 @@ fn render_rollout(page_ctx: &PageContext<'_>, id: &str, is_report: bool) -> Opti
     let from = if is_report { 1 } else { rollout.last_seq.0.saturating_sub(EVENTS_READ).max(1) };
     let read = page_ctx.ctx.store.events_from(&rollout.id, Seq(from), usize::MAX);
     let events = read.as_deref().unwrap_or_default();
+    let timeline = page_ctx.timelines.get(page_ctx.ctx.store.as_ref(), page_ctx.state, rollout);
+    let unreadable = read.as_ref().err().or_else(|| timeline.as_ref().err());
     let log = html! {
         h2 { @if is_report { (translate("Events")) } @else { (translate("Last events")) } }
-        @if let Err(error) = &read { p.note.bad { (LocalizedText(&format!("They cannot be read: {error}"))) } }
-        @if is_report { @for it in events { (event_row(page_ctx, it)) } }
-        @else { @for it in events.iter().rev().take(EVENTS_SHOWN) { (event_row(page_ctx, it)) } }
+        @if let Some(error) = unreadable { p.note.bad { (LocalizedText(&format!("They cannot be read: {error}"))) } }
+        (events_section(page_ctx, events, is_report))
     };
+    // Without its events, a summary would claim that nothing has happened.
+    let timeline = timeline.as_ref().ok();
+    let summary = timeline.filter(|_| is_report || status.state.is_final());
+    let summary = summary.map(|it| Summary::new(rollout, &status, it, page_ctx.wall_ms));
+    let is_over =
+        summary.is_some() && status.state.is_final() && status.unacknowledged_loss().is_none();
     let parts = [
-        ("now", headline(page_ctx, rollout, &status, &now)),
+        (
+            "summary",
+            summary.as_ref().map(|it| it.render(page_ctx, &status, &now)).unwrap_or_default(),
+        ),
+        (
+            "now",
+            if is_over {
+                html! {}
+            } else {
+                headline(page_ctx, rollout, &status, &now)
+            },
+        ),
         ("waits", waits_section(page_ctx, &status, &now)),
         ("actions", actions_section(&now)),
-        ("hosts", hosts_section(page_ctx, &status, &now)),
+        ("hosts", hosts_section(page_ctx, &status, &now, timeline)),
         ("comparison", comparison_section(&now)),
-        ("writes", canary_section(page_ctx, &status, &now, events)),
+        ("writes", canary_section(&status, &now)),
         ("checks", checks_section(page_ctx, rollout, events, is_report)),
         ("plan", plan_section(page_ctx, rollout, is_report)),
         ("events", log),
     ];
-    Some(page_ctx.build_page(&translate(&rollout_title(&status)), parts))
+    let summary = summary.filter(|_| is_report).and_then(|it| serde_json::to_value(it).ok());
+    Some(Page { summary, ..page_ctx.build_page(&translate(&rollout_title(&status)), parts) })
+}
+
+fn events_section(page_ctx: &PageContext<'_>, events: &[Event], is_report: bool) -> Markup {
+    // The canary reports every few seconds, and has a section of its own.
+    let is_shown = |it: &&Event| is_report || !matches!(it.body, EventBody::Canary { .. });
+    let mut shown: Vec<&Event> = events.iter().filter(is_shown).collect();
+    if !is_report {
+        shown.drain(..shown.len().saturating_sub(EVENTS_SHOWN));
+    }
+    html! {
+        (folded_events(page_ctx, &shown, shown.first().is_some_and(|it| it.seq == Seq(1))))
+        @if let Some(last) = shown.last().filter(|it| !is_notable(it)) { (event_row(page_ctx, last)) }
+    }
 }
 
 fn headline(
@@ -120,10 +158,6 @@ fn timing_summary(status: &RolloutStatus, now: &StatusView) -> String {
     )
 }
 
-fn localized_duration(ms: u64) -> String {
-    translate(&format_duration(ms)).into_owned()
-}
-
 fn progress_bar(of: Option<&Progress>) -> Markup {
     html! { @if let Some(of) = of.filter(|it| it.total > 0) { progress value=(of.done) max=(of.total) {} } }
 }
@@ -158,34 +192,51 @@ fn actions_section(now: &StatusView) -> Markup {
     }
 }
 
-/// Each host with its span on the rollout's timeline.
-fn hosts_section(page_ctx: &PageContext<'_>, status: &RolloutStatus, now: &StatusView) -> Markup {
+/// The chart, the hosts that need a look, and the others folded.
+fn hosts_section(
+    page_ctx: &PageContext<'_>,
+    status: &RolloutStatus,
+    now: &StatusView,
+    timeline: Option<&Timeline>,
+) -> Markup {
     let end_ms = status.ended_ms.unwrap_or(page_ctx.wall_ms);
+    let (open, others): (Vec<&HostSummary>, Vec<&HostSummary>) = now
+        .hosts
+        .iter()
+        .partition(|it| matches!(it.group, HostGroup::InProgress | HostGroup::Failed));
     html! {
         h2 { (translate("Hosts")) }
-        @for host in &now.hosts {
-            @let tone = match host.group {
-                HostGroup::Failed => Tone::Bad,
-                HostGroup::InProgress => Tone::Works,
-                HostGroup::Done => Tone::Good,
-                HostGroup::Pending | HostGroup::Skipped | HostGroup::Other => Tone::Plain,
-            };
-            @let span = host.started_ms.map(|from| (from, host.ended_ms.unwrap_or(end_ms)));
-            @let backup = status.hosts.iter().find(|it| it.host == host.host).and_then(|it| it.backup.as_ref());
-            (row(
-                html! { b { (host.host) } @if host.leads { " " span.faint title=(translate("has the leading DolphinDB controller")) { (translate("leads")) } } },
-                html! {
-                    span class={ "word " (tone) } { (LocalizedText(&host.step)) }
-                    @if let Some((name, size)) = backup { " " span.faint { (translate(&format!("backup {name}, {}", format_bytes(*size)))) } }
-                    (span_bars(tone, (status.started_ms, end_ms), span))
-                },
-                html! {
-                    @if let Some((from, until)) = span { (localized_duration(until.saturating_sub(from))) }
-                    @else if let Some(ms) = host.left_ms { (translate(&format!("about {}", format_estimate(ms)))) }
-                },
-            ))
+        @if let Some(timeline) = timeline { (rollout_chart(&now.hosts, timeline, (status.started_ms, end_ms), &page_ctx.zone)) }
+        @for host in &open { (host_row(host, status, end_ms)) }
+        @if !others.is_empty() {
+            details #other-hosts {
+                summary { (translate(&pluralize(others.len(), if open.is_empty() { "host" } else { "other host" }))) }
+                @for host in &others { (host_row(host, status, end_ms)) }
+            }
         }
     }
+}
+
+fn host_row(host: &HostSummary, status: &RolloutStatus, end_ms: u64) -> Markup {
+    let tone = match host.group {
+        HostGroup::Failed => Tone::Bad,
+        HostGroup::InProgress => Tone::Works,
+        HostGroup::Done => Tone::Good,
+        HostGroup::Pending | HostGroup::Skipped | HostGroup::Other => Tone::Plain,
+    };
+    let backup =
+        status.hosts.iter().find(|it| it.host == host.host).and_then(|it| it.backup.as_ref());
+    row(
+        html! { b { (host.host) } @if host.leads { " " span.faint title=(translate("has the leading DolphinDB controller")) { (translate("leads")) } } },
+        html! {
+            span class={ "word " (tone) } { (LocalizedText(&host.step)) }
+            @if let Some((name, size)) = backup { " " span.faint { (translate(&format!("backup {name}, {}", format_bytes(*size)))) } }
+        },
+        html! {
+            @if let Some(from_ms) = host.started_ms { (localized_duration(host.ended_ms.unwrap_or(end_ms).saturating_sub(from_ms))) }
+            @else if let Some(ms) = host.left_ms { (translate(&format!("about {}", format_estimate(ms)))) }
+        },
+    )
 }
 
 fn comparison_section(now: &StatusView) -> Markup {
@@ -209,23 +260,10 @@ fn comparison_section(now: &StatusView) -> Markup {
     }
 }
 
-/// The longest gap of each engine, and how the longest of all has grown from one check to the next.
-fn canary_section(
-    page_ctx: &PageContext<'_>,
-    status: &RolloutStatus,
-    now: &StatusView,
-    events: &[Event],
-) -> Markup {
+/// The canary's rows, and the longest gap of each engine.
+fn canary_section(status: &RolloutStatus, now: &StatusView) -> Markup {
     let canary = &status.canary;
-    let gap = |tone, ms| span_bars(tone, (0, canary.longest_gap_ms.max(1_000)), [(0, ms)]);
-    let mut grown: Vec<(u64, u64)> = Vec::new();
-    for event in events {
-        if let EventBody::Canary { canary } = &event.body
-            && canary.longest_gap_ms > grown.last().map_or(0, |(_, ms)| *ms)
-        {
-            grown.push((event.at_ms, canary.longest_gap_ms));
-        }
-    }
+    let gap = |tone, ms| gauge(tone, ms, canary.longest_gap_ms.max(1_000));
     html! {
         @if status.turn.is_none() {
             h2 { (translate("Test writes")) }
@@ -236,9 +274,6 @@ fn canary_section(
                 h3 { (translate("Longest gap between two acknowledgements")) }
                 @for it in &canary.engines {
                     (row(&it.engine, gap(if it.lost > 0 { Tone::Bad } else { Tone::Works }, it.longest_gap_ms), localized_duration(it.longest_gap_ms)))
-                }
-                @for (at_ms, ms) in &grown {
-                    (row(LocalizedText(&format!("until {}", page_ctx.format_time(*at_ms, "%H:%M:%S"))), gap(Tone::Plain, *ms), localized_duration(*ms)))
                 }
             }
         }
@@ -328,9 +363,4 @@ fn plan_section(page_ctx: &PageContext<'_>, rollout: &Rollout, is_report: bool) 
             p.faint { (LocalizedText(&format!("`grayfin rollout report {} --output FILE` writes this page with all events.", rollout.id))) }
         }
     }
-}
-
-fn event_row(page_ctx: &PageContext<'_>, event: &Event) -> Markup {
-    let name = html! { (page_ctx.format_time(event.at_ms, "%m-%d %H:%M:%S")) };
-    row(name, LocalizedText(&describe_event(event)), &event.by)
 }

@@ -31,6 +31,7 @@ mod notifications;
 mod packages;
 mod proofs;
 mod recover;
+mod report;
 mod requests;
 mod rollout;
 mod serve;

@@ -73,7 +73,7 @@ async fn a_chinese_terminal_is_spoken_to_in_chinese_from_setup_to_the_end() {
         )
         .await?;
         shows(lab, 1, "grayfin rollout watch", &[], "写入正常").await?;
-        shows(lab, 1, "grayfin explain", &[], "已停住").await?;
+        shows(lab, 1, "grayfin explain", &[], "故障挂起").await?;
         shows(lab, 1, "grayfin hosts", &[], "数据节点").await?;
         failing.iter().try_for_each(|node| lab.clear_fault(node, Kind::RefuseStartVersion))?;
         works(lab, 1, "grayfin rollout retry", "").await?;

@@ -67,6 +67,16 @@ async fn a_browser_follows_a_rollout_that_waits_halts_and_ends_and_says_when_it_
         lab.restart(&Target::Node(dying)).await?;
         browser.wait_for_text(&["healthy for"]).await?;
         browser.check_layout("works").await?;
+        // Headless, every tab is visible.
+        let set_hidden = |is: bool| {
+            format!(
+                "Object.defineProperty(document, 'hidden', {{ value: {is}, configurable: true }});
+                document.dispatchEvent(new Event('visibilitychange'));
+                return source.readyState === EventSource.CLOSED"
+            )
+        };
+        ensure!(browser.run(&set_hidden(true)).await? == true, "a hidden tab keeps its stream");
+        ensure!(browser.run(&set_hidden(false)).await? == false, "a visible tab has no stream");
 
         lab.wait_state(&id, RolloutState::Halted).await?;
         let retry = format!("grayfin rollout retry {id}");
@@ -91,8 +101,12 @@ async fn a_browser_follows_a_rollout_that_waits_halts_and_ends_and_says_when_it_
         browser.open(&format!("file://{file}")).await?;
         browser.wait_for_text(&["succeeded", "Hash of the log", MARKUP]).await?;
         browser.check_layout("report").await?;
+        types(lab, &["rollout", "report", &id, "--output", &file, "--lang", "zh"]).await?;
+        browser.open(&format!("file://{file}")).await?;
+        browser.wait_for_text(&["停机时间", FROM, TO]).await?;
+        browser.check_layout("report-zh").await?;
         browser.open(&format!("{page}/cluster/trade")).await?;
-        browser.wait_for_text(&["11 of 11 nodes up", TO, &id]).await?;
+        browser.wait_for_text(&["11 of 11 nodes up", TO, &id, "leads"]).await?;
         browser.check_layout("cluster").await?;
         ensure!(browser.errors().await? == json!([]), "the browser has complained");
 
@@ -166,7 +180,7 @@ async fn a_browser_follows_a_rollout_over_tls_and_in_chinese() {
         browser.check_layout("waits-zh").await?;
         lab.wait_state(&id, RolloutState::Halted).await?;
         browser
-            .wait_for_text(&["已停住", "可以等到早上", &format!("grayfin rollout retry {id}")])
+            .wait_for_text(&["故障挂起", "可以等到早上", &format!("grayfin rollout retry {id}")])
             .await?;
         browser.check_layout("halted-zh").await?;
         browser.open(&format!("{page}/fleet")).await?;

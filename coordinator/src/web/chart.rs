@@ -1,0 +1,291 @@
+//! Charts with a time axis: a rollout's hosts, and a cluster's maintenance windows.
+//!
+//! Horizontal positions are percentages and nothing is scaled, so text has the same size on a phone.
+
+use grayfin_language::translate;
+use grayfin_types::{
+    fleet::WindowStatus,
+    status_view::{HostGroup, HostSummary},
+};
+use jiff::{Timestamp, ToSpan, Zoned, tz::TimeZone};
+use maud::{Markup, html};
+
+use crate::{
+    event_text::format_timestamp,
+    web::{
+        page::Tone,
+        summary::format_downtime,
+        timeline::{Span, Timeline},
+    },
+};
+
+const SECOND_MS: u64 = 1_000;
+const MINUTE_MS: u64 = 60 * SECOND_MS;
+const DAY_MS: u64 = 24 * 60 * MINUTE_MS;
+
+/// The intervals between ticks that are shorter than a day, in seconds.
+const TICK_SECONDS: [u64; 15] =
+    [1, 2, 5, 10, 30, 60, 120, 300, 600, 1_800, 3_600, 7_200, 10_800, 21_600, 43_200];
+const TICKS_MAX: u64 = 6;
+
+/// Heights in pixels. `style.css` has the same.
+const AXIS_HEIGHT: usize = 28;
+const LANE_HEIGHT: usize = 26;
+const DENSE_LANE_HEIGHT: usize = 16;
+
+/// With more hosts, lanes are dense and the axis is repeated below them.
+const DENSE_ABOVE: usize = 20;
+
+/// The narrowest bar, in percent.
+const WIDTH_MIN: f64 = 0.6;
+
+/// Maps times to horizontal positions.
+#[derive(Debug, Clone, Copy)]
+struct Axis {
+    from_ms: u64,
+    until_ms: u64,
+}
+
+impl Axis {
+    fn new(from_ms: u64, until_ms: u64) -> Self {
+        Self { from_ms, until_ms: until_ms.max(from_ms.saturating_add(SECOND_MS)) }
+    }
+
+    fn percent(self, ms: u64) -> f64 {
+        let offset = ms.clamp(self.from_ms, self.until_ms) - self.from_ms;
+        offset as f64 * 100.0 / (self.until_ms - self.from_ms).max(1) as f64
+    }
+
+    fn x(self, ms: u64) -> String {
+        format!("{:.2}%", self.percent(ms))
+    }
+
+    fn bar(self, class: &str, span: Span, y: usize, height: usize) -> Markup {
+        let left = self.percent(span.from_ms).min(100.0 - WIDTH_MIN);
+        let width = (self.percent(span.until_ms.unwrap_or(self.until_ms)) - left).max(WIDTH_MIN);
+        html! { rect class=(class) x=(format!("{left:.2}%")) width=(format!("{width:.2}%")) y=(y) height=(height) {} }
+    }
+
+    /// Round local times, with their labels.
+    fn ticks(self, zone: &TimeZone) -> Vec<(u64, String)> {
+        let least_ms = (self.until_ms - self.from_ms).div_ceil(TICKS_MAX).max(1);
+        let mut intervals = TICK_SECONDS.iter().map(|seconds| seconds * SECOND_MS);
+        let interval_ms = intervals
+            .find(|ms| *ms >= least_ms)
+            .unwrap_or_else(|| least_ms.next_multiple_of(DAY_MS));
+        let form = match interval_ms {
+            ..MINUTE_MS => "%H:%M:%S",
+            MINUTE_MS..DAY_MS => "%H:%M",
+            DAY_MS.. => "%m-%d",
+        };
+        let offset_ms =
+            zoned(self.from_ms, zone).map_or(0, |at| i64::from(at.offset().seconds()) * 1_000);
+        let local_ms = self.from_ms.saturating_add_signed(offset_ms);
+        let first_ms =
+            self.from_ms.saturating_add(local_ms.next_multiple_of(interval_ms) - local_ms);
+        std::iter::successors(Some(first_ms), |ms| ms.checked_add(interval_ms))
+            .take_while(|ms| *ms <= self.until_ms)
+            .filter_map(|ms| Some((ms, format_timestamp(ms, zone, form)?)))
+            .collect()
+    }
+}
+
+fn zoned(ms: u64, zone: &TimeZone) -> Option<Zoned> {
+    Some(Timestamp::from_millisecond(i64::try_from(ms).ok()?).ok()?.to_zoned(zone.clone()))
+}
+
+/// `Asia/Shanghai, UTC+08:00`.
+pub(super) fn describe_zone(zone: &TimeZone, now_ms: u64) -> String {
+    let offset = format_timestamp(now_ms, zone, "UTC%:z");
+    let name = zone.iana_name().filter(|name| !name.ends_with("UTC")).map(str::to_owned);
+    name.into_iter().chain(offset).collect::<Vec<_>>().join(", ")
+}
+
+/// A lane for each host with its lock and its downtime, crossed by halts, pauses and elections.
+pub(super) fn rollout_chart(
+    hosts: &[HostSummary],
+    timeline: &Timeline,
+    (started_ms, end_ms): (u64, u64),
+    zone: &TimeZone,
+) -> Markup {
+    // A rollout may wait for its window for days, so the axis begins with the first host.
+    let halts = || timeline.halts.iter().map(|it| it.span);
+    let first_ms =
+        hosts.iter().filter_map(|it| it.started_ms).chain(halts().map(|it| it.from_ms)).min();
+    let axis = Axis::new(first_ms.unwrap_or(started_ms), end_ms);
+    let is_dense = hosts.len() > DENSE_ABOVE;
+    let lane_height = if is_dense { DENSE_LANE_HEIGHT } else { LANE_HEIGHT };
+    let bottom = AXIS_HEIGHT + hosts.len() * lane_height;
+    let is_on_axis = |span: &Span| span.until_ms.is_none_or(|ms| ms >= axis.from_ms);
+    let bands = timeline
+        .pauses
+        .iter()
+        .map(|it| ("band wait", *it))
+        .chain(halts().map(|it| ("band bad", it)));
+    let time = |ms| format_timestamp(ms, zone, "%Y-%m-%d %H:%M:%S").unwrap_or_default();
+    html! {
+        .chart.dense[is_dense] {
+            .names { div {} @for it in hosts { div title=(it.host) class=[(it.group == HostGroup::Failed).then_some("word bad")] { bdi { (it.host) } } } }
+            svg role="img" aria-label=(translate("Timeline")) height=(bottom + if is_dense { 16 } else { 0 }) {
+                @for (number, (ms, label)) in axis.ticks(zone).into_iter().enumerate() {
+                    line.grid x1=(axis.x(ms)) x2=(axis.x(ms)) y1=(AXIS_HEIGHT - 10) y2=(bottom) {}
+                    // At the right edge it would run into the heading of the downtimes.
+                    @if axis.percent(ms) < 88.0 {
+                        @for y in [12].into_iter().chain(is_dense.then_some(bottom + 13)) {
+                            text.minor[number % 2 == 1] x=(axis.x(ms)) y=(y) text-anchor="middle" { (label) }
+                        }
+                    }
+                }
+                @for (class, span) in bands.filter(|(_, span)| is_on_axis(span)) {
+                    (axis.bar(class, span, AXIS_HEIGHT - 8, bottom - AXIS_HEIGHT + 8))
+                    (axis.bar(&class.replace("band", "cap"), span, AXIS_HEIGHT - 8, 4))
+                }
+                @for (number, host) in hosts.iter().enumerate() {
+                    @let (y, height) = (AXIS_HEIGHT + number * lane_height + lane_height / 4, lane_height / 2);
+                    line.grid x1="0" x2="100%" y1=(y + height / 2) y2=(y + height / 2) {}
+                    @if let Some(from_ms) = host.started_ms { (axis.bar("locked works", Span { from_ms, until_ms: host.ended_ms }, y, height)) }
+                    @for span in timeline.lanes.get(&host.host).into_iter().flat_map(|it| it.outages()) {
+                        (axis.bar("downtime works", span, y, height))
+                    }
+                }
+                @for (ms, leader) in timeline.elections.iter().filter(|(ms, _)| *ms >= axis.from_ms) {
+                    line.election x1=(axis.x(*ms)) x2=(axis.x(*ms)) y1=(AXIS_HEIGHT - 6) y2=(bottom) {}
+                    circle cx=(axis.x(*ms)) cy=(AXIS_HEIGHT - 6) r="4" { title { (time(*ms)) " " (leader) } }
+                }
+            }
+            .figures {
+                div { (translate("Downtime")) }
+                @for host in hosts {
+                    @let lane = timeline.lanes.get(&host.host);
+                    div { @if let Some((lane, ms)) = lane.and_then(|it| Some((it, it.downtime_ms(end_ms)?))) {
+                        (format_downtime(ms, lane.is_upper_bound, lane.is_down()))
+                    } @else { span.faint { "–" } } }
+                }
+            }
+        }
+        (legend(timeline))
+        p.faint { (time(axis.from_ms)) " – " (time(end_ms)) " (" (describe_zone(zone, end_ms)) ")" }
+    }
+}
+
+fn legend(timeline: &Timeline) -> Markup {
+    let swatch = |class: &str, name: &str| {
+        html! { span.item { svg height="12" aria-hidden="true" { rect class=(class) width="100%" height="12" {} } (translate(name)) } " " }
+    };
+    html! {
+        p.legend {
+            (swatch("downtime works", "nodes stopped"))
+            (swatch("locked works", "host locked: checks and soak"))
+            @if !timeline.pauses.is_empty() { (swatch("band wait", "paused")) }
+            @if !timeline.halts.is_empty() { (swatch("band bad", "halted")) }
+            @if !timeline.elections.is_empty() {
+                span.item { svg height="12" aria-hidden="true" { circle cx="8" cy="6" r="4" {} } (translate("controller election")) }
+            }
+        }
+    }
+}
+
+const WEEKDAYS: [&str; 7] = ["Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun"];
+
+/// [`WindowStatus::next`] has this many windows at most. What follows them is not known.
+const WINDOWS_MAX: usize = 10;
+
+/// The windows of today and the next six days. Nothing for a cluster that is always open.
+pub(super) fn week_chart(window: &WindowStatus, now_ms: u64, zone: &TimeZone) -> Markup {
+    let midnight = |day: i64| {
+        let at = zoned(now_ms, zone)?.checked_add(day.days()).ok()?.start_of_day().ok()?;
+        Some((u64::try_from(at.timestamp().as_millisecond()).ok()?, at))
+    };
+    let days: Vec<(u64, Zoned)> = (0..=7).filter_map(midnight).collect();
+    let ([(from_ms, _), .., (until_ms, _)], false) =
+        (&days[..], window.open && window.next.is_empty())
+    else {
+        return html! {};
+    };
+    let axis = Axis::new(*from_ms, *until_ms);
+    let known_ms = window.next.get(WINDOWS_MAX - 1).map(|last| last.until_ms);
+    // In hours, so that the page does not change every second.
+    let hour_ms = now_ms - now_ms % (60 * MINUTE_MS);
+    html! {
+        svg height="28" aria-hidden="true" {
+            (axis.bar("track", Span { from_ms: hour_ms, until_ms: known_ms }, 16, 10))
+            @for it in window.next.iter().filter(|it| it.from_ms < axis.until_ms) {
+                g class=(Tone::Works) { (axis.bar("window", Span { from_ms: it.from_ms.max(hour_ms), until_ms: Some(it.until_ms) }, 16, 10)) }
+            }
+            @for (ms, day) in days.iter().take(7) {
+                @let weekday = WEEKDAYS.get(usize::from(day.weekday().to_monday_zero_offset().cast_unsigned()));
+                line.day x1=(axis.x(*ms)) x2=(axis.x(*ms)) y1="2" y2="28" {}
+                text x=(axis.x(*ms)) dx="3" y="11" { (translate(weekday.unwrap_or(&""))) " " (day.day()) }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use grayfin_types::{host_sequence::SequenceState, plan::HostPlan, windows};
+
+    use super::*;
+
+    /// Tuesday, 2026-12-29 20:00:10 in Shanghai.
+    const NOW_MS: u64 = 1_798_545_610_000;
+
+    fn shanghai() -> TimeZone {
+        TimeZone::fixed(jiff::tz::offset(8))
+    }
+
+    #[test]
+    fn ticks_are_few_and_at_round_local_times() {
+        let labels = |ms| {
+            let ticks = Axis::new(NOW_MS, NOW_MS + ms).ticks(&shanghai());
+            ticks.into_iter().map(|(_, label)| label).collect::<Vec<_>>().join(" ")
+        };
+        assert_eq!(labels(100 * SECOND_MS), "20:00:30 20:01:00 20:01:30");
+        assert_eq!(labels(25 * MINUTE_MS), "20:05 20:10 20:15 20:20 20:25");
+        assert_eq!(labels(DAY_MS), "00:00 06:00 12:00 18:00");
+        assert_eq!(labels(4 * DAY_MS), "12-30 12-31 01-01 01-02");
+        assert_eq!(labels(0), "20:00:10 20:00:11");
+    }
+
+    #[test]
+    fn each_of_a_hundred_hosts_has_a_lane_with_its_downtime() {
+        let names = (0..100).map(|n| format!("dolphin-sh-prod-{n:03}").parse().unwrap());
+        let plans: Vec<HostPlan> = names.map(HostPlan::minimal).collect();
+        let (mut timeline, mut hosts) = (Timeline::new(&plans), Vec::new());
+        for (number, plan) in (0..).zip(&plans) {
+            let (host, from_ms) = (plan.host.clone(), NOW_MS + number * 3 * MINUTE_MS);
+            for (at_ms, state) in
+                [(from_ms + 9_000, SequenceState::Lent), (from_ms + 50_000, SequenceState::Up)]
+            {
+                let happened = serde_json::json!({ "what": "state", "state": state });
+                let report = serde_json::json!({ "host": host, "token": 1, "step": "join", "happened": happened, "position": 1, "at_ms": at_ms });
+                let body = serde_json::json!({ "type": "reported", "report": report });
+                let event = serde_json::json!({ "rollout": "r", "seq": 1, "at_ms": at_ms, "by": "", "body": body, "previous": "", "hash": "" });
+                timeline.apply(&serde_json::from_value(event).unwrap());
+            }
+            let row = serde_json::json!({ "host": host, "group": "done", "step": "", "started_ms": from_ms, "ended_ms": from_ms + 170_000 });
+            hosts.push(serde_json::from_value(row).unwrap());
+        }
+        let chart = rollout_chart(&hosts, &timeline, (0, NOW_MS + 300 * MINUTE_MS), &shanghai()).0;
+        assert_eq!(chart.matches(r#"<rect class="downtime works" x="#).count(), 100);
+        assert_eq!(chart.matches("≤ 41 s").count(), 100);
+        assert_eq!(chart.matches(">22:00<").count(), 2, "the axis is above and below");
+    }
+
+    #[test]
+    fn a_week_has_its_days_and_a_cluster_without_windows_has_no_week() {
+        let next = vec![windows::Span { from_ms: NOW_MS, until_ms: NOW_MS + DAY_MS }];
+        let window = WindowStatus { open: true, text: String::new(), next };
+        let week = week_chart(&window, NOW_MS, &shanghai()).0;
+        assert!(
+            week.contains(">Tue 29<") && week.contains(">Mon 4<") && !week.contains(">Tue 5<"),
+            "{week}"
+        );
+        assert!(week.contains(r#"class="window" x="11.91%" width="14.29%""#), "{week}");
+        assert_eq!(
+            week_chart(&WindowStatus { next: Vec::new(), ..window }, NOW_MS, &shanghai()).0,
+            ""
+        );
+        assert_eq!(describe_zone(&shanghai(), NOW_MS), "UTC+08:00");
+    }
+}

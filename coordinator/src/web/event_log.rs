@@ -1,0 +1,148 @@
+//! A rollout's events, folded by host and step. What people did and what went wrong stays in view.
+
+use grayfin_language::translate;
+use grayfin_types::{
+    HostId, Token,
+    events::{Event, EventBody},
+    host_sequence::{Report, ReportKind, SequenceState},
+    rollout::RolloutState,
+    step::Step,
+};
+use maud::{Markup, html};
+
+use crate::{
+    event_text::describe_event,
+    web::page::{LocalizedText, PageContext, row},
+};
+
+/// What a run of events is about.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Subject<'a> {
+    Preparation,
+    Host(&'a HostId),
+    Verification,
+}
+
+/// What is being done on a host.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Activity {
+    Checks,
+    Step(Step),
+    Undo(Step),
+    Soak,
+}
+
+/// A report of a host that has the lock.
+fn locked_report(event: &Event) -> Option<&Report> {
+    let EventBody::Reported { report } = &event.body else { return None };
+    (report.token != Token(0)).then_some(report)
+}
+
+fn subject_of(event: &Event) -> Option<Subject<'_>> {
+    if let EventBody::TokenAllotted { host, .. } | EventBody::Released { host, .. } = &event.body {
+        return Some(Subject::Host(host));
+    }
+    if event.body == (EventBody::State { state: RolloutState::Verifying }) {
+        return Some(Subject::Verification);
+    }
+    locked_report(event).map(|report| Subject::Host(&report.host))
+}
+
+fn activity_of(event: &Event) -> Option<Activity> {
+    if matches!(event.body, EventBody::TokenAllotted { .. }) {
+        return Some(Activity::Checks);
+    }
+    let report = locked_report(event)?;
+    if let ReportKind::State { state } = &report.happened {
+        return (*state == SequenceState::Up).then_some(Activity::Soak);
+    }
+    // A report about a node may overtake the start of its step, so only that start counts.
+    let activity =
+        if report.undo { Activity::Undo(report.step) } else { Activity::Step(report.step) };
+    (report.happened == ReportKind::Started).then_some(activity)
+}
+
+/// Splits events into runs with one key. An event without a key belongs to the run that it is in.
+fn split<'a, K: Copy + PartialEq>(
+    events: &[&'a Event],
+    first: K,
+    key_of: impl Fn(&'a Event) -> Option<K>,
+) -> Vec<(K, Vec<&'a Event>)> {
+    let mut runs: Vec<(K, Vec<&Event>)> = Vec::new();
+    for event in events {
+        let key = key_of(event).or_else(|| runs.last().map(|(key, _)| *key)).unwrap_or(first);
+        match runs.last_mut() {
+            Some((last, run)) if *last == key => run.push(event),
+            Some(_) | None => runs.push((key, vec![event])),
+        }
+    }
+    runs
+}
+
+pub(super) fn is_notable(event: &Event) -> bool {
+    let failed = |report: &Report| matches!(report.happened, ReportKind::Failed { .. });
+    matches!(&event.body, EventBody::Reported { report } if failed(report))
+        || matches!(
+            event.body,
+            EventBody::Operator { .. }
+                | EventBody::Skipped { .. }
+                | EventBody::LeaderChanged { from: Some(_), .. }
+                | EventBody::State { state: RolloutState::Halted | RolloutState::Paused }
+        )
+}
+
+/// `is_whole`: the events begin with the rollout's first.
+pub(super) fn folded_events(
+    page_ctx: &PageContext<'_>,
+    events: &[&Event],
+    is_whole: bool,
+) -> Markup {
+    let rows = |events: &[&Event]| html! { @for it in events { (event_row(page_ctx, it)) } };
+    html! {
+        @for (subject, events) in split(events, Subject::Preparation, subject_of) {
+            @match subject {
+                Subject::Preparation => {
+                    (fold(page_ctx, "part", &translate(if is_whole { "Preparation" } else { "Earlier events" }), &events, &rows(&events)))
+                }
+                Subject::Verification => (fold(page_ctx, "part", &translate("Final verification"), &events, &rows(&events))),
+                Subject::Host(host) => (fold(page_ctx, "part", host.as_str(), &events, &html! {
+                    @for (activity, events) in split(&events, Activity::Checks, activity_of) {
+                        (fold(page_ctx, "step", &translate(&describe_activity(activity)), &events, &rows(&events)))
+                    }
+                })),
+            }
+            @for it in events.iter().filter(|it| is_notable(it)) { (event_row(page_ctx, it)) }
+        }
+    }
+}
+
+fn describe_activity(activity: Activity) -> String {
+    match activity {
+        Activity::Checks => "checks".to_owned(),
+        Activity::Step(step) => step.spec().wording.to_owned(),
+        Activity::Undo(step) => format!("undoing: {}", step.spec().wording),
+        Activity::Soak => "recovery and soak".to_owned(),
+    }
+}
+
+/// The id keeps it open when the live page is updated.
+fn fold(
+    page_ctx: &PageContext<'_>,
+    level: &str,
+    title: &str,
+    events: &[&Event],
+    inside: &Markup,
+) -> Markup {
+    let Some(first) = events.first() else { return html! {} };
+    html! {
+        details.fold id={ (level) "-" (first.seq) } {
+            summary { span.faint { (page_ctx.format_time(first.at_ms, "%m-%d %H:%M:%S")) } " " (title) " " span.faint { "(" (events.len()) ")" } }
+            (inside)
+        }
+    }
+}
+
+pub(super) fn event_row(page_ctx: &PageContext<'_>, event: &Event) -> Markup {
+    let name = html! { (page_ctx.format_time(event.at_ms, "%m-%d %H:%M:%S")) };
+    row(name, LocalizedText(&describe_event(event)), &event.by)
+}

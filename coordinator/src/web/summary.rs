@@ -1,0 +1,330 @@
+//! What a change ticket needs to know of a rollout: the first screen of its report, and `summary` in `--json`.
+
+use std::cmp::Reverse;
+
+use grayfin_coordinator_core::{data_loss, state::Rollout};
+use grayfin_language::translate;
+use grayfin_types::{
+    ClusterId, Code, DdbVersion, HostId,
+    plan::CanarySpec,
+    proofs::EvidenceKind,
+    rollout::{DataLoss, HostStatus, RolloutState, RolloutStatus, UnverifiedRows},
+    status_view::StatusView,
+    text::{format_bytes, format_count, format_duration, pluralize},
+};
+use maud::{Markup, html};
+use serde::Serialize;
+
+use crate::web::{
+    page::{LocalizedText, PageContext, badge, health_label, localized_duration},
+    timeline::{Halt, Timeline},
+};
+
+/// With more hosts than this, the page names only the longest downtimes.
+const HOSTS_SHOWN: usize = 10;
+const LONGEST_SHOWN: usize = 3;
+
+/// The page names this many halts; the events have all.
+const HALTS_SHOWN: usize = 5;
+
+#[derive(Debug, Serialize)]
+pub(super) struct Summary {
+    cluster: ClusterId,
+    kind: Kind,
+    from: Vec<DdbVersion>,
+    to: DdbVersion,
+    state: RolloutState,
+    by: String,
+    change: Option<String>,
+    started_ms: u64,
+    ended_ms: Option<u64>,
+    hosts: Vec<HostSummary>,
+    /// `None` if the canary wrote nothing.
+    longest_write_gap_ms: Option<u64>,
+    /// `None` if the canary wrote nothing.
+    lost_rows: Option<u64>,
+    data_loss: Option<DataLoss>,
+    unverified_rows: Option<UnverifiedRows>,
+    halts: Vec<HaltSummary>,
+    waivers: Vec<Waiver>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+enum Kind {
+    Upgrade,
+    Restart,
+    Turn,
+}
+
+#[derive(Debug, Serialize)]
+struct HostSummary {
+    host: HostId,
+    /// `None` if it was not stopped.
+    downtime_ms: Option<u64>,
+    downtime_is_upper_bound: bool,
+    /// It was not seen to come up again.
+    down: bool,
+    /// By an operator.
+    skipped: bool,
+    units_down: Vec<String>,
+    backup: Option<Backup>,
+}
+
+#[derive(Debug, Serialize)]
+struct Backup {
+    name: String,
+    bytes: u64,
+}
+
+#[derive(Debug, Serialize)]
+struct HaltSummary {
+    at_ms: u64,
+    ended_ms: Option<u64>,
+    code: Option<Code>,
+    subject: String,
+    evidence: String,
+}
+
+/// A risk that an operator accepted.
+#[derive(Debug, Serialize)]
+struct Waiver {
+    kind: WaiverKind,
+    subject: String,
+    by: String,
+    reason: String,
+}
+
+#[derive(Debug, Clone, Copy, Serialize)]
+#[serde(rename_all = "snake_case")]
+enum WaiverKind {
+    Compatibility,
+    Override,
+    Vouch,
+    AcceptedLoss,
+    LostRows,
+    UnverifiedRows,
+}
+
+impl WaiverKind {
+    const fn label(self) -> &'static str {
+        match self {
+            Self::Compatibility => "Compatibility waiver",
+            Self::Override => "Ignored check",
+            Self::Vouch => "Vouched for",
+            Self::AcceptedLoss => "Accepted loss",
+            Self::LostRows => "Lost rows acknowledged",
+            Self::UnverifiedRows => "Unverified rows acknowledged",
+        }
+    }
+}
+
+fn waivers(rollout: &Rollout) -> Vec<Waiver> {
+    let mut all = Vec::new();
+    let mut add = |kind, subject: &str, by: &str, reason: &str| {
+        let [subject, by, reason] = [subject, by, reason].map(str::to_owned);
+        all.push(Waiver { kind, subject, by, reason });
+    };
+    let plan = &rollout.plan;
+    if let Some(it) = rollout.loss.as_ref().and_then(|it| it.acknowledged.as_ref()) {
+        add(WaiverKind::LostRows, "", &it.by, &it.reason);
+    }
+    if let Some(it) = rollout.unverified.as_ref().and_then(|it| it.acknowledged.as_ref()) {
+        add(WaiverKind::UnverifiedRows, "", &it.by, &it.reason);
+    }
+    if let Some(it) =
+        plan.compatibility.evidence.as_ref().filter(|it| it.kind == EvidenceKind::Operator)
+    {
+        let (by, reason) = it.source.split_once(": ").unwrap_or((&rollout.by, &it.source));
+        add(WaiverKind::Compatibility, "", by, reason);
+    }
+    plan.overrides.iter().for_each(|it| add(WaiverKind::Override, &it.gate, &it.by, &it.reason));
+    for run in &rollout.hosts {
+        for it in &run.vouches {
+            let subject = [run.host.as_str(), it.fact.name()].join(", ");
+            add(WaiverKind::Vouch, &subject, &it.by, &it.reason);
+        }
+    }
+    plan.accepted_losses.iter().for_each(|it| add(WaiverKind::AcceptedLoss, it, &rollout.by, ""));
+    all
+}
+
+impl Summary {
+    pub(super) fn new(
+        rollout: &Rollout,
+        status: &RolloutStatus,
+        timeline: &Timeline,
+        now_ms: u64,
+    ) -> Self {
+        let skipped = rollout.skipped_hosts();
+        let host = |it: &HostStatus| {
+            let lane = timeline.lanes.get(&it.host);
+            HostSummary {
+                host: it.host.clone(),
+                downtime_ms: lane.and_then(|it| it.downtime_ms(status.ended_ms.unwrap_or(now_ms))),
+                downtime_is_upper_bound: lane.is_some_and(|it| it.is_upper_bound),
+                down: lane.is_some_and(|it| it.is_down()),
+                skipped: skipped.contains(&it.host),
+                units_down: it.units_down.clone(),
+                backup: it.backup.clone().map(|(name, bytes)| Backup { name, bytes }),
+            }
+        };
+        let halt = |Halt { span, reason }: &Halt| HaltSummary {
+            at_ms: span.from_ms,
+            ended_ms: span.until_ms,
+            code: reason.as_ref().map(|it| it.code),
+            subject: reason.as_ref().map(|it| it.subject.clone()).unwrap_or_default(),
+            evidence: reason.as_ref().map(|it| it.evidence.clone()).unwrap_or_default(),
+        };
+        let wrote = rollout.plan.canary != CanarySpec::Off && status.canary.acknowledged > 0;
+        let lost = status.data_loss.as_ref().map(|it| it.rows);
+        Self {
+            cluster: status.cluster.clone(),
+            kind: match &status.turn {
+                Some(_) => Kind::Turn,
+                None if status.restart => Kind::Restart,
+                None => Kind::Upgrade,
+            },
+            from: status.from.clone(),
+            to: status.target.clone(),
+            state: status.state,
+            by: status.by.clone(),
+            change: status.change.clone(),
+            started_ms: status.started_ms,
+            ended_ms: status.ended_ms,
+            hosts: status.hosts.iter().map(host).collect(),
+            longest_write_gap_ms: wrote.then_some(status.canary.longest_gap_ms),
+            lost_rows: lost.or_else(|| wrote.then_some(status.canary.lost)),
+            data_loss: status.data_loss.clone(),
+            unverified_rows: status.unverified_rows.clone(),
+            halts: timeline.halts.iter().map(halt).collect(),
+            waivers: waivers(rollout),
+        }
+    }
+
+    pub(super) fn render(
+        &self,
+        page_ctx: &PageContext<'_>,
+        status: &RolloutStatus,
+        now: &StatusView,
+    ) -> Markup {
+        let (tone, word) = health_label(status, now);
+        let date = |ms| page_ctx.format_time(ms, "%Y-%m-%d %H:%M:%S %:z");
+        let none = || translate("none");
+        html! {
+            (self.render_bad_news(page_ctx))
+            dl.facts {
+                (fact("Result", html! { (badge(tone, &word)) " " (LocalizedText(&now.now)) }))
+                (fact("Version", self.render_versions()))
+                (fact("Started by", &self.by))
+                @if let Some(change) = &self.change { (fact("Change ticket", change)) }
+                (fact("Start time", date(self.started_ms)))
+                @if let Some(ms) = self.ended_ms {
+                    (fact("End time", html! { (date(ms)) " " span.faint { "(" (localized_duration(ms.saturating_sub(self.started_ms))) ")" } }))
+                }
+                (fact("Downtime", self.render_downtimes()))
+                @if self.kind != Kind::Turn {
+                    @let unmeasured = || translate("not measured: no test row was written").into_owned();
+                    (fact("Longest write gap", self.longest_write_gap_ms.map_or_else(unmeasured, localized_duration)))
+                    @if self.unverified_rows.is_some() && self.data_loss.is_none() { (fact("Lost test rows", translate("not known"))) }
+                    @else { (fact("Lost test rows", self.lost_rows.map_or_else(unmeasured, format_count))) }
+                    (fact("Verified backups", self.render_backups()))
+                }
+                @if self.halts.is_empty() { (fact("Halts", none())) }
+                @if self.waivers.is_empty() { (fact("Waivers and overrides", none())) }
+            }
+        }
+    }
+
+    /// The worst comes first.
+    fn render_bad_news(&self, page_ctx: &PageContext<'_>) -> Markup {
+        let hosts = |is: fn(&HostSummary) -> bool| {
+            let names: Vec<&str> =
+                self.hosts.iter().filter(|it| is(it)).map(|it| it.host.as_str()).collect();
+            Some(names.join(", ")).filter(|it| !it.is_empty())
+        };
+        let stands = self.state.is_final() || self.state == RolloutState::Halted;
+        html! {
+            @if let Some(loss) = &self.data_loss { p.note.bad { b { (LocalizedText(&data_loss::summary(loss))) } } }
+            @if let Some(names) = hosts(|it| it.down).filter(|_| stands) { p.note.bad { (label("Not seen up again")) (names) } }
+            @if let Some(rows) = &self.unverified_rows { p.note.bad { (label("Test rows were not read back")) (LocalizedText(&rows.why)) } }
+            @for it in self.hosts.iter().filter(|it| !it.units_down.is_empty()) {
+                p.note.bad { (label("Units that did not start again")) (it.host) ": " (it.units_down.join(", ")) }
+            }
+            @if let Some(names) = hosts(|it| it.skipped) { p.note.bad { (label("Skipped hosts")) (names) } }
+            @for it in self.halts.iter().take(HALTS_SHOWN) {
+                @let [day, time] = ["%m-%d", "%H:%M:%S"].map(|form| page_ctx.format_time(it.at_ms, form));
+                @let title = match it.ended_ms {
+                    Some(ms) => format!("Halted at {day} {time} for {}", format_duration(ms.saturating_sub(it.at_ms))),
+                    None => format!("Halted since {day} {time}"),
+                };
+                p.note.bad {
+                    (label(&title)) @if !it.subject.is_empty() { (it.subject) ": " } (LocalizedText(&it.evidence))
+                    @if let Some(code) = it.code { " " span.faint { "(" (code) ")" } }
+                }
+            }
+            @if self.halts.len() > HALTS_SHOWN { p.note.bad { (translate(&format!("It halted {} times; the events have all.", self.halts.len()))) } }
+            @for it in &self.waivers {
+                p.note.wait {
+                    (label(it.kind.label())) (it.subject)
+                    @if !it.subject.is_empty() && !it.reason.is_empty() { ": " } (it.reason) " " span.faint { "(" (it.by) ")" }
+                }
+            }
+        }
+    }
+
+    fn render_versions(&self) -> Markup {
+        let from: Vec<String> = self.from.iter().map(ToString::to_string).collect();
+        html! {
+            @if self.kind == Kind::Upgrade { (from.join(", ")) " → " b { (self.to) } }
+            @else { (self.to) " " span.faint { "(" (translate("not changed")) ")" } }
+        }
+    }
+
+    fn render_downtimes(&self) -> Markup {
+        let mut stopped: Vec<(&HostSummary, u64)> =
+            self.hosts.iter().filter_map(|it| Some((it, it.downtime_ms?))).collect();
+        let count = stopped.len();
+        if count > HOSTS_SHOWN {
+            stopped.sort_by_key(|(_, ms)| Reverse(*ms));
+            stopped.truncate(LONGEST_SHOWN);
+        }
+        html! {
+            @if count == 0 { (translate("no host was stopped")) }
+            @if count > HOSTS_SHOWN { span.item { (translate(&format!("the longest of {}", pluralize(count, "host")))) ":" } }
+            @for (it, ms) in stopped {
+                span.item { (it.host) " " b { (format_downtime(ms, it.downtime_is_upper_bound, it.down)) } } " "
+            }
+        }
+    }
+
+    fn render_backups(&self) -> Markup {
+        let taken: Vec<(&HostId, &Backup)> =
+            self.hosts.iter().filter_map(|it| Some((&it.host, it.backup.as_ref()?))).collect();
+        let bytes = taken.iter().map(|(_, it)| it.bytes).fold(0, u64::saturating_add);
+        html! {
+            @if taken.is_empty() { (translate("none")) }
+            @else if taken.len() > HOSTS_SHOWN { (translate(&pluralize(taken.len(), "host"))) ", " (format_bytes(bytes)) }
+            @else { @for (host, it) in taken { div { (host) " " span.faint { (it.name) ", " (format_bytes(it.bytes)) } } } }
+        }
+    }
+}
+
+/// `≤` marks an upper bound, `≥` a host that is still down.
+pub(super) fn format_downtime(ms: u64, is_upper_bound: bool, is_down: bool) -> String {
+    let sign = match (is_upper_bound, is_down) {
+        (true, true) => "≈ ",
+        (true, false) => "≤ ",
+        (false, true) => "≥ ",
+        (false, false) => "",
+    };
+    format!("{sign}{}", localized_duration(ms))
+}
+
+fn fact(name: &str, value: impl maud::Render) -> Markup {
+    html! { dt { (translate(name)) } dd { (value) } }
+}
+
+fn label(text: &str) -> Markup {
+    html! { b { (translate(&format!("{text}: "))) } }
+}

@@ -1,0 +1,370 @@
+//! What a rollout's events say about time: each host's downtime, and the halts, pauses and elections.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use grayfin_coordinator_core::{State, state::Rollout};
+use grayfin_types::{
+    HostId, NodeAlias, RolloutId, Seq,
+    events::{Event, EventBody},
+    host_sequence::{Report, ReportKind, SequenceState, node_state},
+    ids::NodeRole,
+    plan::HostPlan,
+    reason::Reason,
+    rollout::RolloutState,
+    step::Step,
+};
+use parking_lot::Mutex;
+
+use crate::raft::{Error, Store};
+
+/// The batch size for reading events.
+const READ_MAX: usize = 1_000;
+
+/// A time span in Unix milliseconds. It has no end while it lasts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Span {
+    pub(super) from_ms: u64,
+    pub(super) until_ms: Option<u64>,
+}
+
+impl Span {
+    const fn open(from_ms: u64) -> Self {
+        Self { from_ms, until_ms: None }
+    }
+
+    pub(super) fn duration_ms(self, now_ms: u64) -> u64 {
+        self.until_ms.unwrap_or(now_ms).saturating_sub(self.from_ms)
+    }
+}
+
+/// One host's downtime: from the stop of its first node until its last one is ready. DolphinDB agents do not count,
+/// because they serve no client.
+///
+/// Reports about single nodes are lost while a host agent is disconnected. The start and end of steps then stand in for
+/// them, which gives an upper bound.
+#[derive(Debug, Clone)]
+pub(super) struct Lane {
+    nodes: BTreeSet<NodeAlias>,
+    /// The step that stops the first of them.
+    first_stop: Step,
+    /// When that step began, until the host is up again.
+    stop_began_ms: Option<u64>,
+    ready: BTreeSet<NodeAlias>,
+    /// By the host's clock: reports may arrive late.
+    outages: Vec<Span>,
+    /// The coordinator's clock minus the host's, from the report that arrived soonest.
+    offset_ms: Option<i64>,
+    pub(super) is_upper_bound: bool,
+}
+
+impl Lane {
+    fn new(host: &HostPlan) -> Self {
+        let serving = || host.nodes.iter().filter(|node| node.role != NodeRole::DdbAgent);
+        let only_controllers = serving().all(|node| node.role == NodeRole::Controller);
+        Self {
+            nodes: serving().map(|node| node.alias.clone()).collect(),
+            first_stop: if only_controllers { Step::Stop } else { Step::Quiesce },
+            stop_began_ms: None,
+            ready: BTreeSet::new(),
+            outages: Vec::new(),
+            offset_ms: None,
+            is_upper_bound: false,
+        }
+    }
+
+    /// The times in which it was down, by the coordinator's clock.
+    pub(super) fn outages(&self) -> impl Iterator<Item = Span> {
+        let shift = |ms: u64| ms.saturating_add_signed(self.offset_ms.unwrap_or(0));
+        let shifted =
+            move |it: &Span| Span { from_ms: shift(it.from_ms), until_ms: it.until_ms.map(shift) };
+        self.outages.iter().map(shifted)
+    }
+
+    /// `None` if it was not stopped.
+    pub(super) fn downtime_ms(&self, now_ms: u64) -> Option<u64> {
+        self.outages().map(|it| it.duration_ms(now_ms)).reduce(u64::saturating_add)
+    }
+
+    pub(super) fn is_down(&self) -> bool {
+        self.outages.last().is_some_and(|it| it.until_ms.is_none())
+    }
+
+    fn apply(&mut self, report: &Report, heard_ms: u64) {
+        let at_ms = report.at_ms;
+        let offset_ms = heard_ms.cast_signed().saturating_sub(at_ms.cast_signed());
+        self.offset_ms = Some(self.offset_ms.map_or(offset_ms, |known| known.min(offset_ms)));
+        let is_first_stop = report.step == self.first_stop && !report.undo;
+        match &report.happened {
+            ReportKind::Started if is_first_stop => {
+                self.stop_began_ms.get_or_insert(at_ms);
+            }
+            ReportKind::Finished { .. } if is_first_stop => self.infer_stop(),
+            ReportKind::Node { alias, state } if self.nodes.contains(alias) => {
+                self.apply_node_state(alias, state, at_ms);
+            }
+            ReportKind::State { state: SequenceState::Lent } => {
+                // What the tool does with the host is not reported.
+                self.stop_began_ms = Some(at_ms);
+                self.infer_stop();
+            }
+            ReportKind::State {
+                state:
+                    SequenceState::Up | SequenceState::Undone { .. } | SequenceState::Refused { .. },
+            } => {
+                self.is_upper_bound |= self.is_down();
+                self.end_outage(at_ms);
+            }
+            ReportKind::Started
+            | ReportKind::Progress { .. }
+            | ReportKind::Finished { .. }
+            | ReportKind::Failed { .. }
+            | ReportKind::Node { .. }
+            | ReportKind::State { .. } => {}
+        }
+    }
+
+    fn apply_node_state(&mut self, alias: &NodeAlias, state: &str, at_ms: u64) {
+        match state {
+            node_state::STOPPING => {
+                self.ready.remove(alias);
+                self.begin_outage(at_ms);
+            }
+            node_state::STOPPED | node_state::STARTING => self.infer_stop(),
+            node_state::READY if self.is_down() => {
+                self.ready.insert(alias.clone());
+                if self.ready == self.nodes {
+                    self.end_outage(at_ms);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn begin_outage(&mut self, at_ms: u64) {
+        if !self.is_down() {
+            self.ready.clear();
+            self.outages.push(Span::open(at_ms));
+        }
+    }
+
+    /// Nodes were stopped. If that was not reported, it happened after the step began.
+    fn infer_stop(&mut self) {
+        if let Some(at_ms) = self.stop_began_ms.filter(|_| !self.is_down()) {
+            self.is_upper_bound = true;
+            self.begin_outage(at_ms);
+        }
+    }
+
+    fn end_outage(&mut self, at_ms: u64) {
+        self.stop_began_ms = None;
+        close(self.outages.last_mut(), at_ms);
+    }
+}
+
+fn close(span: Option<&mut Span>, at_ms: u64) {
+    if let Some(span) = span {
+        span.until_ms.get_or_insert(at_ms);
+    }
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct Halt {
+    pub(super) span: Span,
+    pub(super) reason: Option<Reason>,
+}
+
+/// The fold of a rollout's events.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Timeline {
+    pub(super) lanes: BTreeMap<HostId, Lane>,
+    pub(super) halts: Vec<Halt>,
+    pub(super) pauses: Vec<Span>,
+    /// When which DolphinDB controller became the leader.
+    pub(super) elections: Vec<(u64, String)>,
+    /// The first reason of the last wait: a halt's reason comes just before it.
+    waiting: Option<Reason>,
+    last_seq: Seq,
+}
+
+impl Timeline {
+    pub(super) fn new(hosts: &[HostPlan]) -> Self {
+        let lanes = hosts.iter().map(|it| (it.host.clone(), Lane::new(it))).collect();
+        Self { lanes, ..Self::default() }
+    }
+
+    pub(super) fn apply(&mut self, event: &Event) {
+        self.last_seq = event.seq;
+        let at_ms = event.at_ms;
+        match &event.body {
+            EventBody::Reported { report } => {
+                if let Some(lane) = self.lanes.get_mut(&report.host) {
+                    lane.apply(report, at_ms);
+                }
+            }
+            EventBody::Waiting { reasons } => self.waiting = reasons.first().cloned(),
+            EventBody::State { state } => {
+                close(self.halts.last_mut().map(|halt| &mut halt.span), at_ms);
+                close(self.pauses.last_mut(), at_ms);
+                if *state == RolloutState::Halted {
+                    self.halts.push(Halt { span: Span::open(at_ms), reason: self.waiting.clone() });
+                } else if *state == RolloutState::Paused {
+                    self.pauses.push(Span::open(at_ms));
+                }
+            }
+            EventBody::LeaderChanged { from: Some(_), to } => {
+                self.elections.push((at_ms, to.clone()));
+            }
+            EventBody::LeaderChanged { from: None, .. }
+            | EventBody::Started { .. }
+            | EventBody::Gates { .. }
+            | EventBody::Baseline { .. }
+            | EventBody::TokenAllotted { .. }
+            | EventBody::Promised { .. }
+            | EventBody::Granted { .. }
+            | EventBody::Permit { .. }
+            | EventBody::HostVerified { .. }
+            | EventBody::Released { .. }
+            | EventBody::Skipped { .. }
+            | EventBody::Operator { .. }
+            | EventBody::Canary { .. }
+            | EventBody::FinalVerification { .. }
+            | EventBody::Debt { .. }
+            | EventBody::Lease { .. } => {}
+        }
+    }
+}
+
+/// The timelines of the rollouts that were looked at, so that a live page reads each event only once.
+#[derive(Debug, Default)]
+pub(super) struct TimelineCache(Mutex<BTreeMap<RolloutId, Timeline>>);
+
+impl TimelineCache {
+    pub(super) fn get(
+        &self,
+        store: &dyn Store,
+        state: &State,
+        rollout: &Rollout,
+    ) -> Result<Timeline, Error> {
+        let mut all = self.0.lock();
+        all.retain(|id, _| state.rollouts.contains_key(id));
+        let timeline =
+            all.entry(rollout.id.clone()).or_insert_with(|| Timeline::new(&rollout.plan.hosts));
+        loop {
+            let events = store.events_from(&rollout.id, timeline.last_seq.next(), READ_MAX)?;
+            if events.is_empty() {
+                return Ok(timeline.clone());
+            }
+            events.iter().for_each(|event| timeline.apply(event));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use grayfin_types::{Code, Token, host::NodeSpec};
+
+    use super::*;
+
+    /// The host's clock is an hour behind.
+    const SKEW_MS: u64 = 3_600_000;
+
+    fn node(alias: &str, state: &str) -> ReportKind {
+        ReportKind::Node { alias: alias.parse().unwrap(), state: state.to_owned() }
+    }
+
+    const fn state(state: SequenceState) -> ReportKind {
+        ReportKind::State { state }
+    }
+
+    /// Each report has the second at which it happened. All but the first arrive a minute late.
+    fn lane(reports: impl IntoIterator<Item = (u64, Step, ReportKind)>) -> Lane {
+        let roles = [
+            ("agent", NodeRole::DdbAgent),
+            ("data", NodeRole::DataNode),
+            ("ctl", NodeRole::Controller),
+        ];
+        let spec = |(alias, role): (&str, _)| NodeSpec {
+            alias: alias.parse().unwrap(),
+            role,
+            address: "db1".to_owned(),
+            port: 8848,
+            compute_group: String::new(),
+        };
+        let plan =
+            HostPlan { nodes: roles.map(spec).into(), ..HostPlan::minimal("db1".parse().unwrap()) };
+        let mut lane = Lane::new(&plan);
+        for (number, (second, step, happened)) in reports.into_iter().enumerate() {
+            let report = Report {
+                host: plan.host.clone(),
+                token: Token(1),
+                cluster: None,
+                step,
+                undo: false,
+                happened,
+                seen: String::new(),
+                position: 0,
+                chain: String::new(),
+                at_ms: second * 1_000,
+            };
+            lane.apply(&report, report.at_ms + SKEW_MS + if number == 0 { 0 } else { 60_000 });
+        }
+        lane
+    }
+
+    fn upgrade() -> Vec<(u64, Step, ReportKind)> {
+        vec![
+            (10, Step::Quiesce, ReportKind::Started),
+            (15, Step::Quiesce, node("agent", node_state::STOPPING)),
+            (20, Step::Quiesce, node("data", node_state::STOPPING)),
+            (22, Step::Quiesce, ReportKind::finished(0)),
+            (23, Step::Stop, node("ctl", node_state::STOPPING)),
+            (30, Step::Join, node("ctl", node_state::READY)),
+            (32, Step::Join, node("data", node_state::READY)),
+            (50, Step::Join, state(SequenceState::Up)),
+        ]
+    }
+
+    fn measure(lane: &Lane) -> (Option<u64>, bool, bool) {
+        (lane.downtime_ms(SKEW_MS + 100_000), lane.is_upper_bound, lane.is_down())
+    }
+
+    #[test]
+    fn downtime_lasts_from_the_first_stop_to_the_last_ready_node_whatever_the_clocks_say() {
+        let lane = lane(upgrade());
+        assert_eq!(measure(&lane), (Some(12_000), false, false));
+        let span = Span { from_ms: SKEW_MS + 20_000, until_ms: Some(SKEW_MS + 32_000) };
+        assert_eq!(lane.outages().collect::<Vec<_>>(), [span]);
+    }
+
+    #[test]
+    fn lost_reports_give_an_upper_bound() {
+        for (lost, expected) in [(20..21, 22_000), (32..33, 30_000)] {
+            let lane = lane(upgrade().into_iter().filter(|it| !lost.contains(&it.0)));
+            assert_eq!(measure(&lane), (Some(expected), true, false), "{lost:?}");
+        }
+        let durable = upgrade().into_iter().filter(|it| !matches!(it.2, ReportKind::Node { .. }));
+        assert_eq!(measure(&lane(durable)), (Some(40_000), true, false));
+    }
+
+    #[test]
+    fn a_host_that_was_not_stopped_has_no_downtime_and_a_retry_adds_to_it() {
+        let (step, code, message) = (Step::Quiesce, Code::StartFailed, String::new());
+        let undone = state(SequenceState::Undone { step, code, message });
+        let untouched = [(1, step, ReportKind::Started), (2, step, undone)];
+        assert_eq!(measure(&lane(untouched.clone())), (None, false, false));
+        assert_eq!(
+            measure(&lane(untouched.into_iter().chain(upgrade()))),
+            (Some(12_000), false, false)
+        );
+        let again = upgrade().into_iter().map(|(second, step, what)| (second + 45, step, what));
+        assert_eq!(
+            measure(&lane(upgrade().into_iter().chain(again))),
+            (Some(24_000), false, false)
+        );
+    }
+
+    #[test]
+    fn a_host_that_did_not_come_up_is_still_down() {
+        assert_eq!(measure(&lane(upgrade().into_iter().take(6))), (Some(80_000), false, true));
+    }
+}

@@ -1,0 +1,135 @@
+//! A report's first screen, and the chart of a rollout.
+
+use std::fs;
+
+use grayfin_coordinator_core::Cmd;
+use grayfin_proto::{
+    certificates::Identity,
+    v1::{PageWish, web_client::WebClient},
+};
+use grayfin_types::{
+    Code,
+    events::EventBody,
+    proofs::{Evidence, EvidenceKind},
+    reason::Reason,
+    rollout::RolloutState,
+};
+use serde_json::{Value, json};
+
+use crate::{
+    cli::grayfin,
+    common,
+    language::english_in,
+    rollout::{Lab, follow},
+    world::{NEW, OLD},
+};
+
+/// Returns `summary` of `--json`, and the text of the file's first section.
+async fn report(lab: &Lab, id: &str, language: &str) -> (Value, String) {
+    let file = lab.pki.dir().join("report.html");
+    let command =
+        ["rollout", "report", id, "--json", "--lang", language, "--output", file.to_str().unwrap()];
+    let document: Value =
+        serde_json::from_str(&grayfin(lab, &command).await.expect(0).out).unwrap();
+    let html = fs::read_to_string(file).unwrap();
+    let first = html.split("<section").skip(2).find(|it| !it.contains("\"></section>")).unwrap();
+    let text: Vec<&str> =
+        first.split('<').filter_map(|it| Some(it.split_once('>')?.1.trim())).collect();
+    (document["summary"].clone(), text.join(" ").split_whitespace().collect::<Vec<_>>().join(" "))
+}
+
+#[test]
+fn the_first_screen_has_what_a_ticket_needs_and_bad_news_first() {
+    let lab = Lab::new();
+    common::process(async {
+        let (running, _fakes) = lab.up().await;
+        let start = [
+            "rollout",
+            "start",
+            "--to",
+            NEW,
+            "--yes",
+            "--json",
+            "--canary",
+            "off",
+            "--change",
+            "CHG-7",
+            "--pause-after",
+            "first",
+            "--override",
+            "licence=续期中",
+        ];
+        let started: Value =
+            serde_json::from_str(&grayfin(&lab, &start).await.expect(0).out).unwrap();
+        let id = started["id"].as_str().unwrap();
+        follow(&lab, id, |it| it.body == EventBody::State { state: RolloutState::Paused }).await;
+        // More events than the live page reads.
+        let rollout = id.parse().unwrap();
+        let pauses = (0..1_050).map(|n| common::control(&n.to_string(), &rollout, common::pause()));
+        let reason = Reason::new(Code::NodeDown, "node2", "a node is down", "");
+        let halt = Cmd::Halt { rollout: rollout.clone(), reason };
+        running.context().store.propose_all(pauses.chain([halt]).collect()).await.unwrap();
+        grayfin(&lab, &["rollout", "resume", id]).await.expect(0);
+        assert!(follow(&lab, id, |_| false).await.len() > 1_050);
+
+        let (summary, text) = report(&lab, id, "en").await;
+        for (path, expected) in [
+            ("/from", json!([OLD])),
+            ("/to", json!(NEW)),
+            ("/state", json!("succeeded")),
+            ("/change", json!("CHG-7")),
+            ("/halts/0/code", json!("GF0207")),
+            ("/waivers/0/reason", json!("续期中")),
+            ("/lost_rows", Value::Null),
+        ] {
+            assert_eq!(summary.pointer(path), Some(&expected), "{path} of {summary}");
+        }
+        let hosts = summary["hosts"].as_array().unwrap();
+        assert!(
+            hosts.len() == 3
+                && hosts.iter().all(|it| it["downtime_ms"].is_u64() && it["down"] == false),
+            "{summary}"
+        );
+        let in_order = [
+            "Halted at",
+            "node2: a node is down (GF0207)",
+            "Ignored check: licence: 续期中",
+            "succeeded",
+            &format!("{OLD} → {NEW}"),
+            "CHG-7",
+            "End time",
+            "Downtime db1",
+            "db3",
+            "not measured",
+        ];
+        let places: Vec<_> = in_order.iter().map(|it| text.find(it)).collect();
+        assert!(places[0] == Some(0) && places.is_sorted(), "{places:?} in {text}");
+        assert_eq!(english_in(&report(&lab, id, "zh").await.1), None);
+
+        let viewer = lab.pki.files(&Identity::Viewer("vera".to_owned()));
+        let mut web = WebClient::new(viewer.channel(&running.address().to_string()).unwrap());
+        let request = PageWish { path: format!("/rollout/{id}"), ..PageWish::default() };
+        let page = String::from_utf8(web.draw(request).await.unwrap().into_inner().json).unwrap();
+        let bars = |class: &str| page.matches(&format!(r#"<rect class=\"{class}\" x="#)).count();
+        assert_eq!(["downtime works", "band bad", "band wait"].map(bars), [3, 1, 1]);
+        running.stop().await.unwrap();
+    });
+}
+
+#[test]
+fn a_compatibility_waiver_is_on_the_first_screen() {
+    let lab = Lab::new();
+    common::process(async {
+        let (running, _fakes) = lab.up().await;
+        let Cmd::Start(mut start) = common::start("a") else { panic!("it is a start") };
+        let source = "ann: tested: it works".to_owned();
+        start.plan.compatibility.evidence =
+            Some(Evidence { kind: EvidenceKind::Operator, source, first: false });
+        running.context().store.propose_all(vec![Cmd::Start(start)]).await.unwrap();
+        let (summary, text) = report(&lab, "r-a", "en").await;
+        let waiver = json!({ "kind": "compatibility", "subject": "", "by": "ann", "reason": "tested: it works" });
+        assert_eq!(summary["waivers"], json!([waiver]));
+        assert!(text.contains("Compatibility waiver: tested: it works (ann)"), "{text}");
+        running.stop().await.unwrap();
+    });
+}
