@@ -132,8 +132,10 @@ async fn two_plugin_archives_are_asked_for_added_and_installed_with_the_server()
             fs::write(dir.join("Plugin.txt"), "odbc,libodbc.so,2.00.7\n")?;
             fs::write(dir.join("libodbc.so"), "old")?;
         }
-        lab.wait_preflight_refusal(TO, &CANARY, &["GF0311", "odbc-Linux-X86-2.00.8-"]).await?;
-        suite::print_line(&lab.cli(&["preflight", "--to", TO]).await?.out);
+        lab.wait_preflight_refusal(TO, &CANARY, &["GF0311", "odbc"]).await?;
+        let refused = lab.cli(&["preflight", "--to", TO]).await?.out;
+        suite::print_line(&refused);
+        ensure!(refused.contains("odbc-Linux-X86-2.00.8-"), "the archive is not named");
 
         let desk = tempfile::tempdir()?;
         let odbc = plugin_archive(&desk, "odbc", "odbc-Linux-X86-2.00.8-2.00.8.1 (1).zip")?;

@@ -102,8 +102,8 @@ async fn a_setting_that_keeps_a_node_from_starting_meets_one_host() {
         }
         let observer = lab.observer()?;
         let id = lab.start_restart(&CANARY).await?;
-        lab.wait_halted(&id, &["wrong setting"]).await?;
-        show(lab, &["explain", &id]).await?;
+        lab.wait_halted(&id, &["raftElectionTick"]).await?;
+        ensure!(show(lab, &["explain", &id]).await?.contains("such as a wrong setting"));
         let seen = observer.stop();
         let changed = seen.changed_nodes();
         let is_first = |alias: &&str| alias.ends_with(&hosts[0].to_string());

@@ -21,7 +21,9 @@ async fn a_query_that_fails_in_the_new_version_halts_after_one_host() {
         let login = lab.paths().root().join("check.login");
         fs::write(&login, "admin:123456\n")?;
         let [python, script, login] = [&python, &script, &login].map(|it| it.display().to_string());
-        let command = [&*python, &script, "--login-file", &login, &format!("{FUNCTION}()")];
+        // It fails if the function returns no text.
+        let query = format!("split({FUNCTION}(), ',')");
+        let command = [&*python, &script, "--login-file", &login, &query];
         for coordinator in &lab.topology().coordinators {
             let path = lab.paths().machine(&coordinator.name).join("coordinator.toml");
             let text = fs::read_to_string(&path)?;
