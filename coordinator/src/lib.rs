@@ -3,6 +3,7 @@
 //! Only `grayfin-coordinator-core` decides. Here is everything that observes or acts, and the operator's command line.
 //! `docs/develop/architecture.md` says what each module is for, and which may use which.
 
+pub mod api;
 pub mod auth;
 mod certificates;
 pub mod cli;

@@ -512,11 +512,15 @@ async fn start_watch(
         return Err(auth::status_with(Code::NoSuchObject, tonic::Code::NotFound, &why));
     }
     let (out, stream) = mpsc::channel(QUEUE);
+    // A full queue must not swallow the error: a stream that ends without one says that the rollout has ended.
+    let last = out.clone().try_reserve_owned().map_err(|e| Status::internal(e.to_string()))?;
     let ctx = Arc::clone(ctx);
     let subscriber = ctx.feeds.subscribe(&ctx, &rollout);
     tokio::spawn(async move {
         let watcher = Watcher { ctx, rollout, subscriber, next: Seq(from.max(1)), out };
-        watcher.run().await;
+        if let Err(end) = watcher.run().await {
+            last.send(Err(end));
+        }
         drop(place);
     });
     Ok(ReceiverStream::new(stream))
@@ -535,30 +539,20 @@ struct Watcher {
 }
 
 impl Watcher {
-    async fn run(mut self) {
+    async fn run(mut self) -> Result<(), Status> {
         loop {
             self.subscriber.mark_seen();
-            match self.send_new().await {
-                Ok(true) => {}
-                Ok(false) => return,
-                Err(end) => {
-                    // The watcher may be gone, which is the most frequent reason to end.
-                    drop(self.out.try_send(Err(end)));
-                    return;
-                }
+            if !self.send_new().await? {
+                return Ok(());
             }
             tokio::select! {
                 () = self.subscriber.changed() => {}
-                () = self.out.closed() => return,
+                () = self.out.closed() => return Ok(()),
                 () = wait_until_leaderless(&self.ctx) => {
-                    let end = Status::unavailable("cut off: nobody is known to lead here");
-                    drop(self.out.try_send(Err(end)));
-                    return;
+                    return Err(Status::unavailable("cut off: nobody is known to lead here"));
                 }
                 () = self.ctx.stopped() => {
-                    let end = Status::unavailable("the coordinator stops: watch on another one");
-                    drop(self.out.try_send(Err(end)));
-                    return;
+                    return Err(Status::unavailable("the coordinator stops: watch on another one"));
                 }
             }
         }

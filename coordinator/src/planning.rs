@@ -30,6 +30,9 @@ const LOOK_MAX: Duration = Duration::from_secs(45);
 /// How long deep probes continue after the response: a start often follows.
 const STAYS_WANTED_MS: u64 = 30_000;
 
+/// The rows that the canary writes per second, unless a request says otherwise.
+pub(crate) const CANARY_RATE: u32 = 100;
+
 /// A deep probe names the version whose package it verifies. This one has none.
 const NO_PACKAGE: &str = "1.00.0";
 

@@ -23,6 +23,7 @@ use tokio::{
 
 use self::file_limit::raise_file_limit;
 use crate::{
+    api,
     auth::AuthLayer,
     certificates,
     config::{self, Config},
@@ -302,7 +303,9 @@ pub async fn serve_grpc(
     server: server::TlsServer,
     listener: TcpListener,
 ) -> Result<(), tonic::transport::Error> {
-    let operators = OperatorServer::new(OperatorService::new(Arc::clone(&ctx)))
+    let operators = OperatorService::new(Arc::clone(&ctx));
+    let (api, health) = api::routes(&ctx, operators.clone());
+    let operators = OperatorServer::new(operators)
         .max_decoding_message_size(REQUEST_MAX)
         .max_encoding_message_size(MESSAGE_MAX);
     let agents = HostAgentLinkServer::new(HostAgentLinkService::new(Arc::clone(&ctx)))
@@ -332,6 +335,7 @@ pub async fn serve_grpc(
         .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
         .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
         .max_concurrent_streams(Some(CALLS_MAX))
+        .add_routes(api)
         .add_service(AuthLayer::for_users(operators, &ctx.store))
         .add_service(AuthLayer::for_host_agents(agents))
         .add_service(AuthLayer::for_coordinators(group))
@@ -346,6 +350,7 @@ pub async fn serve_grpc(
     tokio::select! {
         ended = serving => ended,
         never = refusing => match never {},
+        never = health => match never {},
         never = renewing => match never {},
         never = letting_in => match never {},
     }

@@ -20,6 +20,7 @@ use crate::cli::{
 
 /// Pages of the manual by name.
 const PAGES: &[(&str, &str)] = &[
+    ("api", include_str!("../../../docs/operate/api.md")),
     ("approval", include_str!("../../../docs/operate/approval.md")),
     ("assess", include_str!("../../../docs/operate/assess.md")),
     ("backups", include_str!("../../../docs/operate/backups.md")),
@@ -52,6 +53,7 @@ const PAGES: &[(&str, &str)] = &[
 const ALIASES: &[(&str, &str)] = &[
     ("downtime", "clients"),
     ("failover", "clients"),
+    ("grpc", "api"),
     ("maintenance-window", "fleets"),
     ("maintenance-windows", "fleets"),
     ("notifications", "notify"),

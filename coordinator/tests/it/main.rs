@@ -9,6 +9,7 @@
     reason = "tests fail by panicking, and this binary has no public items"
 )]
 
+mod api;
 mod as_typed;
 mod assess;
 mod certificates;

@@ -102,7 +102,7 @@ struct RunArgs {
     #[arg(long, value_name = "new|off|table DB.TABLE", default_value = "new")]
     canary: CanaryChoice,
     /// How many rows the canary writes per second
-    #[arg(long, value_name = "N", default_value_t = 100)]
+    #[arg(long, value_name = "N", default_value_t = crate::planning::CANARY_RATE)]
     rate: u32,
     /// How long the cluster must be healthy before the next host, e.g. `60s`; if not given, the
     /// coordinator's policy decides

@@ -68,6 +68,7 @@
 //!   nothing, and it needs a new certificate
 
 mod aborted_rows;
+mod api;
 mod bad_versions;
 mod bench;
 mod builds;

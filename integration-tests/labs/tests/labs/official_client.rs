@@ -52,7 +52,7 @@ fn scripts() -> PathBuf {
 
 /// Returns the environment's interpreter; `None`, said loudly, where it cannot be made.
 pub(crate) fn python() -> Option<PathBuf> {
-    let why = match make_environment() {
+    let why = match make_environment("requirements.txt", &client_folder()) {
         Ok(python) => return Some(python),
         Err(why) => format!("the official client cannot be installed: {why:#}"),
     };
@@ -60,15 +60,19 @@ pub(crate) fn python() -> Option<PathBuf> {
     None
 }
 
-fn make_environment() -> anyhow::Result<PathBuf> {
-    let requirements = scripts().join("requirements.txt");
-    let system = said(std::process::Command::new("python3").arg("-VV"))?;
-    let wanted = format!("{system}{}", fs::read_to_string(&requirements)?);
-    let folder = std::env::var_os(FOLDER).map_or_else(
+fn client_folder() -> PathBuf {
+    std::env::var_os(FOLDER).map_or_else(
         || Path::new(env!("CARGO_TARGET_TMPDIR")).join("official-client"),
         PathBuf::from,
-    );
-    fs::create_dir_all(&folder).with_context(|| format!("make `{}`", folder.display()))?;
+    )
+}
+
+/// Makes a virtual environment in `folder`, unless it is there, and returns its interpreter.
+pub(crate) fn make_environment(requirements: &str, folder: &Path) -> anyhow::Result<PathBuf> {
+    let requirements = scripts().join(requirements);
+    let system = said(std::process::Command::new("python3").arg("-VV"))?;
+    let wanted = format!("{system}{}", fs::read_to_string(&requirements)?);
+    fs::create_dir_all(folder).with_context(|| format!("make `{}`", folder.display()))?;
     let lock = folder.join("lock");
     let lock = OpenOptions::new().create(true).truncate(false).write(true).open(lock)?;
     rustix::fs::flock(&lock, FlockOperation::LockExclusive)?;
@@ -91,7 +95,7 @@ fn make_environment() -> anyhow::Result<PathBuf> {
 }
 
 /// Runs a program to its successful end.
-fn said(command: &mut std::process::Command) -> anyhow::Result<String> {
+pub(crate) fn said(command: &mut std::process::Command) -> anyhow::Result<String> {
     let output = command.stdin(Stdio::null()).output().with_context(|| format!("{command:?}"))?;
     let errors = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success(), "{command:?}: {}: {errors}", output.status);

@@ -1,0 +1,134 @@
+//! From the API's requests to those of the handlers, with the command line's defaults.
+
+use std::{fmt::Display, str::FromStr, time::Duration};
+
+use grayfin_types::{
+    plan::{CanarySpec, PauseAfter, PlanRequest, RecoveryPolicy, StartTime, UpgradeMode},
+    text::millis,
+};
+use tonic::Status;
+
+use crate::{
+    api::v1::{self, rollout_spec::Kind},
+    auth::{bad_request, check_reason},
+    planning::CANARY_RATE,
+};
+
+fn invalid(field: &str, why: impl Display) -> Status {
+    bad_request(&format!("`{field}`: {why}"))
+}
+
+pub(super) fn parse<T: FromStr<Err: Display>>(field: &str, text: &str) -> Result<T, Status> {
+    if text.is_empty() {
+        return Err(bad_request(&format!("`{field}` is missing")));
+    }
+    text.parse().map_err(|why| invalid(field, why))
+}
+
+/// An empty field is not set.
+pub(super) fn parse_optional<T: FromStr<Err: Display>>(
+    field: &str,
+    text: &str,
+) -> Result<Option<T>, Status> {
+    (!text.is_empty()).then(|| parse(field, text)).transpose()
+}
+
+/// A value of a later release must not be taken for the default.
+fn known<T: TryFrom<i32>>(field: &str, number: i32) -> Result<T, Status> {
+    T::try_from(number)
+        .map_err(|_| invalid(field, format!("this coordinator does not know the value {number}")))
+}
+
+pub(super) fn request_id(given: String) -> String {
+    if given.is_empty() { uuid::Uuid::new_v4().to_string() } else { given }
+}
+
+pub(super) fn plan_request(spec: Option<v1::RolloutSpec>) -> Result<PlanRequest, Status> {
+    let v1::RolloutSpec {
+        cluster,
+        kind,
+        overrides,
+        accept_losses,
+        canary,
+        soak,
+        recovery,
+        allow_kill,
+        pause_after,
+        first_host,
+        not_before,
+        change_ticket,
+    } = spec.unwrap_or_default();
+    let mut request = PlanRequest::new(parse("spec.cluster", &cluster)?, "");
+    request.mode_of_hosts = true;
+    match kind {
+        Some(Kind::Upgrade(upgrade)) => set_upgrade(&mut request, upgrade)?,
+        Some(Kind::Restart(restart)) => {
+            let hosts = restart.hosts.iter().map(|it| parse("spec.restart.hosts", it));
+            request.restart = Some(hosts.collect::<Result<_, _>>()?);
+        }
+        None => return Err(bad_request("`spec` needs `upgrade` or `restart`")),
+    }
+    overrides.values().try_for_each(|reason| check_reason(reason))?;
+    // A map has no order, but a plan's hash and a request's digest depend on it.
+    request.overrides = overrides.into_iter().collect();
+    request.overrides.sort();
+    request.accept_losses = accept_losses;
+    request.canary = canary_spec(canary.unwrap_or_default())?;
+    let soak = soak.map(Duration::try_from).transpose().map_err(|why| invalid("spec.soak", why))?;
+    request.soak_ms = soak.map(millis);
+    request.recovery = match known("spec.recovery", recovery)? {
+        v1::Recovery::Unspecified => None,
+        v1::Recovery::Refuse => Some(RecoveryPolicy::Refuse),
+        v1::Recovery::Allow => Some(RecoveryPolicy::Allow),
+        v1::Recovery::Suspend => Some(RecoveryPolicy::Suspend),
+    };
+    request.allow_kill = allow_kill;
+    request.pause_after = match known("spec.pause_after", pause_after)? {
+        v1::PauseAfter::Unspecified => PauseAfter::Never,
+        v1::PauseAfter::FirstHost => PauseAfter::First,
+        v1::PauseAfter::EachHost => PauseAfter::Each,
+    };
+    request.schedule.first = parse_optional("spec.first_host", &first_host)?;
+    request.schedule.change = parse_optional("spec.change_ticket", &change_ticket)?;
+    if let Some(prost_types::Timestamp { seconds, nanos }) = not_before {
+        let since_epoch = Duration::try_from(prost_types::Duration { seconds, nanos });
+        let at_ms = millis(since_epoch.map_err(|why| invalid("spec.not_before", why))?);
+        request.schedule.not_before = Some(StartTime { at_ms, text: String::new() });
+    }
+    Ok(request)
+}
+
+fn set_upgrade(request: &mut PlanRequest, upgrade: v1::Upgrade) -> Result<(), Status> {
+    let v1::Upgrade { version, mode, accept_compat_risk, accept_proof } = upgrade;
+    request.target = parse("spec.upgrade.version", &version)?;
+    (request.mode, request.mode_of_hosts) = match known("spec.upgrade.mode", mode)? {
+        v1::UpgradeMode::Unspecified => (UpgradeMode::Native, true),
+        v1::UpgradeMode::Native => (UpgradeMode::Native, false),
+        v1::UpgradeMode::Script => (UpgradeMode::Script, false),
+    };
+    check_reason(&accept_compat_risk)?;
+    request.accept_compat_risk = Some(accept_compat_risk).filter(|it| !it.trim().is_empty());
+    request.accept_proof = accept_proof;
+    Ok(())
+}
+
+fn canary_spec(spec: v1::CanarySpec) -> Result<CanarySpec, Status> {
+    let v1::CanarySpec { disabled, rows_per_second, database, table } = spec;
+    let is_own = database.is_empty() && table.is_empty();
+    if disabled && !(is_own && rows_per_second == 0) {
+        return Err(invalid("spec.canary", "`disabled` goes with no other field"));
+    }
+    let rows_per_second = if rows_per_second == 0 { CANARY_RATE } else { rows_per_second };
+    if disabled {
+        Ok(CanarySpec::Off)
+    } else if is_own {
+        Ok(CanarySpec::New { rows_per_second })
+    } else if database.starts_with("dfs://") && !table.is_empty() {
+        Ok(CanarySpec::Table { database, table, rows_per_second })
+    } else {
+        Err(invalid(
+            "spec.canary",
+            "a table needs `database`, which begins with `dfs://`, and `table`",
+        ))
+    }
+}

@@ -1,0 +1,295 @@
+//! From the handlers' documents to the API's messages.
+
+use std::time::Duration;
+
+use grayfin_coordinator_core::status_view::lists;
+use grayfin_types::{
+    Code, DdbVersion,
+    events::{Event, EventBody},
+    fleet::ClusterLine,
+    host_sequence::{Report, ReportKind},
+    ids::NodeRole,
+    plan::PlanResponse,
+    reason::{Decision, Finding, Reason, Responsible},
+    rollout::{CanaryStatus, HostLine, HostPhase, HostStatus, RolloutState, RolloutStatus},
+    status_view::PreflightOutcome,
+    step::Step,
+};
+
+use crate::{
+    api::v1::{self, event::Detail},
+    event_text::describe_event,
+};
+
+fn duration(ms: u64) -> Option<prost_types::Duration> {
+    Duration::from_millis(ms).try_into().ok()
+}
+
+fn timestamp(ms: u64) -> Option<prost_types::Timestamp> {
+    duration(ms)
+        .map(|prost_types::Duration { seconds, nanos }| prost_types::Timestamp { seconds, nanos })
+}
+
+fn strings<T: ToString>(all: &[T]) -> Vec<String> {
+    all.iter().map(ToString::to_string).collect()
+}
+
+pub(super) fn cluster(line: ClusterLine) -> v1::Cluster {
+    v1::Cluster {
+        name: line.cluster.to_string(),
+        labels: line.labels.into_iter().collect(),
+        host_count: line.hosts.try_into().unwrap_or(u32::MAX),
+        connected_host_count: line.connected.try_into().unwrap_or(u32::MAX),
+        window_open: line.window.open,
+        window_text: line.window.text,
+    }
+}
+
+pub(super) fn host(line: HostLine) -> v1::Host {
+    v1::Host {
+        name: line.host.to_string(),
+        clusters: strings(&line.clusters),
+        connected: line.connected,
+        agent_version: line.agent_version,
+        locked: line.open_lock.is_some(),
+        nodes: line.nodes.into_iter().map(node).collect(),
+        report_age: line.facts_age_ms.and_then(duration),
+        problems: line
+            .problems
+            .iter()
+            .map(|it| failure(it.code, &it.subject, &it.detail))
+            .collect(),
+    }
+}
+
+/// [`HostLine::nodes`] has them as text.
+fn node((alias, role, state, version): (String, String, String, String)) -> v1::Node {
+    let roles = [
+        (NodeRole::Controller, v1::NodeRole::Controller),
+        (NodeRole::DdbAgent, v1::NodeRole::Agent),
+        (NodeRole::DataNode, v1::NodeRole::DataNode),
+        (NodeRole::ComputeNode, v1::NodeRole::ComputeNode),
+    ];
+    let role = roles.into_iter().find(|(it, _)| it.to_string() == role);
+    let state = match state.as_str() {
+        "up" => v1::NodeState::Up,
+        "down" => v1::NodeState::Down,
+        _ => v1::NodeState::Unspecified,
+    };
+    v1::Node {
+        alias,
+        role: role.map_or(v1::NodeRole::Unspecified, |(_, role)| role).into(),
+        state: state.into(),
+        version: if version.parse::<DdbVersion>().is_ok() { version } else { String::new() },
+    }
+}
+
+fn failure(code: Code, subject: &str, evidence: &str) -> v1::Reason {
+    v1::Reason {
+        code: code.to_string(),
+        subject: subject.to_owned(),
+        evidence: evidence.to_owned(),
+        remedy: String::new(),
+        needs_person: code.responsible() != Responsible::Automatic,
+    }
+}
+
+fn reasons(all: &[Reason]) -> Vec<v1::Reason> {
+    let reason = |it: &Reason| v1::Reason {
+        remedy: it.remedy.clone(),
+        ..failure(it.code, &it.subject, &it.evidence)
+    };
+    all.iter().map(reason).collect()
+}
+
+pub(super) fn rollout(status: RolloutStatus) -> v1::Rollout {
+    let kind = match &status.turn {
+        Some(_) => v1::RolloutKind::Turn,
+        None if status.restart => v1::RolloutKind::Restart,
+        None => v1::RolloutKind::Upgrade,
+    };
+    let mut canary = canary(&status.canary);
+    canary.lost_rows = canary.lost_rows.max(status.data_loss.as_ref().map_or(0, |it| it.rows));
+    v1::Rollout {
+        id: status.id.to_string(),
+        cluster: status.cluster.to_string(),
+        kind: kind.into(),
+        from_versions: strings(&status.from),
+        target_version: status.target.to_string(),
+        state: state(status.state).into(),
+        ended: status.state.is_final(),
+        hosts: status.hosts.iter().map(rollout_host).collect(),
+        waits: reasons(&status.waiting),
+        canary: Some(canary),
+        unacknowledged_loss: status.unacknowledged_loss().is_some(),
+        unverified_rows: status.unverified_rows.is_some(),
+        status_text: status.situation.map(|it| it.now).unwrap_or_default(),
+        started_by: status.by,
+        change_ticket: status.change.unwrap_or_default(),
+        start_time: timestamp(status.started_ms),
+        end_time: status.ended_ms.and_then(timestamp),
+        last_sequence: status.last_seq.0,
+        plan_hash: status.plan_hash,
+    }
+}
+
+const fn state(state: RolloutState) -> v1::RolloutState {
+    match state {
+        RolloutState::Staging => v1::RolloutState::Staging,
+        RolloutState::Running => v1::RolloutState::Running,
+        RolloutState::Paused => v1::RolloutState::Paused,
+        RolloutState::Halted => v1::RolloutState::Halted,
+        RolloutState::Aborting => v1::RolloutState::Aborting,
+        RolloutState::Verifying => v1::RolloutState::Verifying,
+        RolloutState::Succeeded => v1::RolloutState::Succeeded,
+        RolloutState::Incomplete => v1::RolloutState::Incomplete,
+        RolloutState::Aborted => v1::RolloutState::Aborted,
+        RolloutState::Failed => v1::RolloutState::Failed,
+    }
+}
+
+const fn step(step: Step) -> v1::Step {
+    match step {
+        Step::Stage => v1::Step::Stage,
+        Step::Guard => v1::Step::Guard,
+        Step::Quiesce => v1::Step::Quiesce,
+        Step::Stop => v1::Step::Stop,
+        Step::Backup => v1::Step::Backup,
+        Step::Upgrade => v1::Step::Upgrade,
+        Step::Start => v1::Step::Start,
+        Step::Join => v1::Step::Join,
+    }
+}
+
+fn rollout_host(status: &HostStatus) -> v1::RolloutHost {
+    let mut working = v1::Step::Unspecified;
+    let phase = match status.phase {
+        HostPhase::Waiting => v1::HostPhase::Waiting,
+        HostPhase::Staged => v1::HostPhase::Staged,
+        HostPhase::Granting => v1::HostPhase::Locking,
+        HostPhase::Working { step: current } => {
+            working = step(current);
+            v1::HostPhase::Working
+        }
+        HostPhase::Recovering => v1::HostPhase::Recovering,
+        HostPhase::Closing => v1::HostPhase::Unlocking,
+        HostPhase::Done => v1::HostPhase::Done,
+        HostPhase::Skipped => v1::HostPhase::Skipped,
+        HostPhase::Failed => v1::HostPhase::Failed,
+    };
+    v1::RolloutHost {
+        name: status.host.to_string(),
+        phase: phase.into(),
+        step: working.into(),
+        start_time: status.started_ms.and_then(timestamp),
+        end_time: status.ended_ms.and_then(timestamp),
+        backup: status.backup.clone().map(|(name, _)| name).unwrap_or_default(),
+    }
+}
+
+fn canary(status: &CanaryStatus) -> v1::Canary {
+    v1::Canary {
+        acknowledged_rows: status.acknowledged,
+        verified_rows: status.verified,
+        lost_rows: status.lost,
+        duplicate_rows: status.duplicates,
+        longest_gap: duration(status.longest_gap_ms),
+        problem: status.problem.clone().unwrap_or_default(),
+    }
+}
+
+pub(super) fn event(event: &Event) -> v1::Event {
+    let change =
+        |host, change: v1::HostChange| (Some(host), Some(Detail::HostChange(change.into())));
+    let (host, detail) = match &event.body {
+        EventBody::State { state: new } => (None, Some(Detail::State(state(*new).into()))),
+        EventBody::Waiting { reasons: all } => {
+            (None, Some(Detail::Waits(v1::Waits { reasons: reasons(all) })))
+        }
+        EventBody::Canary { canary: now } => (None, Some(Detail::Canary(canary(now)))),
+        EventBody::Granted { host, .. } => change(host, v1::HostChange::Locked),
+        EventBody::HostVerified { host, .. } => change(host, v1::HostChange::Verified),
+        EventBody::Released { host, .. } => change(host, v1::HostChange::Released),
+        EventBody::Skipped { host, .. } => change(host, v1::HostChange::Skipped),
+        EventBody::Reported { report } => {
+            (Some(&report.host), step_change(report).map(Detail::Step))
+        }
+        EventBody::Gates { host, .. } => (host.as_ref(), None),
+        EventBody::TokenAllotted { host, .. }
+        | EventBody::Promised { host, .. }
+        | EventBody::Permit { host, .. } => (Some(host), None),
+        EventBody::Started { .. }
+        | EventBody::Baseline { .. }
+        | EventBody::LeaderChanged { .. }
+        | EventBody::Operator { .. }
+        | EventBody::FinalVerification { .. }
+        | EventBody::Debt { .. }
+        | EventBody::Lease { .. } => (None, None),
+    };
+    v1::Event {
+        sequence: event.seq.0,
+        time: timestamp(event.at_ms),
+        actor: event.by.clone(),
+        text: describe_event(event),
+        host: host.map(ToString::to_string).unwrap_or_default(),
+        detail,
+    }
+}
+
+fn step_change(report: &Report) -> Option<v1::StepChange> {
+    let (state, failure) = match &report.happened {
+        ReportKind::Started => (v1::StepState::Started, None),
+        ReportKind::Finished { .. } => (v1::StepState::Finished, None),
+        // A slow volume is reported like a failure, but the step goes on.
+        ReportKind::Failed { code: Code::VolumeSilent, .. }
+        | ReportKind::Progress { .. }
+        | ReportKind::Node { .. }
+        | ReportKind::State { .. } => return None,
+        ReportKind::Failed { code, message } => {
+            (v1::StepState::Failed, Some(failure(*code, report.host.as_str(), message)))
+        }
+    };
+    Some(v1::StepChange {
+        step: step(report.step).into(),
+        state: state.into(),
+        undo: report.undo,
+        failure,
+    })
+}
+
+pub(super) fn plan(answer: &PlanResponse) -> v1::PlanRolloutResponse {
+    let preflight = answer.preflight.clone().unwrap_or_else(|| lists::preflight_summary(answer));
+    let outcome = match preflight.outcome {
+        PreflightOutcome::Ready => v1::PlanOutcome::Ready,
+        PreflightOutcome::NothingToDo => v1::PlanOutcome::NothingToDo,
+        PreflightOutcome::Wait => v1::PlanOutcome::Wait,
+        PreflightOutcome::Block => v1::PlanOutcome::Block,
+        PreflightOutcome::Other => v1::PlanOutcome::Unspecified,
+    };
+    let hosts = answer.plan.iter().flat_map(|plan| &plan.hosts).filter(|it| !it.already_done);
+    v1::PlanRolloutResponse {
+        outcome: outcome.into(),
+        text: preflight.text,
+        checks: answer.findings.iter().map(check).collect(),
+        plan_hash: answer.plan.as_ref().map(|plan| plan.hash.clone()).unwrap_or_default(),
+        hosts: hosts.map(|it| it.host.to_string()).collect(),
+        estimated_duration: preflight.time.and_then(|it| duration(it.ms)),
+        notes: preflight.notes,
+    }
+}
+
+fn check(finding: &Finding) -> v1::Check {
+    let result = match finding.decision {
+        Decision::Pass => v1::CheckResult::Pass,
+        Decision::Wait { .. } | Decision::Block { .. } if finding.overridden.is_some() => {
+            v1::CheckResult::Overridden
+        }
+        Decision::Wait { .. } => v1::CheckResult::Wait,
+        Decision::Block { .. } => v1::CheckResult::Block,
+    };
+    v1::Check {
+        name: finding.gate.clone(),
+        result: result.into(),
+        reasons: reasons(finding.decision.reasons()),
+    }
+}
