@@ -45,10 +45,12 @@ impl Span {
 #[derive(Debug, Clone)]
 pub(super) struct Lane {
     nodes: BTreeSet<NodeAlias>,
-    /// The step that stops the first of them.
+    /// After this step, some of them are down for sure.
     first_stop: Step,
-    /// When that step began, until the host is up again.
+    /// When the first step that stops nodes began, until the host is up again.
     stop_began_ms: Option<u64>,
+    /// The nodes whose stop was reported since then.
+    stopped: BTreeSet<NodeAlias>,
     ready: BTreeSet<NodeAlias>,
     /// By the host's clock: reports may arrive late.
     outages: Vec<Span>,
@@ -65,6 +67,7 @@ impl Lane {
             nodes: serving().map(|node| node.alias.clone()).collect(),
             first_stop: if only_controllers { Step::Stop } else { Step::Quiesce },
             stop_began_ms: None,
+            stopped: BTreeSet::new(),
             ready: BTreeSet::new(),
             outages: Vec::new(),
             offset_ms: None,
@@ -93,12 +96,19 @@ impl Lane {
         let at_ms = report.at_ms;
         let offset_ms = heard_ms.cast_signed().saturating_sub(at_ms.cast_signed());
         self.offset_ms = Some(self.offset_ms.map_or(offset_ms, |known| known.min(offset_ms)));
-        let is_first_stop = report.step == self.first_stop && !report.undo;
+        let is = |step| report.step == step && !report.undo;
         match &report.happened {
-            ReportKind::Started if is_first_stop => {
+            ReportKind::Started if is(Step::Quiesce) || is(Step::Stop) => {
                 self.stop_began_ms.get_or_insert(at_ms);
             }
-            ReportKind::Finished { .. } if is_first_stop => self.infer_stop(),
+            ReportKind::Finished { .. } if is(Step::Stop) && self.stopped != self.nodes => {
+                // The node whose report is lost may have been the first.
+                self.infer_stop();
+                if let (Some(outage), Some(ms)) = (self.outages.last_mut(), self.stop_began_ms) {
+                    (outage.from_ms, self.is_upper_bound) = (outage.from_ms.min(ms), true);
+                }
+            }
+            ReportKind::Finished { .. } if is(self.first_stop) => self.infer_stop(),
             ReportKind::Node { alias, state } if self.nodes.contains(alias) => {
                 self.apply_node_state(alias, state, at_ms);
             }
@@ -127,6 +137,7 @@ impl Lane {
         match state {
             node_state::STOPPING => {
                 self.ready.remove(alias);
+                self.stopped.insert(alias.clone());
                 self.begin_outage(at_ms);
             }
             node_state::STOPPED | node_state::STARTING => self.infer_stop(),
@@ -157,6 +168,7 @@ impl Lane {
 
     fn end_outage(&mut self, at_ms: u64) {
         self.stop_began_ms = None;
+        self.stopped.clear();
         close(self.outages.last_mut(), at_ms);
     }
 }
@@ -318,6 +330,7 @@ mod tests {
             (20, Step::Quiesce, node("data", node_state::STOPPING)),
             (22, Step::Quiesce, ReportKind::finished(0)),
             (23, Step::Stop, node("ctl", node_state::STOPPING)),
+            (24, Step::Stop, ReportKind::finished(0)),
             (30, Step::Join, node("ctl", node_state::READY)),
             (32, Step::Join, node("data", node_state::READY)),
             (50, Step::Join, state(SequenceState::Up)),
@@ -338,7 +351,7 @@ mod tests {
 
     #[test]
     fn lost_reports_give_an_upper_bound() {
-        for (lost, expected) in [(20..21, 22_000), (32..33, 30_000)] {
+        for (lost, expected) in [(20..21, 22_000), (23..24, 22_000), (32..33, 30_000)] {
             let lane = lane(upgrade().into_iter().filter(|it| !lost.contains(&it.0)));
             assert_eq!(measure(&lane), (Some(expected), true, false), "{lost:?}");
         }
@@ -365,6 +378,6 @@ mod tests {
 
     #[test]
     fn a_host_that_did_not_come_up_is_still_down() {
-        assert_eq!(measure(&lane(upgrade().into_iter().take(6))), (Some(80_000), false, true));
+        assert_eq!(measure(&lane(upgrade().into_iter().take(7))), (Some(80_000), false, true));
     }
 }

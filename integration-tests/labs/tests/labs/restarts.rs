@@ -106,7 +106,8 @@ async fn a_setting_that_keeps_a_node_from_starting_meets_one_host() {
         ensure!(show(lab, &["explain", &id]).await?.contains("such as a wrong setting"));
         let seen = observer.stop();
         let changed = seen.changed_nodes();
-        let is_first = |alias: &&str| alias.ends_with(&hosts[0].to_string());
+        let number = lab.host(hosts[0])?.name.trim_start_matches("host");
+        let is_first = |alias: &&str| alias.ends_with(number);
         ensure!(!changed.is_empty() && changed.iter().all(is_first), "{changed:?}");
         for (path, before) in files {
             fs::write(path, before)?;
