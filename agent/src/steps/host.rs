@@ -63,7 +63,7 @@ const UNCLEAR_MAX: Duration = Duration::from_secs(2);
 /// site's watchdog, exits on its own; so does a script that is run with the server's executable.
 const UNCLEAR_DOWN_MAX: Duration = Duration::from_secs(60);
 
-/// The real [`Executor`]. It holds what all steps need: the node clients, the disk and the process launcher.
+/// The real `Executor`. It holds what all steps need: the node clients, the disk and the process launcher.
 #[derive(Clone)]
 pub struct HostSteps {
     nodes: BTreeMap<ClusterId, Arc<dyn NodeControl>>,
