@@ -45,8 +45,8 @@ async fn cut_off_with_a_host_down_its_agent_brings_it_up_alone() {
     let options = Options { relayed: true, ..options() };
     suite::in_lab(&options, async |lab| {
         let places = [
-            // Its data node goes down, then the controller or the DolphinDB agent. The third needs another permit.
-            "step.quiesce.going_down,step.quiesce.going_down",
+            // It has the permit for its data node and its DolphinDB agent. The controller needs another.
+            "step.quiesce.going_down",
             "act.execute.backup.before",
             "act.execute.upgrade.before",
         ];
@@ -55,14 +55,18 @@ async fn cut_off_with_a_host_down_its_agent_brings_it_up_alone() {
         let relay = lab.relay(1)?;
 
         lab.wait_agent_stopped(hosts[0]).await?;
-        lab.resume_agent(hosts[0]).await?;
-        lab.wait_agent_stopped(hosts[0]).await?;
         let data = lab.node(&lab.alias(hosts[0], Role::DataNode)?)?;
-        wait::until_true("its data node to end", NOTICE_LIMIT, || async { data.pid().is_none() })
-            .await?;
+        let controller = lab.node(&lab.alias(hosts[0], Role::Controller)?)?;
+        let controller_pid = controller.pid().context("the controller does not run")?;
         relay.set(Mode::Cut);
         lab.resume_agent(hosts[0]).await?;
+        wait::until_true("its data node to end", NOTICE_LIMIT, || async { data.pid().is_none() })
+            .await?;
         lab.wait_host_version(hosts[0], FROM).await?;
+        ensure!(
+            controller.pid() == Some(controller_pid),
+            "a controller was stopped without a permit"
+        );
         relay.set(Mode::Open);
         let halted = lab.wait_state(&id, RolloutState::Halted).await?;
         let undone = halted
