@@ -152,8 +152,8 @@ fn installs_and_leaves() -> anyhow::Result<()> {
     ensure!(expected.len() > 50, "only {} files in the tarball", expected.len());
     for (name, content) in &expected {
         let found = first.get(name).with_context(|| format!("`{name}` is not installed"))?;
-        let program =
-            name.contains("/bin/") || name.contains("/init.d/grayfin") || name.ends_with("/manage");
+        let program = ["/bin/", "/init.d/grayfin"].iter().any(|part| name.contains(part))
+            || ["/manage", ".py"].iter().any(|end| name.ends_with(end));
         let mode = match (content.starts_with("->"), program) {
             (true, _) => "777",
             (false, true) => "755",
