@@ -42,7 +42,7 @@ impl Lab {
             }
         })
         .await?;
-        wait::until("rows in every partition", NOTICE_LIMIT, || run_on_any(&nodes, WRITE)).await?;
+        self.write_to_every_partition().await?;
         Ok(Load(tokio::spawn(async move {
             loop {
                 // Leaders change and nodes go down: the next rows come anyway.
@@ -50,6 +50,12 @@ impl Lab {
                 tokio::time::sleep(PAUSE).await;
             }
         })))
+    }
+
+    /// Commits a row to each partition of [`Self::write_rows`], so that a node that is down has something to recover.
+    pub async fn write_to_every_partition(&self) -> anyhow::Result<()> {
+        let nodes = self.data_nodes()?;
+        wait::until("rows in every partition", NOTICE_LIMIT, || run_on_any(&nodes, WRITE)).await
     }
 
     /// The data nodes of the first cluster, each to be asked for a short time only.

@@ -68,6 +68,7 @@ async fn ends_and_begins_again(lab: &Lab, id: &str, data: &str) -> anyhow::Resul
     lab.kill(&Target::Node(data.to_owned())).await?;
     // It ran the new version, so its exit halts the rollout.
     lab.wait_halted(id, &["GF0423", data]).await?;
+    lab.write_to_every_partition().await?;
     lab.inject_fault(data, Kind::NeverFinishRecovery, "")?;
     lab.restart(&Target::Node(data.to_owned())).await?;
     lab.steer("resume", id).await.map(drop)
