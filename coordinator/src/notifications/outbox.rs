@@ -12,7 +12,7 @@ use grayfin_types::{
     notices::{Notice, NoticeKind},
 };
 use tokio::{
-    task::{self, JoinSet},
+    task::{self, JoinError, JoinSet},
     time::Instant,
 };
 
@@ -147,8 +147,7 @@ impl Outbox {
         let is_finished =
             |all: &[Delivery]| all.iter().all(|it| it.state == DeliveryState::Finished);
         while let Some(joined) = self.in_flight.try_join_next_with_id() {
-            let (task, result) = joined.unwrap_or_else(|e| (e.id(), Err(e.to_string().into())));
-            self.record(ctx, task, &result, now);
+            self.record(ctx, joined, now);
         }
         self.entries.retain(|id, (notice, deliveries)| {
             let stays = pending.iter().any(|it| &it.id == id);
@@ -177,14 +176,14 @@ impl Outbox {
     fn record(
         &mut self,
         ctx: &DeliveryContext<'_>,
-        task: task::Id,
-        result: &Result<(), DeliveryError>,
+        joined: Result<(task::Id, Result<(), DeliveryError>), JoinError>,
         now: Instant,
     ) {
+        let (task, result) = &joined.unwrap_or_else(|e| (e.id(), Err(e.to_string().into())));
         for (notice, deliveries) in self.entries.values_mut() {
             let all = deliveries.iter_mut().zip(&ctx.settings.ways).enumerate();
             for (index, (delivery, channel)) in
-                all.filter(|(_, (it, _))| it.state == DeliveryState::InFlight(task))
+                all.filter(|(_, (it, _))| it.state == DeliveryState::InFlight(*task))
             {
                 ctx.unsent.record(notice, &channel.name(), result);
                 delivery.record(&notice.id, &channel.name(), result, now);

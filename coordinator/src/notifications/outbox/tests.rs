@@ -64,8 +64,10 @@ impl Sender {
             if self.outbox.in_flight.len() <= hanging {
                 break;
             }
-            assert!(self.start.elapsed() < Duration::from_secs(120), "a delivery hangs");
-            tokio::time::sleep(Duration::from_millis(2)).await;
+            let deadline = self.start + Duration::from_secs(120);
+            let next = tokio::time::timeout_at(deadline, self.outbox.in_flight.join_next_with_id());
+            let joined = next.await.expect("a delivery hangs").unwrap();
+            self.outbox.record(&ctx, joined, now);
         }
         *self.elapsed.lock() += time;
     }

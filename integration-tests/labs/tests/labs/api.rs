@@ -7,6 +7,7 @@ use std::{
 };
 
 use anyhow::{Context, ensure};
+use grayfin_types::{host_sequence::SequenceState, rollout::RolloutState};
 use integration_tests::{
     Lab, Options, Target, browser,
     suite::{self, CANARY, FROM, TO},
@@ -87,10 +88,17 @@ async fn the_python_example_upgrades_and_gets_every_event_once_although_the_lead
     .await;
 }
 
-/// Calls a coordinator as a viewer. Returns all that grpcurl printed.
-async fn grpcurl(lab: &Lab, coordinator: u8, request: &str, what: &str) -> anyhow::Result<String> {
+/// Calls a coordinator as `viewer` or `operator`. Returns all that grpcurl printed.
+async fn grpcurl(
+    lab: &Lab,
+    role: &str,
+    coordinator: u8,
+    request: &str,
+    what: &str,
+) -> anyhow::Result<String> {
+    let tls = format!("-cacert ca.pem -cert {role}.pem -key {role}.key -servername coordinator");
     let output = Command::new("grpcurl")
-        .args("-cacert ca.pem -cert viewer.pem -key viewer.key -servername coordinator".split(' '))
+        .args(tls.split(' '))
         .args(["-d", request].iter().filter(|_| !request.is_empty()))
         .arg(&lab.coordinator(coordinator)?.address)
         .args(what.split(' '))
@@ -153,7 +161,7 @@ async fn grpcurl_lists_and_watches_without_a_proto_file_and_a_follower_names_the
             ),
             (leader, "", "grayfin.api.v1.ClusterService/ListHosts", &["NODE_ROLE_AGENT", TO]),
         ] {
-            let said = grpcurl(lab, coordinator, request, what).await?;
+            let said = grpcurl(lab, "viewer", coordinator, request, what).await?;
             suite::print_line(&said.lines().take(90).collect::<Vec<_>>().join("\n"));
             ensure!(
                 expected.iter().all(|it| said.contains(it)),
@@ -161,6 +169,45 @@ async fn grpcurl_lists_and_watches_without_a_proto_file_and_a_follower_names_the
             );
         }
         Ok(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn a_failed_host_is_rolled_back_and_retried() {
+    if !browser::are_installed(&["grpcurl"]) {
+        return;
+    }
+    suite::in_lab(&Options { coordinators: 1, ..options() }, async |lab| {
+        let hosts = lab.arm_stop_points(&["act.execute.upgrade.before"]).await?;
+        let id = lab.start_in_order(&hosts, TO, &CANARY).await?;
+        let observer = lab.observer()?;
+        let name = &lab.host(hosts[0])?.name;
+        let server = lab.paths().server(name, lab.cluster());
+        lab.wait_agent_stopped(hosts[0]).await?;
+        lab.set_read_only(hosts[0], &server).await?;
+        lab.resume_agent(hosts[0]).await?;
+        lab.wait_halted(&id, &[name, "Read-only file system"]).await?;
+        lab.set_writable(hosts[0], &server).await?;
+
+        let call = async |method: &str| {
+            let request = format!(r#"{{"rollout_id": "{id}", "reason": "it can be written"}}"#);
+            let method = format!("grayfin.api.v1.RolloutService/{method}");
+            let said = grpcurl(lab, "operator", 1, &request, &method).await?;
+            ensure!(said.trim() == "{}", "{method}: {said}");
+            Ok(())
+        };
+        call("RollbackHost").await?;
+        lab.wait_status(&id, "to halt with the host rolled back", |status| {
+            let mut sequences = status.hosts.iter().map(|it| &it.sequence);
+            status.state == RolloutState::Halted
+                && sequences.any(|it| matches!(it, Some(SequenceState::Undone { .. })))
+        })
+        .await?;
+        lab.wait_host_version(hosts[0], FROM).await?;
+        call("RetryRollout").await?;
+        lab.ensure_eventual_success(&id, TO, observer).await.map(drop)
     })
     .await;
 }
