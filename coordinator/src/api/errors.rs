@@ -7,6 +7,7 @@ use grayfin_types::{
     Code,
     plan::PlanResponse,
     reason::{Decision, Reason},
+    text::ellipsize,
 };
 use tonic::{
     Status,
@@ -88,25 +89,18 @@ pub(super) fn not_started(answer: &PlanResponse) -> Status {
     for it in &reasons {
         details.add_precondition_failure_violation(
             it.code.as_str(),
-            shorten(&it.subject, 100),
-            shorten(&it.evidence, TEXT_BYTES_MAX),
+            ellipsize(&it.subject, 100),
+            ellipsize(&it.evidence, TEXT_BYTES_MAX),
         );
     }
     let [subject, evidence, remedy] =
-        [&first.subject, &first.evidence, &first.remedy].map(|it| shorten(it, TEXT_BYTES_MAX));
+        [&first.subject, &first.evidence, &first.remedy].map(|it| ellipsize(it, TEXT_BYTES_MAX));
     let message = format!("{}: {subject}: {evidence}; {remedy}", first.code);
     Status::with_error_details(
         refusal_kind(first.code),
-        shorten(&message, 2 * TEXT_BYTES_MAX),
+        ellipsize(&message, 2 * TEXT_BYTES_MAX),
         details,
     )
-}
-
-fn shorten(text: &str, bytes: usize) -> String {
-    match text.get(..text.floor_char_boundary(bytes)) {
-        Some(head) if head.len() < text.len() => format!("{head}…"),
-        Some(_) | None => text.to_owned(),
-    }
 }
 
 /// Middleware that applies [`public_status`] to every call that fails before its first message, whoever refuses it.

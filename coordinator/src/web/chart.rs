@@ -187,9 +187,6 @@ fn legend(timeline: &Timeline) -> Markup {
 
 const WEEKDAYS: [&str; 7] = ["Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun"];
 
-/// [`WindowStatus::next`] has this many windows at most. What follows them is not known.
-const WINDOWS_MAX: usize = 10;
-
 /// The windows of today and the next six days. Nothing for a cluster that is always open.
 pub(super) fn week_chart(window: &WindowStatus, now_ms: u64, zone: &TimeZone) -> Markup {
     let midnight = |day: i64| {
@@ -203,7 +200,7 @@ pub(super) fn week_chart(window: &WindowStatus, now_ms: u64, zone: &TimeZone) ->
         return html! {};
     };
     let axis = Axis::new(*from_ms, *until_ms);
-    let known_ms = window.next.get(WINDOWS_MAX - 1).map(|last| last.until_ms);
+    let known_ms = window.next.get(WindowStatus::NEXT_MAX - 1).map(|last| last.until_ms);
     // In hours, so that the page does not change every second.
     let hour_ms = now_ms - now_ms % (60 * MINUTE_MS);
     html! {

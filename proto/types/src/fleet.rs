@@ -56,8 +56,13 @@ pub struct WindowStatus {
     pub open: bool,
     /// A description: `open until …`, `closed by freeze 3: …`.
     pub text: String,
-    /// The current and upcoming windows, in order; at most ten. Empty for a cluster that is always open.
+    /// The current and upcoming windows, in order. Empty for a cluster that is always open.
     pub next: Vec<Span>,
+}
+
+impl WindowStatus {
+    /// [`Self::next`] has this many windows at most. What follows them is not known.
+    pub const NEXT_MAX: usize = 10;
 }
 
 /// The clusters, strategies and calendars that a site declares. It is applied as a whole.

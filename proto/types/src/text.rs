@@ -6,10 +6,15 @@ use crate::FOREIGN_MAX;
 
 /// Truncates foreign text to [`FOREIGN_MAX`] bytes for an error.
 pub fn truncate_foreign(text: &str) -> std::borrow::Cow<'_, str> {
-    if text.len() <= FOREIGN_MAX {
+    ellipsize(text, FOREIGN_MAX)
+}
+
+/// Keeps at most `bytes` of a text, and marks a cut with an ellipsis.
+pub fn ellipsize(text: &str, bytes: usize) -> std::borrow::Cow<'_, str> {
+    if text.len() <= bytes {
         return text.into();
     }
-    let head = text.get(..text.floor_char_boundary(FOREIGN_MAX)).unwrap_or_default();
+    let head = text.get(..text.floor_char_boundary(bytes)).unwrap_or_default();
     format!("{head}…").into()
 }
 

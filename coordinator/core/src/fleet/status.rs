@@ -18,9 +18,6 @@ use crate::{
     windows::{self, closed_reason, wave_name},
 };
 
-/// How many upcoming window openings are shown per cluster.
-const OPENINGS_SHOWN: usize = 10;
-
 /// The declared fleet configuration, and its current effect.
 pub fn fleet_overview(state: &State, view: &View) -> FleetOverview {
     let (fleet, now_ms) = (&state.fleet, view.fleet.wall_ms);
@@ -41,7 +38,7 @@ pub fn fleet_overview(state: &State, view: &View) -> FleetOverview {
                 next: next
                     .map(|opening| opening.span)
                     .filter(|span| now_ms < span.until_ms)
-                    .take(OPENINGS_SHOWN)
+                    .take(WindowStatus::NEXT_MAX)
                     .collect(),
             },
             calendar: windows::describe_calendar(fleet, &cluster),
