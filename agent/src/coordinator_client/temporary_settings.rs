@@ -132,22 +132,32 @@ impl ControllerSettings {
             self.made.push(effect);
         }
         let applied = call.await?;
+        if applied != ApplyOutcome::Done {
+            self.made.retain(|it| was_made || other(it));
+        }
         let is_news = self.deferred.iter().chain(&self.unsupported).all(other);
-        self.deferred.retain(other);
-        self.unsupported.retain(other);
+        if !matches!(applied, ApplyOutcome::NotSent(_)) {
+            self.deferred.retain(other);
+            self.unsupported.retain(other);
+        }
         let (list, reason) = match applied {
             ApplyOutcome::Done => {
                 self.made.retain(|it| !undo || other(it));
                 return Ok(true);
             }
+            ApplyOutcome::OnlyAsLeader(why) if undo && was_made => {
+                return Err(format!(
+                    "{why}. Only a leader takes that call. Restart this controller while all others run: it has the setting only in memory"
+                ));
+            }
             ApplyOutcome::Unsupported(why) | ApplyOutcome::OnlyAsLeader(why) if undo => {
                 return if was_made { Err(why) } else { Ok(false) };
             }
+            ApplyOutcome::NotSent(why) => return Err(why),
             ApplyOutcome::Unsupported(why) => (&mut self.unsupported, why),
             ApplyOutcome::OnlyAsLeader(why) => (&mut self.deferred, why),
         };
         list.push(effect);
-        self.made.retain(|it| was_made || other(it));
         if is_news {
             tracing::warn!(%reason, "the DolphinDB controller goes without a temporary setting");
         }
@@ -317,8 +327,12 @@ mod tests {
     async fn only_what_a_controller_may_have_taken_must_be_restored() {
         let effect = TemporarySetting::SuspendedRecovery;
         let follows = || Ok(ApplyOutcome::OnlyAsLeader("it follows".to_owned()));
+        let starts = || Ok(ApplyOutcome::NotSent("connection refused".to_owned()));
         for (answers, may_have_it) in [
             (vec![follows(), follows()], false),
+            (vec![starts(), follows()], false),
+            (vec![follows(), starts()], false),
+            (vec![Ok(ApplyOutcome::Done), starts(), follows()], true),
             (vec![Ok(ApplyOutcome::Unsupported("too old".to_owned()))], false),
             (vec![follows(), Ok(ApplyOutcome::Done)], true),
             (vec![Err("no answer".to_owned()), follows()], true),
@@ -330,6 +344,7 @@ mod tests {
             assert_eq!(told.lacks(effect), !may_have_it, "{answers:?}");
             let restored = told.apply(effect, true, async { follows() }).await;
             assert_eq!(restored.is_err(), may_have_it, "{answers:?}");
+            assert!(restored.err().is_none_or(|why| why.contains("Restart this controller")));
         }
     }
 }

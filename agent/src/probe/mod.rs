@@ -100,6 +100,8 @@ pub enum ApplyOutcome {
     Unsupported(String),
     /// The controller accepts it only as the leader, according to this message. Only a leader acts on it.
     OnlyAsLeader(String),
+    /// The call was not sent, for this reason. Unlike a plain failure, it has certainly changed nothing.
+    NotSent(String),
 }
 
 /// Probes hosts and clusters, and applies temporary settings. A probe always ends: what timed out is unknown. The

@@ -68,13 +68,18 @@ impl Prober {
         let local = self.0.probe_local().await;
         let own = self.topology(&local).await.own;
         let spec = own.into_iter().find(|spec| spec.role == NodeRole::Controller);
-        let spec = spec.ok_or_else(|| "this host has no DolphinDB controller".to_owned())?;
-        let (command, arguments) = setting_call(effect, undo);
-        let Err(error) = self.call_with_deadline(&spec, command, &arguments).await else {
-            return Ok(ApplyOutcome::Done);
+        let Some(spec) = spec else {
+            return Ok(ApplyOutcome::NotSent("this host has no DolphinDB controller".to_owned()));
         };
+        let (command, arguments) = setting_call(effect, undo);
+        let (error, was_sent) = match self.call_with_deadline(&spec, command, &arguments).await {
+            Ok(Ok(())) => return Ok(ApplyOutcome::Done),
+            Ok(Err(error)) => (error, true),
+            Err(error) => (error, false),
+        };
+        let failure = |why| if was_sent { Err(why) } else { Ok(ApplyOutcome::NotSent(why)) };
         let why = format!("`{command}` on `{}`: {}", spec.alias, error.describe());
-        let Some(error) = error.call_error() else { return Err(why) };
+        let Some(error) = error.call_error() else { return failure(why) };
         if error.tag() == Some(RedirectTag::NotLeader) {
             return Ok(ApplyOutcome::OnlyAsLeader(why));
         }
@@ -86,7 +91,7 @@ impl Prober {
             return Ok(ApplyOutcome::Done);
         }
         if !(error.is_unknown_function() || is_unparsed) {
-            return Err(why);
+            return failure(why);
         }
         if effect == TemporarySetting::SuspendedRecovery
             && !undo
@@ -99,13 +104,14 @@ impl Prober {
         Ok(ApplyOutcome::Unsupported(why))
     }
 
-    /// Sends a call with a start deadline, and waits until it has finished or can no longer start.
+    /// Sends a call with a start deadline, and waits until it has finished or can no longer start. After the outer
+    /// error it was not sent.
     async fn call_with_deadline(
         &self,
         spec: &NodeSpec,
         command: &'static Function,
         arguments: &str,
-    ) -> Result<(), QueryError> {
+    ) -> Result<Result<(), QueryError>, QueryError> {
         let (pool, lives) = (&self.0.pool, self.0.options.effect);
         let mut lease = pool.open(spec, Account::Operate, self.0.options.probe).await?;
         let latest = catalogue::set_call_deadline(command, lives / 2);
@@ -119,7 +125,7 @@ impl Prober {
         if answer.as_ref().is_err_and(|error| !error.is_server()) {
             tokio::time::sleep_until(ended).await;
         }
-        Ok(answer.map(drop)?)
+        Ok(answer.map(drop).map_err(QueryError::from))
     }
 }
 

@@ -96,3 +96,13 @@ async fn a_follower_that_takes_no_login_gets_its_settings_as_the_leader() {
         cluster.prober.apply_temporary_setting(TemporarySetting::SuspendedRecovery, false).await;
     assert!(matches!(applied, Ok(ApplyOutcome::OnlyAsLeader(_))), "{applied:?}");
 }
+
+/// Otherwise it would have to be restored, which a follower may refuse for ever.
+#[tokio::test]
+async fn a_controller_that_is_still_starting_has_certainly_not_taken_a_setting() {
+    let cluster = Cluster::start(PASSWORD).await;
+    *cluster.controllers[0].login_error.lock().unwrap() = Some("not initialized".to_owned());
+    let applied =
+        cluster.prober.apply_temporary_setting(TemporarySetting::SuspendedRecovery, false).await;
+    assert!(matches!(applied, Ok(ApplyOutcome::NotSent(_))), "{applied:?}");
+}
