@@ -30,7 +30,7 @@ use crate::{
     apply::Applier,
     operator_actions::end_turn_command,
     state::{
-        HostRun, OrderBody, OrderKind, Rollout, State, TurnHandover,
+        HostRun, LockStage, OrderBody, OrderKind, Rollout, State, TurnHandover,
         commands::{Cmd, Response, TurnChange, wrong_state},
     },
     view::View,
@@ -134,7 +134,9 @@ impl Applier<'_> {
         token: Token,
         state: &SequenceState,
     ) -> bool {
-        let locked = self.state.lock_of(id).is_some_and(|lock| lock.token == token);
+        // A copy of the coordinators may still ask for promises under the token with which the host was lent (I12).
+        let lock = self.state.lock_of(id).filter(|lock| lock.stage != LockStage::Asking);
+        let locked = lock.is_some_and(|lock| lock.token == token);
         let open = locked || self.state.broken.iter().any(|broken| broken.token == token);
         let Some(run) = self.turn_run_mut(id).filter(|run| open && run.token == Some(token)) else {
             return false;

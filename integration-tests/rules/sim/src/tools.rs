@@ -380,11 +380,14 @@ impl World {
     }
 
     /// S1: while a tool lives, no other host is locked. A ledger that was lost or put back proves nothing either way.
+    /// The lock in the ledger of a host that is dead, and was declared so, stays open for ever (S2).
     pub(crate) fn check_tools(&mut self) {
         for tool in self.tools.all.iter().filter(|tool| tool.job_ends_ms > self.now_ms) {
             let counts =
                 |h: &usize| !self.truth.hosts[*h].stale_ledger && !self.truth.hosts[*h].untold;
             let others = (0..self.agents.len()).filter(|h| *h != tool.host).filter(counts);
+            let is_gone = |h: &usize| self.cluster.hosts[*h].dead && self.operator.gone.contains(h);
+            let others = others.filter(|h| !is_gone(h));
             let locked: Vec<usize> =
                 others.filter(|h| self.agents[*h].state.lock.is_some()).collect();
             let holds = locked.is_empty() || !counts(&tool.host);
