@@ -69,12 +69,12 @@ impl IgnoredTests {
     /// Runs them; what they say goes where this program's own words go.
     pub(super) fn run(self) -> anyhow::Result<()> {
         let (programs, tests) = self.tests();
-        let arguments = format!("test --workspace {programs} -- --ignored {tests}");
+        let arguments = format!("test --workspace --no-fail-fast {programs} -- --ignored {tests}");
         let status = binaries::cargo()?
             .args(arguments.split_whitespace())
             .status()
             .context("run `cargo test`")?;
-        ensure!(status.success(), "tests of the part `{}` failed", self.name());
+        ensure!(status.success(), "`cargo {}` failed", arguments.trim_end());
         Ok(())
     }
 }

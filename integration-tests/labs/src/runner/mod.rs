@@ -1,9 +1,9 @@
 //! `lab suite`: runs labs in parallel, each in its own process, and reports their outcomes.
 //!
 //! One runs for each processor, and at least two. A lab whose failure an overloaded machine can explain (a missed
-//! deadline, an extra election, an address in use) is retried once after the others. Any other failure ends the suite
-//! immediately; so does a panic in the log of a host agent or a coordinator. A lab that cannot run on this machine has
-//! shown nothing: the suite continues, and fails at its end.
+//! deadline, an extra election, an address in use) is retried once after the others. No other failure is retried, nor a
+//! panic in the log of a host agent or a coordinator. The suite runs every part, and lists all failures at its end. A lab
+//! that cannot run on this machine has shown nothing, so that fails the suite too.
 
 mod ignored;
 mod selection;
@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Instant;
 
-use anyhow::{Context, bail};
+use anyhow::Context;
 use tokio::task::JoinSet;
 
 use crate::binaries::{self, Binaries};
@@ -61,6 +61,42 @@ struct LabRun {
     skipped: Option<String>,
 }
 
+/// The outcomes of all parts so far.
+#[derive(Debug, Default)]
+struct Summary {
+    passed: usize,
+    /// Each with where to read more.
+    failed: Vec<String>,
+    skipped: Vec<String>,
+    /// A line for each lab that passed only on retry.
+    flaky: Vec<String>,
+}
+
+impl Summary {
+    fn record(&mut self, run: &LabRun) {
+        if run.failed.is_some() {
+            self.failed.push(format!("{}: {}", run.name, run.log.display()));
+        } else if run.skipped.is_some() {
+            self.skipped.push(run.name.clone());
+        } else {
+            self.passed += 1;
+        }
+    }
+
+    fn render(&self) -> String {
+        let mut lines = self.flaky.clone();
+        lines.extend(self.failed.iter().map(|failure| format!("FAILED  {failure}")));
+        let (passed, failed, skipped) = (self.passed, self.failed.len(), self.skipped.len());
+        lines.push(format!("{passed} passed, {failed} failed, {skipped} skipped\n"));
+        lines.join("\n")
+    }
+
+    fn ensure_success(&self, allow_skipped: bool) -> anyhow::Result<()> {
+        anyhow::ensure!(self.failed.is_empty(), "{} failed: see the list above", self.failed.len());
+        ensure_none_skipped(&self.skipped, allow_skipped)
+    }
+}
+
 /// Runs the suite; fails if a test or a lab does.
 pub async fn run(arguments: &Arguments) -> anyhow::Result<()> {
     let part = arguments.part.as_deref();
@@ -75,20 +111,27 @@ pub async fn run(arguments: &Arguments) -> anyhow::Result<()> {
         let others = left_out.into_iter().map(|tests| tests.name().to_owned());
         return print(&format!("{}\n", others.chain(names).collect::<Vec<_>>().join("\n")));
     }
-    let mut skipped = Vec::new();
+    let mut summary = Summary::default();
     for tests in left_out {
-        match tests.unsupported_reason() {
-            Some(why) => {
-                print(&format!("skipped {}: {why}\n", tests.name()))?;
-                skipped.push(tests.name().to_owned());
-            }
-            None => tokio::task::spawn_blocking(move || tests.run()).await??,
+        if let Some(why) = tests.unsupported_reason() {
+            print(&format!("skipped {}: {why}\n", tests.name()))?;
+            summary.skipped.push(tests.name().to_owned());
+            continue;
+        }
+        match tokio::task::spawn_blocking(move || tests.run()).await? {
+            Ok(()) => summary.passed += 1,
+            Err(error) => summary.failed.push(format!("{}: {error:#}", tests.name())),
         }
     }
-    if has_labs {
-        skipped.extend(run_labs(program, names).await?);
+    if has_labs && Isolation::detect() == Isolation::Signals {
+        print("labs need the right to make namespaces: run this as root\n")?;
+        summary.skipped.extend(names);
+    } else if has_labs {
+        let binaries = tokio::task::spawn_blocking(Binaries::ensure).await??;
+        run_labs(program, names, binaries.folder.join("labs"), &mut summary).await?;
     }
-    ensure_none_skipped(&skipped, arguments.allow_skipped)
+    print(&summary.render())?;
+    summary.ensure_success(arguments.allow_skipped)
 }
 
 fn ensure_none_skipped(skipped: &[String], is_allowed: bool) -> anyhow::Result<()> {
@@ -100,17 +143,14 @@ fn ensure_none_skipped(skipped: &[String], is_allowed: bool) -> anyhow::Result<(
     Ok(())
 }
 
-/// Runs labs in parallel, and retries those that were late once. Returns those that could not run.
-async fn run_labs(program: PathBuf, names: Vec<String>) -> anyhow::Result<Vec<String>> {
-    if Isolation::detect() == Isolation::Signals {
-        let why = "labs need the right to make namespaces: run this as root";
-        print(&format!("0 passed, 0 failed, {} skipped\n{why}\n", names.len()))?;
-        return Ok(names);
-    }
-    let binaries = tokio::task::spawn_blocking(Binaries::ensure).await??;
-    let logs = binaries.folder.join("labs");
+/// Runs labs in parallel, and retries those that were late once.
+async fn run_labs(
+    program: PathBuf,
+    names: Vec<String>,
+    logs: PathBuf,
+    summary: &mut Summary,
+) -> anyhow::Result<()> {
     fs::create_dir_all(&logs).with_context(|| format!("make `{}`", logs.display()))?;
-    let (mut passed, mut skipped) = (0, Vec::new());
     let mut again = Vec::new();
     let mut waiting: VecDeque<String> = names.into();
     let mut running = JoinSet::new();
@@ -123,38 +163,25 @@ async fn run_labs(program: PathBuf, names: Vec<String>) -> anyhow::Result<Vec<St
         let Some(ended) = running.join_next().await else { break };
         let run = ended??;
         print_outcome(&run)?;
-        match &run.failed {
-            None if run.skipped.is_some() => skipped.push(run.name),
-            None => passed += 1,
-            Some(Verdict::Late(why)) => again.push((run.name.clone(), why.clone())),
-            Some(Verdict::Wrong(_)) => {
-                // The others end now, and their machines with them.
-                running.shutdown().await;
-                return report_failure(passed, &run);
-            }
+        if let Some(Verdict::Late(why)) = run.failed {
+            again.push((run.name, why));
+        } else {
+            print_failure(&run)?;
+            summary.record(&run);
         }
     }
     // Alone on the machine, so that only the lab itself can be late.
-    for (name, _) in &again {
+    for (name, why) in again {
         let run = run_lab(program.clone(), name.clone(), logs.clone(), SECOND).await?;
         print_outcome(&run)?;
-        if run.failed.is_some() {
-            return report_failure(passed, &run);
-        }
-        if run.skipped.is_some() {
-            skipped.push(run.name);
-        } else {
-            passed += 1;
+        print_failure(&run)?;
+        summary.record(&run);
+        if run.failed.is_none() {
+            let log = log_path(&logs, &name, FIRST);
+            summary.flaky.push(format!("{}; see {}", flaky_summary(&name, &why), log.display()));
         }
     }
-    for (name, why) in again {
-        let log = log_path(&logs, &name, FIRST);
-        print(&format!("{}; see {}\n", flaky_summary(&name, &why), log.display()))?;
-    }
-    let more =
-        if skipped.is_empty() { String::new() } else { format!(", {} skipped", skipped.len()) };
-    print(&format!("{passed} passed, 0 failed{more}\n"))?;
-    Ok(skipped)
+    Ok(())
 }
 
 /// The summary line for something that passed only on retry.
@@ -244,13 +271,15 @@ fn print_outcome(run: &LabRun) -> anyhow::Result<()> {
 }
 
 /// Shows the end of a failed lab's log, which also says where its files are.
-fn report_failure<T>(passed: usize, run: &LabRun) -> anyhow::Result<T> {
+fn print_failure(run: &LabRun) -> anyhow::Result<()> {
+    if run.failed.is_none() {
+        return Ok(());
+    }
     let log = fs::read(&run.log).unwrap_or_default();
     let log = String::from_utf8_lossy(&log);
     let lines: Vec<&str> = log.lines().collect();
     let end = lines.get(lines.len().saturating_sub(60)..).unwrap_or_default().join("\n");
-    print(&format!("{end}\n{passed} passed, 1 failed\n"))?;
-    bail!("{} failed; its whole log: {}", run.name, run.log.display());
+    print(&format!("{end}\n"))
 }
 
 fn print(text: &str) -> anyhow::Result<()> {
@@ -260,6 +289,23 @@ fn print(text: &str) -> anyhow::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// The shell stands in for the test binary, and a script for each lab.
+    #[tokio::test]
+    async fn the_suite_continues_after_a_failure_and_lists_every_one() {
+        let directory = tempfile::tempdir().unwrap();
+        let lab = |number: usize| {
+            let script = directory.path().join(format!("lab{number}"));
+            fs::write(&script, format!("exit {}", u8::from(matches!(number, 0 | 9)))).unwrap();
+            script.display().to_string()
+        };
+        let (names, mut summary) = ((0..10).map(lab).collect(), Summary::default());
+        run_labs("/bin/sh".into(), names, directory.path().into(), &mut summary).await.unwrap();
+        let output = summary.render();
+        assert!(output.contains("/lab0: ") && output.contains("/lab9: "), "{output}");
+        assert!(output.ends_with("8 passed, 2 failed, 0 skipped\n"), "{output}");
+        assert!(summary.ensure_success(true).is_err());
+    }
 
     #[test]
     fn who_held_only_the_second_time_is_named_in_one_line_with_the_reason() {
