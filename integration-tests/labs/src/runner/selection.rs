@@ -6,19 +6,26 @@ use anyhow::ensure;
 
 use super::ignored::IgnoredTests;
 
-/// The labs that show most for their time: `.ci/run` runs them before each change lands. In this order two at a time
-/// end together; the shortest comes last.
+/// The labs that `.ci/run` runs before each change lands: those that show most for their time, and one for each headline
+/// of the README. They need nothing but the package index. The shortest come last, so that parallel runs end together.
 const GATE: &[&str] = &[
+    "first_hour::the_lines_of_the_first_page_lead_to_the_first_rollout",
+    "fleets::a_new_version_that_does_not_start_in_the_first_wave_reaches_no_other_cluster",
+    "guards::guards_turn_back_when_others_die_and_a_host_that_is_down_comes_up_alone",
     "faults::cut_off_with_a_host_down_its_agent_brings_it_up_alone",
     "locks::a_broken_lock_and_a_lost_ledger_hold_everything_until_their_way_out_is_taken",
-    "disks::disks_that_fail_in_the_middle_turn_the_host_back_until_they_are_mended",
-    "guards::guards_turn_back_when_others_die_and_a_host_that_is_down_comes_up_alone",
+    "other_tools::tools_take_turns_and_a_turn_ends_by_proof",
+    "restarts::every_node_gets_a_changed_setting_while_the_official_client_writes",
     "units::a_service_manager_starts_nothing_while_a_host_is_worked_on_not_even_after_a_reboot",
-    "waiting::an_abort_brings_the_host_back_before_the_upgrade_and_forward_after_the_first_start",
-    "refusals::what_must_be_refused_is_refused_before_anything_is_stopped",
+    "api::the_python_example_upgrades_and_gets_every_event_once_although_the_leader_is_killed",
+    "disks::disks_that_fail_in_the_middle_turn_the_host_back_until_they_are_mended",
     "coordinators::the_leader_killed_in_the_middle_of_a_host_is_replaced_and_the_rollout_ends",
+    "site_check::a_query_that_fails_in_the_new_version_halts_after_one_host",
     "topologies::the_sites_upgrade_script_is_driven_through_its_traps",
-    "official_client::the_documents_client_loses_nothing_over_a_killed_node",
+    "bad_versions::a_node_that_crashes_halts_the_rollout_however_quickly_it_is_back",
+    "waiting::an_abort_brings_the_host_back_before_the_upgrade_and_forward_after_the_first_start",
+    "packages::two_plugin_archives_are_asked_for_added_and_installed_with_the_server",
+    "refusals::what_must_be_refused_is_refused_before_anything_is_stopped",
 ];
 
 /// The part that the gate runs.
@@ -85,7 +92,7 @@ mod tests {
         assert_eq!(choose(&all(), Some("cuts::two")).unwrap(), ["cuts::two"]);
         let error = choose(&all(), Some("cut")).unwrap_err().to_string();
         assert!(
-            error.starts_with("there is no part `cut`: gate, root, fresh, reboot, coordinators,"),
+            error.starts_with("there is no part `cut`: gate, root, fresh, reboot, api,"),
             "{error}"
         );
     }

@@ -183,7 +183,9 @@ async fn a_window_that_closes_in_the_middle_lets_the_host_end_and_the_next_wait(
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a whole lab: `cargo lab suite` runs it"]
 async fn a_new_version_that_does_not_start_in_the_first_wave_reaches_no_other_cluster() {
-    suite::in_lab(&options(), async |lab| {
+    let mut options = options();
+    options.policy_cfg.extend(["start_attempts=1", "start_timeout_ms=30000"].map(str::to_owned));
+    suite::in_lab(&options, async |lab| {
         let [first, second] = names(lab)?;
         let host = *lab.host_order().await?.first().context("a first host")?;
         let data = lab.alias(host, Role::DataNode)?;
