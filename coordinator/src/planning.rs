@@ -30,9 +30,6 @@ const LOOK_MAX: Duration = Duration::from_secs(45);
 /// How long deep probes continue after the response: a start often follows.
 const STAYS_WANTED_MS: u64 = 30_000;
 
-/// The rows that the canary writes per second, unless a request says otherwise.
-pub(crate) const CANARY_RATE: u32 = 100;
-
 /// A deep probe names the version whose package it verifies. This one has none.
 const NO_PACKAGE: &str = "1.00.0";
 
@@ -74,15 +71,10 @@ pub(crate) async fn plan(
 }
 
 /// As `--not-before` takes it.
-fn format_start_time(at_ms: u64) -> Result<String, Status> {
+pub(crate) fn format_start_time(at_ms: u64) -> Result<String, Status> {
     let at = i64::try_from(at_ms).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
     let at = at.ok_or_else(|| auth::bad_request("`not_before` is too far in the future"))?;
     Ok(at.to_zoned(jiff::tz::TimeZone::system()).strftime("%Y-%m-%dT%H:%M:%S%:z").to_string())
-}
-
-fn plan_command(verb: &str, plan: &Plan) -> String {
-    let what = if plan.restart { "--restart".to_owned() } else { format!("--to {}", plan.target) };
-    ["grayfin", verb, plan.cluster.as_str(), &what].join(" ")
 }
 
 /// Starts a rollout.
@@ -107,12 +99,13 @@ pub(crate) async fn start(
     let Some(plan) = answer.plan.clone().filter(|_| answer.ready) else {
         return Ok(start_answer(String::new(), answer));
     };
+    let repeated = PlanRequest { schedule: plan.schedule.clone(), ..plan.to_request() };
     if !message.plan_hash.is_empty() && message.plan_hash != plan.hash {
         let reason = Reason::new(
             Code::WrongState,
             plan.cluster.to_string(),
             "the cluster has changed since the plan was shown, and the plan with it",
-            format!("look at the new plan: `{}`", plan_command("plan", &plan)),
+            format!("look at the new plan: `{}`", repeated.dry_run_command("plan")),
         );
         return Ok(refuse_start(answer, reason));
     }
@@ -131,7 +124,7 @@ pub(crate) async fn start(
     {
         Response::Started { rollout } => Ok(start_answer(rollout.to_string(), answer)),
         Response::Refused { code, why } => {
-            let remedy = format!("`{}` says more", plan_command("preflight", &plan));
+            let remedy = format!("`{}` says more", repeated.dry_run_command("preflight"));
             let subject = plan.cluster.to_string();
             Ok(refuse_start(answer, Reason::new(code, subject, why, remedy)))
         }

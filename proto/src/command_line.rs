@@ -177,7 +177,7 @@ mod tests {
             "/var/log/a/long/path/of/a/node.log",
         ];
         assert_eq!(wrap(text, 26), expected);
-        assert_eq!(wrap("`grayfin rollout retry`", 12), ["`grayfin", "rollout", "retry`"]);
+        assert_eq!(wrap("`grayfin rollout retry`", 12), ["`grayfin rollout retry`"]);
     }
 
     #[test]

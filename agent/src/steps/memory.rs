@@ -8,7 +8,6 @@ use std::time::Duration;
 use grayfin_types::{
     Code,
     host::{MemoryInventory, MemoryObject},
-    plan::accept_loss_commands,
     step::Step,
     text::{format_duration, millis},
     vouch::VouchedFact,
@@ -199,7 +198,7 @@ fn jobs_at_risk(ctx: &Context, objects: &[MemoryObject]) -> Result<Vec<MemoryObj
 /// Names the objects that the message shows. The new rollout's checks list any others.
 fn accept_commands(ctx: &Context, objects: &[MemoryObject]) -> String {
     let names: Vec<String> = objects.iter().take(SHOWN_MAX).map(MemoryObject::loss_name).collect();
-    accept_loss_commands(&ctx.input().rollout, ctx.plan(), &names)
+    ctx.plan().accept_loss_commands(&ctx.input().rollout, &names)
 }
 
 /// Adds a batch job's user to its name.

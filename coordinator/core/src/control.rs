@@ -42,7 +42,7 @@ impl Applier<'_> {
             let ended = entry.state;
             let again = format!(
                 "`{}` begins another one and skips the hosts that are done",
-                entry.start_command()
+                entry.repeat_request().start_command()
             );
             let acknowledge = data_loss::unacknowledged(entry).map(|why| why.remedy);
             if matches!(control.action, ControlAction::Abort | ControlAction::Retry)

@@ -3,10 +3,12 @@
 use std::collections::BTreeSet;
 
 use grayfin_types::{
-    ClusterId, Code, HostId, NodeAlias, RolloutId, Token,
+    ClusterId, Code, DdbVersion, HostId, NodeAlias, RolloutId, Token,
+    fleet::RolloutOptions,
     host::{NodeFacts, NodeSpec},
     host_sequence::SequenceState,
     ids::NodeRole,
+    plan::PlanRequest,
     reason::Reason,
     rollout::{HostPhase, RolloutState},
 };
@@ -256,7 +258,19 @@ pub fn suggested_commands(state: &State, rollout: &Rollout) -> Vec<String> {
     if rollout.state == RolloutState::Succeeded || rollout.plan.turn.is_some() {
         return vec![format!("grayfin rollout status {id}")];
     }
-    vec![rollout.start_command()]
+    vec![rollout.repeat_request().start_command()]
+}
+
+/// The request that upgrades a cluster, with the options of its last rollout to that version.
+pub(crate) fn upgrade_request(
+    state: &State,
+    cluster: &ClusterId,
+    target: &DdbVersion,
+) -> PlanRequest {
+    match state.upgrades_to(cluster, target).first() {
+        Some(rollout) => rollout.repeat_request(),
+        None => RolloutOptions::default().plan_request(cluster, target, ""),
+    }
 }
 
 /// Returns the command that ends the turn of a tool that is gone.

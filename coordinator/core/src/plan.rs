@@ -1,6 +1,7 @@
 //! Building a plan: what blocks it, the order of the hosts, and what stays up meanwhile.
 
 mod notes;
+mod overrides;
 
 use std::collections::BTreeSet;
 
@@ -54,15 +55,7 @@ pub fn build(
         return unknown_cluster(state, request);
     }
     let policy = effective_policy(policy, request, view);
-    let overrides: Vec<Override> = request
-        .overrides
-        .iter()
-        .map(|(gate, reason)| Override {
-            gate: gate.clone(),
-            reason: reason.clone(),
-            by: request.by.clone(),
-        })
-        .collect();
+    let overrides = overrides::requested(request);
     let (done, todo) = partition_hosts(state, view, request, &target);
     let input = GateInput {
         state,
@@ -82,12 +75,16 @@ pub fn build(
         restart: request.restart.is_some(),
         schedule: &request.schedule,
         rollout: None,
+        request: Some(request),
     };
     let mut findings = gates::evaluate_all(&input);
-    findings.extend(invalid_overrides(request));
+    let refuse_override = |why| blocking_finding("overrides", why);
+    findings.extend(overrides::invalid(request).map(refuse_override));
     findings.extend(invalid_change(request));
     let plan = assemble_plan(&input, request, &overrides, &done, hasher);
     findings.extend(plan.as_ref().and_then(plugins_in_script_mode));
+    let widened = plan.iter().flat_map(|plan| overrides::widened(&input, request, plan));
+    findings.extend(widened.map(refuse_override));
     let ready = plan.is_some() && findings.iter().all(gates::allows_start);
     let assessment = is_upgrade(&input).then(|| assess::assess(&input));
     let answer = PlanResponse { plan, findings, ready, assessment, preflight: None };
@@ -224,30 +221,6 @@ fn blocked_response(gate: &str, reason: Reason) -> PlanResponse {
     PlanResponse { preflight: Some(lists::preflight_summary(&answer)), ..answer }
 }
 
-/// An override must name a check that can be overridden. Otherwise an operator would believe that a rule no longer
-/// applies.
-fn invalid_overrides(request: &PlanRequest) -> Vec<Finding> {
-    let mut findings = Vec::new();
-    for (name, why) in &request.overrides {
-        let evidence = match Gate::from_name(name) {
-            None if name != WITHOUT_SHOULD => "there is no check of this name".to_owned(),
-            Some(gate) if !gate.is_overridable() => {
-                format!("this check serves rule {} and cannot be overridden", gate.rule())
-            }
-            None | Some(_) if why.trim().is_empty() => {
-                "it needs a reason: `--override CHECK=REASON`".to_owned()
-            }
-            None | Some(_) => continue,
-        };
-        let remedy = "see `grayfin rollout start --help`";
-        findings.push(blocking_finding(
-            "overrides",
-            Reason::new(Code::BadRequest, name, evidence, remedy),
-        ));
-    }
-    findings
-}
-
 /// The most characters of a change ticket.
 const CHANGE_MAX: usize = 80;
 
@@ -354,6 +327,7 @@ fn assemble_plan(
         point_of_no_return: if input.restart { "" } else { POINT_OF_NO_RETURN }.to_owned(),
         restart: input.restart,
         schedule: request.schedule.clone(),
+        requested: request.turn.is_none().then(|| request.requested_options()),
         site_check: request.site_check && request.turn.is_none(),
         turn: request.turn.as_ref().map(|turn| turns::planned_turn(input.view, turn)),
     };

@@ -60,8 +60,9 @@ impl Applier<'_> {
         if start.plan.turn.is_none() && !start.plan.restart {
             self.begin_trial(&start.plan, &start.rollout);
         }
-        // Older clients would drop the findings, and then find the event's hash wrong. The next event lists them.
-        let plan = Box::new(Plan { accepted_findings: None, ..start.plan.clone() });
+        // Older clients would drop these fields, and then find the event's hash wrong. The next event lists the findings.
+        let plan =
+            Box::new(Plan { accepted_findings: None, requested: None, ..start.plan.clone() });
         self.emit_action(&start.rollout, &start.by, EventBody::Started { plan });
         let findings = start.findings.clone();
         self.emit(&start.rollout, "coordinator", EventBody::Gates { host: None, findings });
@@ -314,7 +315,7 @@ impl Applier<'_> {
                 evidence,
                 format!(
                     "start a rollout again: hosts that are done are skipped (`{}`)",
-                    entry.start_command()
+                    entry.repeat_request().start_command()
                 ),
             ));
         }

@@ -3,7 +3,9 @@
 use std::{fmt::Display, str::FromStr, time::Duration};
 
 use grayfin_types::{
-    plan::{CanarySpec, PauseAfter, PlanRequest, RecoveryPolicy, StartTime, UpgradeMode},
+    plan::{
+        CANARY_RATE, CanarySpec, PauseAfter, PlanRequest, RecoveryPolicy, StartTime, UpgradeMode,
+    },
     text::millis,
 };
 use tonic::Status;
@@ -11,7 +13,6 @@ use tonic::Status;
 use crate::{
     api::v1::{self, rollout_spec::Kind},
     auth::{bad_request, check_reason},
-    planning::CANARY_RATE,
 };
 
 fn invalid(field: &str, why: impl Display) -> Status {

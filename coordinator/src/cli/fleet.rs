@@ -385,7 +385,9 @@ impl WatchTarget for FleetRolloutStatus {
         let mut drawn = (1..=fleet_view::ROWS_EACH)
             .rev()
             .map(|each| fleet_view::render_status(self, &frame(each)));
-        let fits = |text: &Text| self.exit_code().is_some() || text.height() <= size.rows;
+        let fits = |text: &Text| {
+            self.exit_code().is_some() || text.terminal_rows(size.columns) <= size.rows
+        };
         drawn.find(fits).unwrap_or_else(|| fleet_view::render_status(self, &frame(1)))
     }
 

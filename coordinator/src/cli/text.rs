@@ -15,9 +15,9 @@ const ROOM_MIN: usize = 20;
 /// The indent of a text that does not fit after its label.
 const INDENT: usize = 4;
 
-/// Headers of columns that hold only names or operators' reasons, which are never translated.
-const NAMES: [&str; 10] =
-    ["BY", "CHECK", "CLUSTER", "HOST", "ID", "LABELS", "NODE", "WAVE", "WHO", "WHY"];
+/// Headers of columns that hold only names, commands or operators' reasons, which are never translated.
+const NAMES: [&str; 11] =
+    ["BY", "CHECK", "CLUSTER", "HOST", "ID", "LABELS", "NODE", "WAVE", "WHO", "WHY", "YOU CAN"];
 
 /// The style of a line, by meaning.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -228,24 +228,34 @@ impl Text {
         self.lines.len()
     }
 
+    /// Returns how many rows it takes in a live view. Only commands are not truncated there: the terminal wraps them.
+    pub(crate) fn terminal_rows(&self, columns: usize) -> usize {
+        let rows = |line: &str| if has_command(line) { count_rows(line, columns) } else { 1 };
+        self.lines.iter().map(|(_, line)| rows(line)).sum()
+    }
+
     /// Returns how many columns its longest line takes.
     pub(crate) fn width(&self) -> usize {
         self.lines.iter().map(|(_, line)| line.width()).max().unwrap_or(0)
     }
 
-    /// Keeps only the first `lines` lines.
-    pub(crate) fn truncate(&mut self, lines: usize) {
-        self.lines.truncate(lines);
+    /// Keeps only the first lines that fit into a live view of this size.
+    pub(crate) fn truncate(&mut self, rows: usize, columns: usize) {
+        self.lines.truncate(rows);
+        while self.terminal_rows(columns) > rows {
+            self.lines.pop();
+        }
     }
 
-    /// Returns every line, truncated to `columns` and optionally coloured.
+    /// Returns every line, truncated to `columns` unless it has a command, and optionally coloured.
     pub(crate) fn render_lines(
         &self,
         columns: usize,
         colour: bool,
     ) -> impl Iterator<Item = String> {
         self.lines.iter().map(move |(tone, line)| {
-            let line = truncate_to_width(line, columns);
+            let line =
+                truncate_to_width(line, if has_command(line) { usize::MAX } else { columns });
             match tone.ansi_code().filter(|_| colour && !line.is_empty()) {
                 Some(code) => format!("\x1b[{code}m{line}\x1b[0m"),
                 None => line,
@@ -296,6 +306,19 @@ fn format_row(cells: &[String], widths: &[usize], flex: usize, part: &str) -> St
         line.extend(std::iter::repeat_n(' ', width.saturating_sub(cell.width()) + 2));
     }
     line.trim_end().to_owned()
+}
+
+/// A truncated command may still run, without its last options.
+pub(super) fn has_command(line: &str) -> bool {
+    line.contains('`') || line.trim_start().starts_with("grayfin ")
+}
+
+/// How many rows a terminal makes of a line. It splits no Chinese character.
+fn count_rows(line: &str, columns: usize) -> usize {
+    let advance = |(rows, column): (usize, usize), width: usize| {
+        if column + width > columns { (rows + 1, width) } else { (rows, column + width) }
+    };
+    line.chars().filter_map(UnicodeWidthChar::width).fold((1, 0), advance).0
 }
 
 /// Truncates a line to a display width; a Chinese character takes two columns.
@@ -472,6 +495,18 @@ db2
         assert_eq!(drawn, "\r\x1b[2Käbc\n\x1b[2Ksec\n\x1b[0J");
         let drawn = screen.render_final(&text(&["äbcdef"]), size, false);
         assert_eq!(drawn, "\x1b[2A\r\x1b[2Käbcdef\n\x1b[0J");
+    }
+
+    #[test]
+    fn a_long_command_is_neither_broken_nor_cut_and_the_next_frame_covers_its_rows() {
+        let command = "`grayfin rollout start trade --change '变更  单号' --pause-after each`";
+        let mut text = Text::default();
+        text.paragraph(Tone::Plain, "you: ", &format!("«a ` b» {command} now"), 29);
+        let (mut screen, size) = (Screen::default(), TerminalSize { rows: 24, columns: 30 });
+        assert!(screen.render_frame(&text, size, false).contains(command));
+        assert!(screen.render_frame(&text, size, false).starts_with("\x1b[5A"));
+        text.truncate(3, size.columns);
+        assert_eq!(text.height(), 1);
     }
 
     /// Terminals break its lines anew then, or cut them.

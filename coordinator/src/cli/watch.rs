@@ -445,7 +445,7 @@ fn draw_with_footer<S: WatchTarget>(seen: &S, size: TerminalSize, silent: Durati
     // Reserve one line for the cursor, and one between body and footer.
     let rows = size.rows.saturating_sub(foot.height() + 2);
     let mut text = seen.draw(TerminalSize { rows, ..size }, silent);
-    text.truncate(rows);
+    text.truncate(rows, size.columns);
     text.blank_line();
     text.append(foot);
     text
@@ -459,7 +459,7 @@ impl WatchTarget for RolloutStatus {
         let layout =
             StatusLayout { width, hosts_max: usize::MAX, later_ms: millis(silent), full: false };
         let whole = draw_rollout(self, layout);
-        if whole.height() <= size.rows {
+        if whole.terminal_rows(size.columns) <= size.rows {
             return whole;
         }
         let ends = self.exit_code().is_some();
@@ -468,11 +468,11 @@ impl WatchTarget for RolloutStatus {
         let mut fewer = (least..size.rows)
             .rev()
             .map(|hosts_max| draw_rollout(self, StatusLayout { hosts_max, ..layout }));
-        let fits = fewer.find(|text| text.height() <= size.rows);
+        let fits = fewer.find(|text| text.terminal_rows(size.columns) <= size.rows);
         fits.unwrap_or_else(|| {
             let mut text = draw_rollout(self, StatusLayout { hosts_max: least, ..layout });
             if !ends {
-                text.truncate(size.rows.saturating_sub(1));
+                text.truncate(size.rows.saturating_sub(1), size.columns);
                 text.line(Tone::Wait, format!("… `grayfin explain {}` says more", self.id));
             }
             text

@@ -118,11 +118,11 @@ pub fn wrap_long_lines(text: &str, columns: usize) -> String {
 }
 
 /// Wraps text at spaces, and Chinese between characters, into lines of at most `width` columns. A longer word gets its
-/// own line, and a command in backticks stays on one line if it fits, so that both can be copied.
+/// own line, and so does a longer command in backticks: a line break would cut it in two when it is pasted.
 pub fn wrap(text: &str, width: usize) -> Vec<String> {
     let mut lines = Vec::new();
     let mut line = String::new();
-    for word in split_words(text, width) {
+    for word in split_words(text) {
         for (at, part) in split_at_breaks(&word).into_iter().enumerate() {
             let space = usize::from(at == 0 && !line.is_empty());
             if !line.is_empty() && line.width() + space + part.width() > width {
@@ -137,21 +137,23 @@ pub fn wrap(text: &str, width: usize) -> Vec<String> {
     lines
 }
 
-/// Splits text at spaces, except for those in a command that fits into a line.
-fn split_words(text: &str, width: usize) -> Vec<String> {
-    let mut words: Vec<String> = Vec::new();
-    for word in text.split_whitespace() {
+/// Splits text at spaces, except for those between backticks. Backticks in a quotation are not ours.
+fn split_words(text: &str) -> Vec<String> {
+    let mut words = vec![String::new()];
+    let (mut in_command, mut in_quotation) = (false, false);
+    let last_backtick = text.rfind('`');
+    for (at, letter) in text.char_indices() {
+        match letter {
+            '«' | '»' if !in_command => in_quotation = letter == '«' && text.contains('»'),
+            '`' if !in_quotation => in_command = !in_command && Some(at) != last_backtick,
+            _ => {}
+        }
         match words.last_mut() {
-            Some(last)
-                if last.matches('`').count() % 2 == 1
-                    && last.width() + 1 + word.width() <= width =>
-            {
-                last.push(' ');
-                last.push_str(word);
-            }
-            Some(_) | None => words.push(word.to_owned()),
+            Some(word) if in_command || !letter.is_whitespace() => word.push(letter),
+            Some(_) | None => words.push(String::new()),
         }
     }
+    words.retain(|word| !word.is_empty());
     words
 }
 

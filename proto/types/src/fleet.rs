@@ -484,7 +484,7 @@ impl Default for RolloutOptions {
             accept_compat_risk: None,
             accept_proof: false,
             overrides: Vec::new(),
-            canary: CanarySpec::New { rows_per_second: 100 },
+            canary: CanarySpec::New { rows_per_second: crate::plan::CANARY_RATE },
             soak_ms: None,
             recovery: None,
             allow_kill: false,

@@ -21,6 +21,7 @@ pub mod reason;
 pub mod rollout;
 pub mod rule;
 pub mod serving;
+pub mod start_command;
 pub mod status_view;
 pub mod step;
 pub mod temporary_settings;

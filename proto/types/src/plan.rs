@@ -8,7 +8,7 @@ use crate::{
     proofs::Compatibility,
     reason::{Finding, HasReasons, Reason},
     step::{Rollback, Step, Timeout},
-    text::{quoted, shell_quote},
+    text::quoted,
 };
 
 /// How the software is replaced.
@@ -34,6 +34,12 @@ pub struct Override {
 
 /// The check whose override covers only the findings that were listed with it.
 pub const HOST_CHECKS: &str = "host-checks";
+
+/// The check whose override covers only the nodes that were down when it was given.
+pub const NODES_UP: &str = "nodes-up";
+
+/// The rows that the canary writes per second, unless a request says otherwise.
+pub const CANARY_RATE: u32 = 100;
 
 /// The name of the site's own check.
 pub const SITE_CHECK: &str = "site-check";
@@ -335,14 +341,6 @@ impl Schedule {
     pub const fn is_empty(&self) -> bool {
         self.first.is_none() && self.not_before.is_none() && self.change.is_none()
     }
-
-    /// The options that repeat it, each after a space. Once a host has begun, only the ticket still matters.
-    pub fn options(&self, has_begun: bool) -> String {
-        let first = self.first.iter().map(|host| format!(" --first {host}"));
-        let time = self.not_before.iter().map(|it| format!(" --not-before {}", it.text));
-        let change = self.change.iter().map(|it| format!(" --change {}", shell_quote(it)));
-        first.chain(time).filter(|_| !has_begun).chain(change).collect()
-    }
 }
 
 /// Appends a change ticket to a title.
@@ -351,6 +349,17 @@ pub fn with_change(title: String, change: Option<&str>) -> String {
         Some(change) => format!("{title} (change {})", quoted(change)),
         None => title,
     }
+}
+
+/// The options of a request that its plan shows only merged with the configuration.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RequestedOptions {
+    pub mode: Option<UpgradeMode>,
+    pub soak_ms: Option<u64>,
+    pub recovery: Option<RecoveryPolicy>,
+    pub allow_kill: bool,
+    pub accept_compat_risk: Option<String>,
 }
 
 /// A plan. It is immutable, and identified by its hash.
@@ -403,6 +412,9 @@ pub struct Plan {
     /// The site's own check must pass, whichever coordinator leads.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub site_check: bool,
+    /// `None` in the plans of older coordinators.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub requested: Option<RequestedOptions>,
 }
 
 /// What can be done if an upgrade goes wrong.
@@ -410,22 +422,6 @@ pub const UPGRADE_FALLBACK: &str = "A host rolls back until the new version star
 
 /// The same for a restart.
 const RESTART_FALLBACK: &str = "If a host does not start, no other one is stopped. Undo the change, retry, and restart the finished hosts again";
-
-/// The command that starts an upgrade.
-pub fn upgrade_command(cluster: &ClusterId, target: &DdbVersion) -> String {
-    format!("grayfin rollout start {cluster} --to {target}")
-}
-
-/// The command that restarts `hosts`, of `all` that the cluster has.
-pub fn restart_command<'a>(
-    cluster: &ClusterId,
-    hosts: impl IntoIterator<Item = &'a HostId>,
-    all: usize,
-) -> String {
-    let options: Vec<String> = hosts.into_iter().map(|host| format!(" --host {host}")).collect();
-    let options = if options.len() < all { options.concat() } else { String::new() };
-    format!("grayfin rollout restart {cluster}{options}")
-}
 
 impl Plan {
     /// A plan without canary, overrides, windows or package digest, and with the default policy: tests and tools fill
@@ -457,6 +453,7 @@ impl Plan {
             point_of_no_return: "start".to_owned(),
             turn: None,
             restart: false,
+            requested: None,
             site_check: false,
             schedule: Schedule::default(),
         }
@@ -467,19 +464,9 @@ impl Plan {
         if self.restart || !self.plugins.is_empty() { SCHEMA_MAX } else { SCHEMA }
     }
 
-    /// The command that starts the same rollout again, without the options of its schedule.
-    pub fn start_command(&self) -> String {
-        if !self.restart {
-            return upgrade_command(&self.cluster, &self.target);
-        }
-        let hosts = self.hosts.iter().filter(|it| !it.already_done).map(|it| &it.host);
-        restart_command(&self.cluster, hosts, self.hosts.len())
-    }
-
-    /// The same with them. Whoever starts again must not begin early; the first host may be done by then.
-    fn repeat_command(&self) -> String {
-        let options = Schedule { first: None, ..self.schedule.clone() }.options(false);
-        format!("{}{options}", self.start_command())
+    /// Whether it is neither a restart nor a turn.
+    pub const fn is_upgrade(&self) -> bool {
+        self.turn.is_none() && !self.restart
     }
 
     /// What can be done if the rollout goes wrong, in words for a change ticket.
@@ -508,11 +495,6 @@ impl Plan {
         };
         self.is_overridden(HOST_CHECKS)
             && self.accepted_findings.as_ref().is_none_or(|all| all.iter().any(is_same))
-    }
-
-    /// The commands that accept a new finding of `host-checks` while a rollout runs.
-    pub fn accept_finding_commands(&self, rollout: &RolloutId) -> String {
-        start_again(rollout, &format!("{} --override {HOST_CHECKS}=REASON", self.repeat_command()))
     }
 
     /// See [`step_timeout_ms`]. After another tool's turn a person may have to start the nodes.
@@ -643,20 +625,6 @@ impl CanaryOrder {
     pub fn is_same_writer(&self, other: &Self) -> bool {
         (&self.rollout, self.epoch, &self.spec) == (&other.rollout, other.epoch, &other.spec)
     }
-}
-
-/// The commands that accept further losses while a rollout runs. Its plan cannot change, so it is started again.
-pub fn accept_loss_commands(rollout: &RolloutId, plan: &Plan, names: &[String]) -> String {
-    let all = plan.accepted_losses.iter().chain(names);
-    let names: Vec<String> = all.map(|name| shell_quote(name)).collect();
-    let names = names.join(" --accept-loss ");
-    start_again(rollout, &format!("{} --accept-loss {names}", plan.repeat_command()))
-}
-
-/// The commands that replace a running rollout by another one.
-pub fn start_again(rollout: &RolloutId, command: &str) -> String {
-    let start = format!("`{command}`");
-    format!("`grayfin rollout abort {rollout}`, then {start}")
 }
 
 /// A request to query the canary's table through every data and compute node.

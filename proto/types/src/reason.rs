@@ -190,6 +190,7 @@ codes! {
     SecondHostDown = "GF0433", DatabaseAdmin, "a node of another host has exited while one host is down";
     ExecutableReplaced = "GF0434", HostAdmin, "the executable on disk is not the one that runs";
     NoWindow = "GF0435", You, "no maintenance window will open";
+    ClientsAffected = "GF0436", DatabaseAdmin, "clients keep using a node that fails";
     StepTimeout = "GF0501", You, "a step took longer than its limit";
     StopFailed = "GF0502", You, "a process did not end";
     ProcessAppeared = "GF0503", You, "a DolphinDB process appeared while none may run";

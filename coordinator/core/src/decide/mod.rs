@@ -470,8 +470,9 @@ fn desired_requests(state: &State, view: &View) -> DesiredRequests {
                 RolloutState::Staging => r.baseline.is_none(),
                 RolloutState::Running | RolloutState::Paused | RolloutState::Verifying => true,
                 RolloutState::Aborting => r.hosts.iter().any(HostRun::must_soak),
-                RolloutState::Halted
-                | RolloutState::Succeeded
+                // The advice to stop a failing node needs it.
+                RolloutState::Halted => r.is_halted_by_probes(),
+                RolloutState::Succeeded
                 | RolloutState::Incomplete
                 | RolloutState::Aborted
                 | RolloutState::Failed => false,

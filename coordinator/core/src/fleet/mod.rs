@@ -224,10 +224,8 @@ fn last_copies_risk(plan: &Plan) -> Option<Reason> {
         host.host.as_str(),
         "data nodes are down there, and it may have the only current copies of some chunks",
         format!(
-            "start them; if only the upgrade can do that, upgrade this cluster separately: `grayfin rollout start {} --to {} --override {}=REASON`",
-            plan.cluster,
-            plan.target,
-            Gate::NodesUp.name()
+            "start them; if only the upgrade can do that, upgrade this cluster separately: `{}`",
+            plan.to_request().with_override(Gate::NodesUp.name()).start_command()
         ),
     ))
 }

@@ -275,7 +275,9 @@ impl FleetRolloutView<'_> {
         let aborted = || {
             let text = format!("its rollout was aborted; {}", progress());
             let remedy = if self.fleet_rollout.ended_ms.is_some() {
-                format!("`grayfin rollout start {cluster} --to {target}`")
+                let planned = || self.fleet_rollout.terms.plan_request(cluster, target, "");
+                let request = rollout.map_or_else(planned, |it| it.repeat_request());
+                format!("`{}`", request.start_command())
             } else {
                 format!("`grayfin fleet retry {cluster}`, or `grayfin fleet skip {cluster}`")
             };

@@ -384,7 +384,7 @@ fn upgrade_next_hint(input: &GateInput<'_>, host: &HostId) -> Option<String> {
     if !is_to_come {
         return None;
     }
-    let way = input.start_with(&format!("--override {}=REASON", Gate::NodesUp.name()));
+    let way = input.override_commands(Gate::NodesUp);
     if input.restart {
         return Some(format!("to have all of `{host}` restarted next: {way}"));
     }

@@ -7,10 +7,7 @@ use grayfin_types::{
     cluster::{self, ChunkFacts, ClusterFacts, ClusterNode},
     host::{HostFacts, ProcessState},
     ids::NodeRole,
-    plan::{
-        CanarySpec, MaintenanceTurn, Override, Plan, Policy, Schedule, restart_command,
-        start_again, upgrade_command,
-    },
+    plan::{CanarySpec, MaintenanceTurn, Override, Plan, PlanRequest, Policy, Schedule},
     reason::{Observed, Reason},
     rollout::HostPhase,
     rule::check_rule,
@@ -74,6 +71,8 @@ pub struct GateInput<'a> {
     pub schedule: &'a Schedule,
     /// The rollout; none before the start.
     pub rollout: Option<&'a Rollout>,
+    /// The operator's request; none after the start.
+    pub request: Option<&'a PlanRequest>,
 }
 
 impl<'a> GateInput<'a> {
@@ -109,22 +108,35 @@ impl<'a> GateInput<'a> {
             restart: plan.restart,
             schedule: &plan.schedule,
             rollout: Some(rollout),
+            request: None,
         }
     }
 
-    /// The commands that start this rollout, or its rest, with further options.
-    pub(crate) fn start_with(&self, options: &str) -> String {
-        let command = match self.rollout {
-            Some(rollout) => rollout.start_command(),
-            None if self.restart => {
-                restart_command(self.cluster, self.hosts, self.state.hosts_of(self.cluster).count())
-            }
-            None => upgrade_command(self.cluster, self.target),
-        };
-        let schedule =
-            if self.rollout.is_none() { self.schedule.options(false) } else { String::new() };
-        let command = format!("{command}{schedule} {options}");
-        self.rollout.map_or_else(|| format!("`{command}`"), |it| start_again(&it.id, &command))
+    /// The request for this rollout, or for its rest.
+    pub(crate) fn repeat_request(&self) -> PlanRequest {
+        match (self.rollout, self.request) {
+            (Some(rollout), _) => rollout.repeat_request(),
+            // At a terminal the command line sets it before it asks the operator.
+            (None, Some(request)) => PlanRequest { accept_proof: false, ..request.clone() },
+            (None, None) => PlanRequest {
+                canary: self.canary.clone(),
+                mode_of_hosts: true,
+                ..PlanRequest::new(self.cluster.clone(), self.target.to_string())
+            },
+        }
+    }
+
+    /// The commands that start `request` in place of this rollout.
+    pub(crate) fn start_commands(&self, request: &PlanRequest) -> String {
+        match self.rollout {
+            Some(rollout) => request.replace_commands(&rollout.id),
+            None => format!("`{}`", request.start_command()),
+        }
+    }
+
+    /// The commands that continue without a check.
+    pub(crate) fn override_commands(&self, gate: Gate) -> String {
+        self.start_commands(&self.repeat_request().with_override(gate.name()))
     }
 
     /// The rollout, if its plan is for this cluster: a turn is also checked against the other clusters of its host.

@@ -15,7 +15,7 @@ use grayfin_types::{
 
 use crate::gates::{
     Gate, GateInput, GateResult, GateVerdict,
-    serving::{self, BASELINE_PROBES, not_judged, override_commands, probing_reason},
+    serving::{self, BASELINE_PROBES, not_judged, probing_reason},
 };
 
 /// Shorter times count as this one: among them, noise makes large ratios.
@@ -114,7 +114,7 @@ pub(super) fn latency(input: &GateInput<'_>) -> GateResult {
                 ),
                 format!(
                     "see its log and the load of its host; it continues automatically when the node is faster. To continue in spite of it: {}",
-                    override_commands(input, Gate::Latency)
+                    input.override_commands(Gate::Latency)
                 ),
             )),
         }

@@ -5,13 +5,12 @@ use std::collections::BTreeMap;
 use grayfin_types::{
     ClusterId, Code, DdbVersion, HostId,
     host::KEEP_IDENTITY,
-    plan::upgrade_command,
     reason::{Observed, Reason},
 };
 
 use crate::{
     gates::{GateInput, GateResult, check_each_host, host_version, is_target},
-    operator_actions::start_agent_remedy,
+    operator_actions::{start_agent_remedy, upgrade_request},
     state::State,
     view::View,
 };
@@ -35,7 +34,7 @@ pub(crate) fn running_version(
         (Some((version, _)), true) => Ok(version),
         (Some((newest, _)), false) => {
             let evidence = format!("its hosts run different versions: {each}");
-            let finish = upgrade_command(cluster, &newest);
+            let finish = upgrade_request(state, cluster, &newest).start_command();
             let remedy = format!("finish the upgrade first: `{finish}`");
             Err(Reason::new(Code::VersionsMixed, cluster.as_str(), evidence, remedy))
         }

@@ -196,21 +196,16 @@ pub(super) fn has_lasted(input: &GateInput<'_>, streak: &FailureStreak) -> bool 
     lasted_ms >= input.policy.soak_ms.clamp(FAILING_MS.0, FAILING_MS.1)
 }
 
-/// The commands that continue without a check.
-pub(super) fn override_commands(input: &GateInput<'_>, gate: Gate) -> String {
-    input.start_with(&format!("--override {}=REASON", gate.name()))
-}
-
 pub(super) fn failure_remedy(input: &GateInput<'_>, gate: Gate) -> String {
     if input.restart {
         return format!(
             "see its log. If a changed setting is at fault, undo it, abort, and restart that host again. To continue in spite of it: {}",
-            override_commands(input, gate)
+            input.override_commands(gate)
         );
     }
     format!(
         "see its log. If the new version is at fault, upgrade to one with the fix. To continue in spite of it: {}",
-        override_commands(input, gate)
+        input.override_commands(gate)
     )
 }
 
@@ -222,7 +217,7 @@ pub(super) fn probing_reason(
 ) -> Reason {
     let remedy = format!(
         "it continues automatically; only if this stays: {}",
-        override_commands(input, gate)
+        input.override_commands(gate)
     );
     Reason::new(Code::NodeProbed, subject, evidence, remedy)
 }

@@ -3,7 +3,7 @@
 use grayfin_types::{Code, reason::Reason, rollout::RolloutState, text::quoted};
 
 use crate::{
-    gates::{Gate, GateInput, GatePhase, GateResult, GateVerdict, serving::override_commands},
+    gates::{Gate, GateInput, GatePhase, GateResult, GateVerdict},
     state::CheckVerdict,
     view::CheckResult,
 };
@@ -28,7 +28,7 @@ pub(super) fn site_check(input: &GateInput<'_>) -> GateResult {
     let why = |code, evidence: String, remedy: &str| {
         let remedy = format!(
             "{remedy}. To continue without it: {}",
-            override_commands(input, Gate::SiteCheck)
+            input.override_commands(Gate::SiteCheck)
         );
         Reason::new(code, input.cluster.as_str(), evidence, remedy)
     };

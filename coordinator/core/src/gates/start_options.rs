@@ -6,7 +6,7 @@ use grayfin_types::{
     Code, HostId, NodeAlias,
     host::{HostFacts, MemoryObject, VolumeFacts},
     ids::NodeRole,
-    plan::{CanarySpec, RecoveryPolicy, accept_loss_commands},
+    plan::{CanarySpec, RecoveryPolicy},
     reason::{Observed, Reason},
     rule::check_rule,
     text::{self, format_duration, quoted, shell_quote},
@@ -57,7 +57,9 @@ fn memory_at_risk_reason(input: &GateInput<'_>, object: &MemoryObject) -> Reason
     let name = object.loss_name();
     let accept = match input.rollout {
         Some(rollout) => {
-            accept_loss_commands(&rollout.id, &rollout.plan, std::slice::from_ref(&name))
+            let mut request = rollout.repeat_request();
+            request.accept_losses.push(name.clone());
+            request.replace_commands(&rollout.id)
         }
         None => format!("`--accept-loss {}`", shell_quote(&name)),
     };

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use grayfin_types::{
     Code, HostId, NodeAlias,
     host::{HostFacts, NodeFacts, ProcessState},
-    plan::{start_again, upgrade_command},
+    plan::PlanRequest,
     reason::Reason,
 };
 
@@ -49,8 +49,9 @@ pub(crate) fn replaced_executables(input: &GateInput<'_>) -> impl Iterator<Item 
         .flat_map(|it| it.upgraded_hosts().map(move |run| (it, &run.host)));
     let is_replaced = |host| input.host_facts(host).is_ok_and(HostFacts::has_replaced_executable);
     runs.filter(move |(_, host)| is_replaced(host)).map(|(rollout, host)| {
-        let upgrade = upgrade_command(&rollout.cluster, &rollout.plan.target);
-        let again = start_again(&rollout.id, &upgrade);
+        let target = rollout.plan.target.to_string();
+        let upgrade = PlanRequest { target, restart: None, ..rollout.repeat_request() };
+        let again = upgrade.replace_commands(&rollout.id);
         let remedy = format!(
             "keep whoever replaced it from doing so again; to install it once more: {again}"
         );

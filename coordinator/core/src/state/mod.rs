@@ -15,7 +15,7 @@ mod shared_map;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use grayfin_types::{
-    ClusterId, Code, HostId, Incarnation, NodeAlias, RolloutId, Term, Token,
+    ClusterId, Code, DdbVersion, HostId, Incarnation, NodeAlias, RolloutId, Term, Token,
     notices::Notice,
     plan::MaintenanceTurn,
     temporary_settings::{TemporarySetting, TemporarySettings, merge_changes},
@@ -217,6 +217,16 @@ impl State {
             .values()
             .filter(|r| cluster.is_none_or(|c| &r.cluster == c))
             .max_by(|a, b| (a.started_ms, &a.id).cmp(&(b.started_ms, &b.id)))
+    }
+
+    /// Lists the upgrades of a cluster to a version, newest first.
+    pub(crate) fn upgrades_to(&self, cluster: &ClusterId, target: &DdbVersion) -> Vec<&Rollout> {
+        let is_alike = |it: &&Rollout| {
+            it.cluster == *cluster && it.plan.is_upgrade() && it.plan.target == *target
+        };
+        let mut upgrades: Vec<&Rollout> = self.rollouts.values().filter(is_alike).collect();
+        upgrades.sort_by_key(|it| std::cmp::Reverse(it.started_ms));
+        upgrades
     }
 
     /// Returns the hosts that claim a cluster, except those that were declared dead.

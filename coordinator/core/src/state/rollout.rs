@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
-    ClusterId, HostId, NodeAlias, OrderNumber, RolloutId, Seq,
+    ClusterId, Code, HostId, NodeAlias, OrderNumber, RolloutId, Seq,
     cluster::{BaselineRef, UnsettledChunk},
     host::NodeSpec,
-    plan::{CanaryOrder, Plan, restart_command},
+    plan::{CanaryOrder, Plan, PlanRequest},
     reason::{Finding, Reason},
     rollout::{CanaryStatus, DataLoss, EngineRows, HostPhase, RolloutState, UnverifiedRows},
     rule::check_rule,
@@ -169,9 +169,15 @@ impl Rollout {
         self.hosts.iter().filter(move |run| run.is_upgraded() && !is_unnamed(run))
     }
 
+    /// Whether it has halted because an upgraded node fails queries or writes.
+    pub(crate) fn is_halted_by_probes(&self) -> bool {
+        let is_probe = |why: &Reason| matches!(why.code, Code::NotServing | Code::WritesRefused);
+        self.state == RolloutState::Halted && self.halted.as_ref().is_some_and(is_probe)
+    }
+
     /// The first node of another host that has exited while one host is down.
     pub fn second_host_down(&self) -> Option<&Reason> {
-        self.waiting.iter().find(|why| why.code == grayfin_types::Code::SecondHostDown)
+        self.waiting.iter().find(|why| why.code == Code::SecondHostDown)
     }
 
     /// What a result of the site check must be about to count now; `None` without a check, and while a host is down.
@@ -189,16 +195,20 @@ impl Rollout {
         self.plan.site_check.then_some(moment)
     }
 
-    /// The command that starts a rollout for the hosts that this one has not finished.
-    pub fn start_command(&self) -> String {
-        let is_left = |run: &&HostRun| !run.is_upgraded();
-        let left: Vec<&HostId> = self.hosts.iter().filter(is_left).map(|run| &run.host).collect();
-        let command = if self.plan.restart && !left.is_empty() {
-            restart_command(&self.cluster, left, self.hosts.len())
-        } else {
-            self.plan.start_command()
-        };
-        command + &self.plan.schedule.options(self.has_begun())
+    /// The request for the hosts that this rollout has not finished, with its options.
+    pub fn repeat_request(&self) -> PlanRequest {
+        let mut request = self.plan.repeat_request(&self.id);
+        let left = || self.hosts.iter().filter(|run| !run.is_upgraded()).map(|run| &run.host);
+        if left().next().is_some() {
+            request.restart = self.plan.restart_of(left());
+        }
+        if self.has_begun() {
+            request.schedule.not_before = None;
+        }
+        // A first host that was rolled back is to be the first again.
+        let first = self.plan.schedule.first.clone();
+        request.schedule.first = first.filter(|first| left().any(|host| host == first));
+        request
     }
 
     /// Returns whether any host has been locked in this rollout.

@@ -18,7 +18,7 @@ use crate::{
     operator_actions,
     permit::lost_promises,
     state::{HostRun, Rollout, StagingProgress, State},
-    status_view::{LeadersView, vouch_actions},
+    status_view::{LeadersView, stop_advice, vouch_actions},
     temporary_settings::outstanding_settings,
     turns,
     view::View,
@@ -362,6 +362,7 @@ pub(crate) fn add_obstacles(
     if rollout.halted.is_some() {
         waiting.extend(rollout.exits.values().filter(|exit| !is_named(rollout, exit)).cloned());
     }
+    waiting.extend(stop_advice::for_halt(state, view, rollout, now_ms));
     if rollout.state.is_final() {
         waiting.extend(broken_lock_obstacles(state, rollout));
     }

@@ -7,6 +7,7 @@ mod comparison;
 pub mod hosts;
 pub mod impact;
 pub mod lists;
+mod stop_advice;
 
 use grayfin_types::{
     Code,

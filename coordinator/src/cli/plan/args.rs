@@ -95,14 +95,15 @@ pub(crate) struct RolloutOptionArgs {
 /// What can be asked for every rollout.
 #[derive(Debug, Clone, Args)]
 struct RunArgs {
-    /// Ignore a check, with a reason for the event log; may be repeated
+    /// Ignore a check, with a reason for the event log; may be repeated. `CHECK@ROLLOUT` covers no more than it did in
+    /// that rollout
     #[arg(long = "override", value_name = "CHECK=REASON")]
     overrides: Vec<Override>,
     /// The canary writes test rows and proves that none is lost: `new`, `off`, or `table DB.TABLE`
     #[arg(long, value_name = "new|off|table DB.TABLE", default_value = "new")]
     canary: CanaryChoice,
     /// How many rows the canary writes per second
-    #[arg(long, value_name = "N", default_value_t = crate::planning::CANARY_RATE)]
+    #[arg(long, value_name = "N", default_value_t = plan::CANARY_RATE)]
     rate: u32,
     /// How long the cluster must be healthy before the next host, e.g. `60s`; if not given, the
     /// coordinator's policy decides
@@ -153,12 +154,12 @@ impl PlanArgs {
         client: &Client,
         verb: &str,
     ) -> Result<PlanRequest, Error> {
-        let hosts = self.hosts.iter().map(|host| format!(" --host {host}"));
-        let hosts = hosts.collect::<Vec<_>>().concat();
-        let again = |cluster: &ClusterId| match &self.to {
-            Some(to) => format!("grayfin {verb} {cluster} --to {to}"),
-            None if verb == START => format!("grayfin rollout restart {cluster}{hosts}"),
-            None => format!("grayfin {verb} {cluster} --restart{hosts}"),
+        let again = |cluster: &ClusterId| {
+            let mut request = build_request(self, cluster.clone());
+            if let Some(time) = &mut request.schedule.not_before {
+                time.text = crate::planning::format_start_time(time.at_ms).unwrap_or_default();
+            }
+            if verb == START { request.start_command() } else { request.dry_run_command(verb) }
         };
         let cluster = show::resolve_cluster(client, self.cluster.cluster.as_ref(), again).await?;
         Ok(build_request(self, cluster))

@@ -155,3 +155,150 @@ fn a_plan_and_a_preflight_fit_in_chinese() {
     let refused = PlanResponse { findings, ready: false, preflight: None, ..answer };
     ensure_fits_in_chinese(|width| status_view::draw_preflight(&refused, false, width));
 }
+
+mod pasting {
+    use clap::Parser;
+    use grayfin_language::Language;
+    use grayfin_proto::command_line::{sanitize_line, wrap};
+    use grayfin_types::plan::{Override, PauseAfter};
+    use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IndexedRandom};
+
+    use super::*;
+
+    #[derive(Parser)]
+    enum Verb {
+        Start(PlanArgs),
+        Restart(RestartArgs),
+    }
+
+    /// `words` begin with `rollout`.
+    fn parse(words: &[String]) -> PlanRequest {
+        let args = match Verb::try_parse_from(words).unwrap_or_else(|it| panic!("{words:?}: {it}"))
+        {
+            Verb::Start(args) => args,
+            Verb::Restart(args) => args.to_plan_args(),
+        };
+        let mut request = build_request(&args, args.cluster.cluster.clone().unwrap());
+        if let Some(time) = &mut request.schedule.not_before {
+            time.text = crate::planning::format_start_time(time.at_ms).unwrap();
+        }
+        request
+    }
+
+    /// Copies the command from one line of a screen into bash.
+    fn paste(remedy: &str, language: Language, width: usize) -> PlanRequest {
+        let lines = wrap(&language.translate(remedy), width);
+        let line = sanitize_line(lines.iter().rfind(|line| line.contains("`grayfin")).unwrap());
+        let command = line.rsplit('`').nth(1).unwrap();
+        let script = format!("grayfin() {{ printf '%s\\0' \"$@\"; }}; {command}");
+        let output = std::process::Command::new("bash").args(["-c", &script]).output().unwrap();
+        let output = String::from_utf8(output.stdout).unwrap();
+        parse(&output.split_terminator('\0').map(str::to_owned).collect::<Vec<_>>())
+    }
+
+    fn random_request(rng: &mut StdRng) -> PlanRequest {
+        const PIECES: [&str; 16] = [
+            "-",
+            "变更单",
+            "  ",
+            "\u{3000}",
+            "'",
+            "\"",
+            "`true`",
+            "`",
+            "$HOME",
+            "\\",
+            "\n",
+            "«",
+            "=",
+            "*",
+            "; a node is down",
+            ", then ",
+        ];
+        let [ticket, loss, reason, waiver] =
+            [(); 4].map(|()| PIECES.sample(rng, 3).copied().collect::<String>() + "x");
+        let (room, down) = (format!("room={reason}"), format!("nodes-up={reason}"));
+        let mut options: Vec<(&str, Vec<&str>)> = vec![
+            ("--pause-after=", vec!["first", "each"]),
+            ("--soak=", vec!["0s", "1500ms", "7s", "90s", "10m", "2h"]),
+            ("--first=", vec!["db1"]),
+            ("--not-before=", vec!["2036-12-24T22:00+08:00"]),
+            ("--recovery=", vec!["refuse", "allow", "suspend"]),
+            ("--canary=", vec!["off", "table:dfs://a.b.rows"]),
+            ("--rate=", vec!["7", "100"]),
+            ("--allow-kill", vec![""]),
+            ("--change=", vec![&ticket]),
+            ("--accept-loss=", vec![&loss]),
+            ("--override=", vec![&room]),
+            ("--override=", vec![&down]),
+        ];
+        let mut words = vec!["rollout", "restart", "trade"];
+        if rng.random_bool(0.7) {
+            words = vec!["rollout", "start", "trade", "--to=2.00.8.12"];
+            options.push(("--mode=", vec!["native", "script"]));
+            options.push(("--accept-compat-risk=", vec![&waiver]));
+            options.push(("--accept-proof", vec![""]));
+        } else {
+            options.push(("--host=", vec!["db1"]));
+        }
+        let mut words: Vec<String> = words.into_iter().map(str::to_owned).collect();
+        options.retain(|_| rng.random_bool(0.5));
+        words.extend(
+            options.iter().map(|(name, values)| [*name, *values.choose(rng).unwrap()].concat()),
+        );
+        parse(&words)
+    }
+
+    fn plan_of(request: &PlanRequest) -> Plan {
+        let named = request.restart.clone().unwrap_or_default();
+        let hosts = ["db1", "db2"].map(|name| name.parse().unwrap()).map(|host| HostPlan {
+            already_done: !named.is_empty() && !named.contains(&host),
+            ..HostPlan::minimal(host)
+        });
+        let to_override = |(gate, reason)| Override { gate, reason, by: "ann".to_owned() };
+        Plan {
+            overrides: request.overrides.iter().cloned().map(to_override).collect(),
+            down: Some(Vec::new()),
+            accepted_losses: request.accept_losses.clone(),
+            canary: request.canary.clone(),
+            pause_after: request.pause_after,
+            restart: request.restart.is_some(),
+            schedule: request.schedule.clone(),
+            requested: Some(request.requested_options()),
+            ..Plan::minimal(request.cluster.clone(), "2.00.8.12".parse().unwrap(), hosts.into())
+        }
+    }
+
+    #[test]
+    fn a_printed_command_parses_back_to_its_request_in_any_language_and_width() {
+        let id = "4f1c".parse().unwrap();
+        for seed in 0..200 {
+            let rng = &mut StdRng::seed_from_u64(seed);
+            let mut request = random_request(rng);
+            let language = *[Language::English, Language::Chinese].choose(rng).unwrap();
+            let width = rng.random_range(20..120);
+            assert_eq!(
+                paste(&request.replace_commands(&id), language, width),
+                request,
+                "seed {seed}"
+            );
+
+            let remedy = plan_of(&request).accept_finding_commands(&id);
+            (request.accept_proof, request.schedule.first) = (false, None);
+            for (check, _) in &mut request.overrides {
+                *check = check.replace("nodes-up", "nodes-up@4f1c");
+            }
+            request.overrides.push(("host-checks".to_owned(), "REASON".to_owned()));
+            assert_eq!(paste(&remedy, language, width), request, "seed {seed}");
+        }
+    }
+
+    #[test]
+    fn the_plan_of_an_older_coordinator_keeps_its_pause_and_soak() {
+        let request = parse(&["rollout", "restart", "trade"].map(str::to_owned));
+        let mut plan = Plan { requested: None, pause_after: PauseAfter::Each, ..plan_of(&request) };
+        plan.policy.soak_ms = 600_000;
+        let expected = "grayfin rollout restart trade --pause-after each --soak 10m";
+        assert_eq!(plan.to_request().start_command(), expected);
+    }
+}

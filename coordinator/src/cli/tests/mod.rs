@@ -28,13 +28,21 @@ fn assert_screen(name: &str, screen: &str) {
     expect_test::expect_file![file].assert_eq(screen);
 }
 
+/// A command is never broken.
+fn fits_unless_command(line: &str, width: usize) -> bool {
+    line.width() <= width || line.trim_start().starts_with('`')
+}
+
 /// Checks that narrower and wider terminals show the same words, in lines that fit.
 fn ensure_fits(drawn: impl Fn(usize) -> String) {
     let usual = drawn(80);
     for width in [60, 100] {
         let text = drawn(width);
         assert!(text.split_whitespace().eq(usual.split_whitespace()), "{width} columns:\n{text}");
-        assert!(text.lines().all(|line| line.width() <= width), "{width} columns:\n{text}");
+        assert!(
+            text.lines().all(|line| fits_unless_command(line, width)),
+            "{width} columns:\n{text}"
+        );
     }
 }
 
@@ -46,7 +54,7 @@ pub(crate) fn ensure_fits_in_chinese(draw: impl Fn(usize) -> Text) {
         // A digest is never broken.
         let has_digest =
             |line: &str| line.split(' ').any(|word| word.len() == 64 && word.is_ascii());
-        let fits = |line: &str| line.width() <= width || has_digest(line);
+        let fits = |line: &str| fits_unless_command(line, width) || has_digest(line);
         assert!(text.lines().all(fits), "{width} columns:\n{text}");
     }
 }

@@ -14,6 +14,8 @@ pub(crate) struct Screen {
     pub(super) lines: usize,
     /// Columns of its longest line.
     pub(super) columns: usize,
+    /// The width of the terminal, if it has wrapped a line.
+    wrapped_at: Option<usize>,
 }
 
 impl Screen {
@@ -28,8 +30,8 @@ impl Screen {
             })
     }
 
-    /// Returns the output that replaces the previous block with `text`. Long lines are truncated, since wrapping would
-    /// break the line count.
+    /// Returns the output that replaces the previous block with `text`. Long lines are truncated, except for
+    /// commands.
     pub(crate) fn render_frame(&mut self, text: &Text, size: TerminalSize, colour: bool) -> String {
         self.draw(text, size, size.columns.saturating_sub(1), colour)
     }
@@ -41,8 +43,8 @@ impl Screen {
 
     fn draw(&mut self, text: &Text, size: TerminalSize, columns: usize, colour: bool) -> String {
         let mut out = String::new();
-        if self.columns > size.columns {
-            // The terminal became narrower and rewrapped the block to an unknown number of lines: scroll everything out
+        if self.columns > size.columns || self.wrapped_at.is_some_and(|it| it != size.columns) {
+            // The terminal changed its width and rewrapped the block to an unknown number of lines: scroll everything out
             // of view.
             let lines = "\n".repeat(size.rows);
             out.push_str(&format!("\x1b[{}B{lines}\x1b[H", size.rows));
@@ -51,13 +53,13 @@ impl Screen {
             out.push_str(&format!("\x1b[{}A", self.lines.min(size.rows.saturating_sub(1))));
         }
         out.push('\r');
-        self.lines = 0;
+        self.lines = text.terminal_rows(size.columns);
+        self.wrapped_at = (self.lines > text.height()).then_some(size.columns);
         self.columns = text.width().min(columns);
         for line in text.render_lines(columns, colour) {
             out.push_str("\x1b[2K");
             out.push_str(&line);
             out.push('\n');
-            self.lines += 1;
         }
         // Erase the rest of the previous block.
         out.push_str("\x1b[0J");

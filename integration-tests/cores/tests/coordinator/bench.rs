@@ -86,6 +86,7 @@ impl Bench {
         let cluster = cluster();
         let target = version(&self.target);
         let input = GateInput {
+            request: None,
             state: &self.world.state,
             view: &self.world.view,
             now_ms: self.world.now_ms,

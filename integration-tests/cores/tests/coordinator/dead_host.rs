@@ -64,7 +64,7 @@ fn explain_names_the_way_of_a_host_that_only_its_upgrade_can_start() {
     let told = explain(&world.state, &world.view, &world.id, world.now_ms).unwrap();
     let down = told.waiting.iter().find(|why| why.code == Code::NodeDown).unwrap();
     let way = format!(
-        "`grayfin rollout abort r1`, then `grayfin rollout start trade --to {NEW} --override nodes-up=REASON`"
+        "`grayfin rollout abort r1`, then `grayfin rollout start trade --to {NEW} --pause-after each --canary off --override nodes-up=REASON`"
     );
     assert!(down.remedy.contains(&way) && !down.remedy.contains(AT_STAKE), "{down:?}");
 

@@ -37,6 +37,7 @@ mod other_hosts;
 mod packages;
 mod plans;
 mod powered_off;
+mod printed_commands;
 mod probes;
 mod proofs;
 mod properties;

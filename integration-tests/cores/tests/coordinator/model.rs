@@ -79,6 +79,8 @@ pub(crate) struct Model {
     pub(crate) uses: Observed<FeaturesInUse>,
     /// The boot of all its machines.
     pub(crate) boot: String,
+    /// The version of the package that its hosts have.
+    pub(crate) target: &'static str,
     /// Facts that nodes tell in a form that nobody can read, while they run this version.
     pub(crate) unreadable: Vec<(VouchedFact, DdbVersion)>,
 }
@@ -135,6 +137,7 @@ impl Model {
             elections: 0,
             uses: Observed::Known(FeaturesInUse::default()),
             boot: "boot".to_owned(),
+            target: NEW,
             unreadable: Vec::new(),
         }
     }
@@ -333,8 +336,8 @@ impl Model {
                 })
                 .collect(),
             packages: vec![PackageFacts {
-                file: format!("DolphinDB_Linux64_V{NEW}.zip"),
-                version: version(NEW),
+                file: format!("DolphinDB_Linux64_V{}.zip", self.target),
+                version: version(self.target),
                 bytes: 1 << 20,
                 sha256: Observed::Known("ab".repeat(32)),
                 intact: Observed::Known(true),

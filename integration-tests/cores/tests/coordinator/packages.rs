@@ -197,7 +197,7 @@ fn a_plan_pins_the_newest_archive_and_none_that_would_downgrade_a_plugin() {
     bench.host(3).plugins = Observed::Known(vec![("zip".to_owned(), "2.00.8.2".to_owned())]);
     (1..=3).for_each(|number| says(&mut bench, number, newest, TransferState::Present));
     let native = request(CanarySpec::Off);
-    let script = PlanRequest { mode: UpgradeMode::Script, ..native.clone() };
+    let script = PlanRequest { mode: UpgradeMode::Script, mode_of_hosts: false, ..native.clone() };
     assert!(!bench.world.plan(&script).ready);
 
     let plan = bench.world.plan(&native).plan.unwrap();

@@ -67,8 +67,8 @@ fn no_host_is_locked_early_whatever_is_overridden_or_resumed_and_across_a_failov
     world.restart_coordinator();
     world.steps(200);
     assert_eq!(world.granted(), []);
-    let again = world.state.rollouts[&world.id].start_command();
-    assert!(again.ends_with(" --not-before T"), "{again}");
+    let again = world.state.rollouts[&world.id].repeat_request().start_command();
+    assert!(again.contains(" --not-before T "), "{again}");
     world.view.fleet.wall_ms = AT_MS;
     world.finish(RolloutState::Succeeded);
 }

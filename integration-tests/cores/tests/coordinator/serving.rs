@@ -46,7 +46,7 @@ pub(crate) fn note(world: &World, gate: &str) -> Option<String> {
     gates.into_iter().find(|finding| finding.gate == gate).unwrap().note
 }
 
-fn new_fails(node: &Node) -> Option<Latency> {
+pub(crate) fn new_fails(node: &Node) -> Option<Latency> {
     FAST.filter(|_| !is_new(node))
 }
 

@@ -56,7 +56,12 @@ pub(crate) fn policy() -> Policy {
 }
 
 pub(crate) fn request(canary: CanarySpec) -> PlanRequest {
-    PlanRequest { canary, by: "ann".to_owned(), ..PlanRequest::new(cluster(), NEW) }
+    PlanRequest {
+        canary,
+        mode_of_hosts: true,
+        by: "ann".to_owned(),
+        ..PlanRequest::new(cluster(), NEW)
+    }
 }
 
 /// What a host agent of the cluster says first, without a word about its ledger.
@@ -576,16 +581,35 @@ impl World {
 
     /// Does what a remedy says to continue without a check: aborts, and starts again with the override that it names.
     pub(crate) fn follow_override(&mut self, why: &Reason) {
-        let start = format!("`grayfin rollout start {} --to {NEW} --override ", cluster());
-        let (_, rest) = why.remedy.split_once(&start).unwrap();
-        let (gate, _) = rest.split_once("=REASON`").unwrap();
+        let start = format!("`grayfin rollout start {} --to {NEW} ", cluster());
+        let (options, _) = why.remedy.split_once(&start).unwrap().1.split_once('`').unwrap();
+        let overrides = options
+            .split("--override ")
+            .skip(1)
+            .map(|option| (option.split_once('=').unwrap().0.to_owned(), "accepted".to_owned()));
+        let overrides = overrides.collect();
         let canary = self.state.rollouts[&self.id].plan.canary.clone();
         self.follow_remedy(why, ControlAction::Abort);
         self.finish(RolloutState::Aborted);
-        self.id = RolloutId::new("overridden").unwrap();
-        let overrides = vec![(gate.to_owned(), "accepted".to_owned())];
-        let answer = self.start(&PlanRequest { overrides, ..request(canary) });
+        let answer = self.start_next(&PlanRequest { overrides, ..request(canary) });
         assert!(answer.ready, "{:#?}", answer.findings);
+    }
+
+    /// Tries to start a rollout after the present one, which stays the present one if that is refused.
+    pub(crate) fn start_next(&mut self, request: &PlanRequest) -> PlanResponse {
+        let next =
+            RolloutId::new(format!("r{}", self.state.rollouts.values().count() + 1)).unwrap();
+        let present = std::mem::replace(&mut self.id, next);
+        let response = self.start(request);
+        if !response.ready {
+            self.id = present;
+        }
+        response
+    }
+
+    pub(crate) fn abort(&mut self) {
+        assert_eq!(self.control(ControlAction::Abort), Response::Done);
+        self.finish(RolloutState::Aborted);
     }
 
     /// The status, as screens and pages show it.

@@ -28,7 +28,8 @@ async fn a_finding_that_nobody_has_seen_halts_the_rollout_before_the_stop() {
         let new = take_away(lab, hosts[1], "log/controller.log").await?;
         let observer = lab.observer()?;
         lab.steer("resume", &id).await?;
-        let again = format!("--to {TO} --override host-checks=REASON`");
+        let again =
+            format!("--to {TO} --pause-after first --rate 20 --override host-checks=REASON`");
         lab.wait_halted(&id, &["GF0316", &new, &again]).await?;
         let seen = observer.stop();
         ensure!(seen.changed_nodes().is_empty(), "{:?} were stopped", seen.changed_nodes());
@@ -88,7 +89,7 @@ async fn a_finding_of_staging_is_listed_and_covered_by_the_next_start() {
         need_a_newer_c_library(lab)?;
         let options = [&CANARY[..], &["--override", "host-checks=known"]].concat();
         let hosts = lab.arm_stop_points(&["ledger.finished.guard.after"]).await?;
-        let again = format!("--to {TO} --override host-checks=REASON`");
+        let again = format!("--to {TO} --rate 20 --override host-checks=REASON`");
         // Staging ends at its first failure, so a rollout may not find it on every host.
         let mut listed = 0;
         while listed < hosts.len() {

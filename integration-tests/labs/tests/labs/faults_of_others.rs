@@ -236,7 +236,7 @@ async fn old_one_dies(lab: &Lab) -> anyhow::Result<(String, u8)> {
 async fn is_upgraded_next(lab: &Lab, id: &str, old: u8) -> anyhow::Result<()> {
     let cluster = &lab.cluster().name;
     let way = format!(
-        "`grayfin rollout abort {id}`, then `grayfin rollout start {cluster} --to {TO} --override nodes-up=REASON`"
+        "`grayfin rollout abort {id}`, then `grayfin rollout start {cluster} --to {TO} --pause-after each --rate 20 --override nodes-up=REASON`"
     );
     wait::until("`explain` to name the way out", NOTICE_LIMIT, || async {
         let explained = lab.cli_json::<Explanation>(&["explain", id, "--json"]).await;

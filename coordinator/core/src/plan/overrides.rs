@@ -1,0 +1,75 @@
+//! The overrides of a request: whether they are valid, and what they cover.
+
+use grayfin_types::{
+    Code, RolloutId,
+    plan::{Override, Plan, PlanRequest},
+    reason::Reason,
+    start_command::split_override,
+    text::quoted,
+};
+
+use crate::gates::{Gate, GateInput, WITHOUT_SHOULD};
+
+pub(super) fn requested(request: &PlanRequest) -> Vec<Override> {
+    let to_override = |(name, reason): &(String, String)| Override {
+        gate: split_override(name).0.to_owned(),
+        reason: reason.clone(),
+        by: request.by.clone(),
+    };
+    request.overrides.iter().map(to_override).collect()
+}
+
+/// An override must name a check that can be overridden. Otherwise an operator would believe that a rule no longer
+/// applies.
+pub(super) fn invalid(request: &PlanRequest) -> impl Iterator<Item = Reason> {
+    request.overrides.iter().filter_map(|(name, reason)| {
+        let (check, _) = split_override(name);
+        let evidence = match Gate::from_name(check) {
+            None if check != WITHOUT_SHOULD => "there is no check of this name".to_owned(),
+            Some(gate) if !gate.is_overridable() => {
+                format!("this check serves rule {} and cannot be overridden", gate.rule())
+            }
+            None | Some(_) if reason.trim().is_empty() => {
+                "it needs a reason: `--override CHECK=REASON`".to_owned()
+            }
+            None | Some(_) => return None,
+        };
+        Some(Reason::new(Code::BadRequest, name, evidence, "see `grayfin rollout start --help`"))
+    })
+}
+
+/// The plan that `CHECK@ROLLOUT` refers to, if it had that override for the same cluster and version.
+fn earlier_plan<'a>(input: &GateInput<'a>, name: &str) -> Option<&'a Plan> {
+    let (check, rollout) = split_override(name);
+    let plan = &input.state.rollouts.get(&RolloutId::new(rollout?).ok()?)?.plan;
+    let is_alike = plan.cluster == *input.cluster && plan.target == *input.target;
+    (is_alike && plan.is_overridden(check)).then_some(plan)
+}
+
+/// Refuses each `CHECK@ROLLOUT` that would cover more than it did in that rollout.
+pub(super) fn widened(input: &GateInput<'_>, request: &PlanRequest, plan: &Plan) -> Vec<Reason> {
+    let refuse = |(name, _): &(String, String)| {
+        let (check, Some(rollout)) = split_override(name) else { return None };
+        let evidence = match earlier_plan(input, name).filter(|_| !request.for_fleet) {
+            None => format!(
+                "rollout {rollout} is unknown, or had no such override for this cluster and version"
+            ),
+            Some(earlier) => {
+                let (before, now) = (earlier.override_scope(check)?, plan.override_scope(check)?);
+                let added: Vec<&str> = now.difference(&before).map(String::as_str).collect();
+                if added.is_empty() {
+                    return None;
+                }
+                format!(
+                    "in rollout {rollout} this override did not cover {}",
+                    quoted(&added.join(", "))
+                )
+            }
+        };
+        let remedy = format!(
+            "only if you accept all that the check finds now, write `--override {check}=REASON` in its place"
+        );
+        Some(Reason::new(Code::BadRequest, name, evidence, remedy))
+    };
+    request.overrides.iter().filter_map(refuse).collect()
+}

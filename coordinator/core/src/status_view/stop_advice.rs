@@ -1,0 +1,105 @@
+//! Whether the operator may stop a node that fails queries or writes. Clients fail over only when it is down.
+//!
+//! The advice holds only while its facts are fresh, so it is in no event and no notification.
+
+use std::collections::BTreeSet;
+
+use grayfin_types::{
+    Code, HostId, NodeAlias, host::NodeSpec, ids::NodeRole, plan::HostPlan, reason::Reason,
+};
+
+use crate::{
+    gates::{self, Gate, GateInput, GatePhase, serving},
+    state::{Rollout, State},
+    view::View,
+};
+
+/// The checks of S4. No override counts.
+const GATES: [Gate; 9] = [
+    Gate::FactsFresh,
+    Gate::LeaderClear,
+    Gate::ReplicaElsewhere,
+    Gate::ControllerQuorum,
+    Gate::RaftGroups,
+    Gate::PartitionCapacity,
+    Gate::ServingElsewhere,
+    Gate::OtherTools,
+    Gate::Partners,
+];
+
+/// Advises on the failing nodes of one host: the checks do not say whether two can be spared.
+pub(super) fn for_halt(
+    state: &State,
+    view: &View,
+    rollout: &Rollout,
+    now_ms: u64,
+) -> Option<Reason> {
+    if !rollout.is_halted_by_probes() {
+        return None;
+    }
+    let input = GateInput::for_rollout(state, view, rollout, GatePhase::Grant, None, now_ms);
+    let probes = serving::snapshot(&input).ok().or_else(|| rollout.probes_after.clone())?;
+    let refusing = probes.refusing_writes.unwrap_or_default();
+    let fails = |node: &&NodeSpec| {
+        let reads = probes.upgraded.get(&node.alias);
+        reads.is_some_and(|it| it.failing().is_some() || refusing.contains(&node.alias))
+    };
+    let has_failing_node = |host: &&HostPlan| host.nodes.iter().any(|node| fails(&node));
+    let HostPlan { host, nodes, .. } = rollout.plan.hosts.iter().find(has_failing_node)?;
+    let failing: Vec<&NodeSpec> = nodes.iter().filter(fails).collect();
+    let input = GateInput { hosts: std::slice::from_ref(host), overrides: &[], ..input };
+    let remedy = match ensure_dispensable(&input, host, &refusing) {
+        Ok(()) => describe_stop(&input, host, &failing),
+        Err(why) => format!("point them at other nodes. This one must stay up: {why}"),
+    };
+    let names: Vec<&str> = failing.iter().map(|node| node.alias.as_str()).collect();
+    let evidence = "clients do not leave it while it runs";
+    Some(Reason::new(Code::ClientsAffected, names.join(", "), evidence, remedy))
+}
+
+fn ensure_dispensable(
+    input: &GateInput<'_>,
+    host: &HostId,
+    refusing_writes: &BTreeSet<NodeAlias>,
+) -> Result<(), String> {
+    if let Some(why) = gates::failures(&gates::evaluate_gates(GATES, input)).into_iter().next() {
+        return Err(format!("{}: {}", why.subject, why.evidence));
+    }
+    // `serving-elsewhere` passes for any host that serves nobody.
+    let own = input.nodes_of(host).map_err(|why| why.evidence)?;
+    let can_take_over = |node: &serving::ProbedNode<'_>| {
+        node.role == NodeRole::DataNode
+            && node.now.serves()
+            && !own.contains(node.alias)
+            && !refusing_writes.contains(node.alias)
+    };
+    if serving::probed_nodes(input).unwrap_or_default().iter().any(can_take_over) {
+        return Ok(());
+    }
+    Err("no data node of another host is known to work".to_owned())
+}
+
+fn describe_stop(input: &GateInput<'_>, host: &HostId, nodes: &[&NodeSpec]) -> String {
+    let sites: Vec<String> =
+        nodes.iter().map(|it| format!("\"{}:{}\"", it.address, it.port)).collect();
+    let call = format!("stopDataNode([{}])", sites.join(","));
+    let mut parts =
+        vec![format!("`{call}` on the leading DolphinDB controller makes them fail over")];
+    let stopped = [nodes.iter().map(|node| node.alias.clone()).collect::<BTreeSet<_>>()];
+    let alive = input.live_nodes().unwrap_or_default();
+    let copies = input.chunks().ok().and_then(|chunks| {
+        chunks.min_surviving_replicas(|node| alive.contains(node), &stopped).pop()?
+    });
+    if let Some(copies) = copies.filter(|_| nodes.iter().any(|it| it.role == NodeRole::DataNode)) {
+        parts.push(format!("some chunks then have only {copies} of their copies, and DolphinDB may copy them to other hosts"));
+    }
+    let memory = input.host_facts(host).into_iter().flat_map(|facts| facts.known_memory());
+    let lost =
+        memory.filter(|it| !it.provided_for && nodes.iter().any(|node| node.alias == it.node));
+    let lost: Vec<String> = lost.map(|object| object.loss_name()).collect();
+    if !lost.is_empty() {
+        parts.push(format!("the stop loses `{}`", lost.join(", ")));
+    }
+    parts.push("`datanodeRestartInterval` or systemd may start the node again".to_owned());
+    parts.join("; ")
+}

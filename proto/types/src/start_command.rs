@@ -1,0 +1,266 @@
+//! The commands that start a rollout again. They are pasted at night, so they repeat every option and widen no consent.
+//!
+//! An override that covered only some nodes or findings is repeated as `CHECK@ROLLOUT`. The new plan is refused if it
+//! would cover more than it did in that rollout.
+
+use std::collections::BTreeSet;
+
+use crate::{
+    HostId, RolloutId,
+    plan::{
+        CANARY_RATE, CanarySpec, HOST_CHECKS, NODES_UP, Override, PauseAfter, Plan, PlanRequest,
+        Policy, RecoveryPolicy, RequestedOptions, Schedule, UpgradeMode,
+    },
+    proofs::EvidenceKind,
+    text::shell_quote,
+};
+
+/// Splits the name of an override into its check, and the rollout that limits it.
+pub fn split_override(name: &str) -> (&str, Option<&str>) {
+    name.split_once('@').map_or((name, None), |(check, rollout)| (check, Some(rollout)))
+}
+
+impl PlanRequest {
+    /// The command that starts this rollout.
+    pub fn start_command(&self) -> String {
+        let verb = if self.restart.is_some() { "restart" } else { "start" };
+        self.format_command(&["rollout", verb, self.cluster.as_str()])
+    }
+
+    /// The same for `plan` or `preflight`.
+    pub fn dry_run_command(&self, verb: &str) -> String {
+        let mut words = vec![verb, self.cluster.as_str()];
+        words.extend(self.restart.as_ref().map(|_| "--restart"));
+        self.format_command(&words)
+    }
+
+    /// The commands that replace a running rollout by this one.
+    pub fn replace_commands(&self, rollout: &RolloutId) -> String {
+        let start = format!("`{}`", self.start_command());
+        format!("`grayfin rollout abort {rollout}`, then {start}")
+    }
+
+    /// Adds an override whose reason the operator is to fill in. It replaces an earlier one of that check.
+    #[must_use]
+    pub fn with_override(mut self, check: &str) -> Self {
+        self.overrides.retain(|(name, _)| split_override(name).0 != check);
+        self.overrides.push((check.to_owned(), "REASON".to_owned()));
+        self
+    }
+
+    pub fn requested_options(&self) -> RequestedOptions {
+        RequestedOptions {
+            mode: (!self.mode_of_hosts).then_some(self.mode),
+            soak_ms: self.soak_ms,
+            recovery: self.recovery,
+            allow_kill: self.allow_kill,
+            accept_compat_risk: self.accept_compat_risk.clone(),
+        }
+    }
+
+    /// Consents come last: a command that is cut short loses them before it loses a precaution.
+    fn format_command(&self, verbs: &[&str]) -> String {
+        let Self {
+            cluster: _,
+            target,
+            mode,
+            mode_of_hosts,
+            accept_compat_risk,
+            accept_proof,
+            overrides,
+            accept_losses,
+            canary,
+            soak_ms,
+            recovery,
+            allow_kill,
+            pause_after,
+            by: _,
+            turn: _,
+            for_fleet: _,
+            restart,
+            site_check: _,
+            schedule: Schedule { first, not_before, change },
+        } = self;
+        let is_upgrade = restart.is_none();
+        let mut command = CommandLine([&["grayfin"], verbs].concat().join(" "));
+        command.option("--to", is_upgrade.then_some(target));
+        command.option("--host", restart.iter().flatten());
+        command.option("--pause-after", pause_value(*pause_after));
+        command.option("--soak", soak_ms.map(duration_value));
+        command.option("--first", first);
+        command.option("--not-before", not_before.iter().map(|time| &time.text));
+        command.option("--mode", (is_upgrade && !mode_of_hosts).then_some(mode_value(*mode)));
+        command.option("--recovery", recovery.map(recovery_value));
+        let (table, rate) = canary_values(canary);
+        command.option("--canary", table);
+        command.option("--rate", (rate != CANARY_RATE).then_some(rate));
+        command.option("--change", change);
+        command.flag("--allow-kill", *allow_kill);
+        command.flag("--accept-proof", is_upgrade && *accept_proof);
+        command.option("--accept-compat-risk", accept_compat_risk.iter().filter(|_| is_upgrade));
+        command.option("--accept-loss", accept_losses);
+        let overrides = overrides.iter().map(|(check, reason)| format!("{check}={reason}"));
+        command.option("--override", overrides);
+        command.0
+    }
+}
+
+impl Plan {
+    /// The request that repeats this plan, which is that of `rollout`.
+    pub fn repeat_request(&self, rollout: &RolloutId) -> PlanRequest {
+        let mut request = self.to_request();
+        for (check, _) in &mut request.overrides {
+            if self.override_scope(check).is_some() {
+                *check = format!("{check}@{rollout}");
+            }
+        }
+        request
+    }
+
+    /// This plan's request. It has no `--first`, as that host may be done, and no `--accept-proof`, which is needed only
+    /// once.
+    pub fn to_request(&self) -> PlanRequest {
+        let RequestedOptions { mode, soak_ms, recovery, allow_kill, accept_compat_risk } =
+            self.requested.clone().unwrap_or_else(|| self.inferred_options());
+        let repeat = |it: &Override| (it.gate.clone(), it.reason.clone());
+        let hosts = self.hosts.iter().filter(|it| !it.already_done).map(|it| &it.host);
+        let target = if self.restart { String::new() } else { self.target.to_string() };
+        PlanRequest {
+            mode: mode.unwrap_or(UpgradeMode::Native),
+            mode_of_hosts: mode.is_none(),
+            accept_compat_risk,
+            overrides: self.overrides.iter().map(repeat).collect(),
+            accept_losses: self.accepted_losses.clone(),
+            canary: self.canary.clone(),
+            soak_ms,
+            recovery,
+            allow_kill,
+            pause_after: self.pause_after,
+            restart: self.restart_of(hosts),
+            schedule: Schedule { first: None, ..self.schedule.clone() },
+            ..PlanRequest::new(self.cluster.clone(), target)
+        }
+    }
+
+    /// [`PlanRequest::restart`] for some of this plan's hosts.
+    pub fn restart_of<'a>(&self, hosts: impl Iterator<Item = &'a HostId>) -> Option<Vec<HostId>> {
+        let hosts: Vec<HostId> = self.restart.then_some(hosts)?.cloned().collect();
+        Some(if hosts.len() < self.hosts.len() { hosts } else { Vec::new() })
+    }
+
+    /// What the plan of an older coordinator tells of its request. `allow` does not tell whether anybody chose it.
+    fn inferred_options(&self) -> RequestedOptions {
+        let evidence = self.compatibility.evidence.as_ref();
+        let waiver = evidence.filter(|it| it.kind == EvidenceKind::Operator);
+        let waiver = waiver.and_then(|it| it.source.split_once(": "));
+        RequestedOptions {
+            mode: Some(self.mode).filter(|mode| *mode == UpgradeMode::Script),
+            soak_ms: Some(self.policy.soak_ms).filter(|ms| *ms != Policy::default().soak_ms),
+            recovery: Some(self.policy.recovery).filter(|it| *it == RecoveryPolicy::Refuse),
+            allow_kill: self.policy.allow_kill,
+            accept_compat_risk: waiver.map(|(_, reason)| reason.to_owned()),
+        }
+    }
+
+    /// Names all that the override of a check covers; `None` if it covers whatever the check finds.
+    pub fn override_scope(&self, check: &str) -> Option<BTreeSet<String>> {
+        match check {
+            NODES_UP => Some(self.down.as_ref()?.iter().map(ToString::to_string).collect()),
+            HOST_CHECKS => {
+                let findings = self.accepted_findings.as_ref()?.iter();
+                Some(findings.map(|it| format!("{}/{}/{}", it.host, it.code, it.subject)).collect())
+            }
+            _ => None,
+        }
+    }
+
+    /// The commands that accept a new finding of `host-checks` while a rollout runs.
+    pub fn accept_finding_commands(&self, rollout: &RolloutId) -> String {
+        self.repeat_request(rollout).with_override(HOST_CHECKS).replace_commands(rollout)
+    }
+
+    /// The commands that accept further losses while a rollout runs. Its plan cannot change, so it is started again.
+    pub fn accept_loss_commands(&self, rollout: &RolloutId, names: &[String]) -> String {
+        let mut request = self.repeat_request(rollout);
+        request.accept_losses.extend_from_slice(names);
+        request.replace_commands(rollout)
+    }
+}
+
+struct CommandLine(String);
+
+impl CommandLine {
+    fn flag(&mut self, name: &str, is_set: bool) {
+        if is_set {
+            self.0.extend([" ", name]);
+        }
+    }
+
+    /// Adds an option once for each value.
+    fn option(&mut self, name: &str, values: impl IntoIterator<Item: ToString>) {
+        for value in values.into_iter().map(|value| value.to_string()) {
+            // Otherwise the value would be read as an option.
+            let separator = if value.starts_with('-') { "=" } else { " " };
+            self.0.extend([" ", name, separator, &quote_value(&value)]);
+        }
+    }
+}
+
+/// Screens replace control characters, and take backticks and guillemets for their own marks. Bash reads them escaped.
+fn quote_value(value: &str) -> String {
+    let needs_escape = |letter: char| letter.is_control() || matches!(letter, '`' | '«' | '»');
+    if !value.contains(needs_escape) {
+        return shell_quote(value);
+    }
+    let mut escaped = String::new();
+    for letter in value.chars() {
+        if needs_escape(letter) || matches!(letter, '\'' | '\\' | '!') {
+            escaped.extend(letter.to_string().bytes().map(|byte| format!("\\x{byte:02x}")));
+        } else {
+            escaped.push(letter);
+        }
+    }
+    format!("$'{escaped}'")
+}
+
+/// Exact, in the largest unit that allows it.
+fn duration_value(ms: u64) -> String {
+    let mut units = [(3_600_000, "h"), (60_000, "m"), (1_000, "s")].into_iter();
+    let unit = units.find(|(unit_ms, _)| ms > 0 && ms.is_multiple_of(*unit_ms));
+    let (unit_ms, unit) = unit.unwrap_or((1, "ms"));
+    format!("{}{unit}", ms / unit_ms)
+}
+
+const fn pause_value(pause: PauseAfter) -> Option<&'static str> {
+    match pause {
+        PauseAfter::Never => None,
+        PauseAfter::First => Some("first"),
+        PauseAfter::Each => Some("each"),
+    }
+}
+
+const fn mode_value(mode: UpgradeMode) -> &'static str {
+    match mode {
+        UpgradeMode::Native => "native",
+        UpgradeMode::Script => "script",
+    }
+}
+
+const fn recovery_value(recovery: RecoveryPolicy) -> &'static str {
+    match recovery {
+        RecoveryPolicy::Refuse => "refuse",
+        RecoveryPolicy::Allow => "allow",
+        RecoveryPolicy::Suspend => "suspend",
+    }
+}
+
+/// The values of `--canary` and `--rate`.
+fn canary_values(canary: &CanarySpec) -> (Option<String>, u32) {
+    match canary {
+        CanarySpec::Off => (Some("off".to_owned()), CANARY_RATE),
+        CanarySpec::New { rows_per_second } => (None, *rows_per_second),
+        CanarySpec::Table { database, table, rows_per_second } => {
+            (Some(format!("table:{database}.{table}")), *rows_per_second)
+        }
+    }
+}
