@@ -12,7 +12,7 @@ use axum::{
     routing::get,
 };
 use grayfin_coordinator_core::{
-    State, View, fleet,
+    State, View, failures, fleet,
     status_view::{self, impact, lists},
 };
 use grayfin_proto::{
@@ -151,6 +151,12 @@ fn gather_hosts(out: &mut Samples, state: &State, view: &View, now_ms: u64) -> W
             let locked = view.open_lock(&line.host, cluster).is_some()
                 || state.locks.get(cluster).is_some_and(|lock| lock.host == line.host);
             out.set("grayfin_host_locked", "1 while it has its turn.", &at, locked)?;
+            out.set(
+                "grayfin_host_failed",
+                "1 from its failure in a rollout until it is mended.",
+                &at,
+                state.failed_host(cluster, &line.host).is_some(),
+            )?;
             let Some(seen) = view.facts(&line.host, cluster) else { continue };
             let age = seconds(now_ms.saturating_sub(seen.at_ms));
             out.set(
@@ -301,6 +307,17 @@ fn gather_fleet(out: &mut Samples, state: &State, view: &View) -> WriteResult {
             &at,
             line.window.open,
         )?;
+        let is_mixed = failures::mixed_versions(state, view, &line.cluster).is_some();
+        if is_mixed
+            || state.hosts_of(&line.cluster).all(|it| view.facts(&it.host, &line.cluster).is_some())
+        {
+            let help = "1 if its hosts run different versions outside an upgrade.";
+            out.set("grayfin_cluster_mixed_versions", help, &at, is_mixed)?;
+        }
+        for failure in state.failed_versions(&line.cluster) {
+            let at = [at[0], ("version", &failure.version.to_string())];
+            out.set("grayfin_failed_version_info", "A version that has failed there.", &at, 1)?;
+        }
     }
     let Some(fleet_rollout) = state.fleet.active() else { return Ok(()) };
     let at = [("target", &*fleet_rollout.target.to_string())];

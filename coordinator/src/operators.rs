@@ -165,7 +165,9 @@ impl OperatorService {
                 }
                 rollout_for_host(&state, host)
             }
-            ControlAction::Readmit { host, .. } => rollout_for_host(&state, host),
+            ControlAction::Readmit { host, .. } | ControlAction::AcknowledgeHost { host } => {
+                rollout_for_host(&state, host)
+            }
             ControlAction::Pause
             | ControlAction::Resume
             | ControlAction::Abort
@@ -380,6 +382,7 @@ fn parse_simple_action(request: &ControlRequest) -> Result<ControlAction, Status
         v1::ControlAction::AwaitReboot => {
             ControlAction::AwaitReboot { boot_id: request.boot_id.clone() }
         }
+        v1::ControlAction::AcknowledgeHost => ControlAction::AcknowledgeHost { host: host()? },
         v1::ControlAction::AcknowledgeLoss => ControlAction::AcknowledgeLoss,
         v1::ControlAction::BreakHold if request.token == 0 || request.reason.trim().is_empty() => {
             return Err(bad_request("breaking a lock needs its fencing token and a reason"));

@@ -15,6 +15,8 @@ tests:
       - {series: 'grayfin_host_locked{cluster="c",host="h"}', values: 1x30}
       - {series: 'grayfin_host_connected{cluster="c",host="h"}', values: 1x30}
       - {series: 'grayfin_campaign_halted{target="2"}', values: 0x30}
+      - {series: 'grayfin_host_failed{cluster="c",host="h"}', values: 0x30}
+      - {series: 'grayfin_cluster_mixed_versions{cluster="c"}', values: 0x30}
     promql_expr_test:
       - {expr: 'ALERTS{alertstate="firing"}', eval_time: 20m, exp_samples: []}
   - name: each rule fires
@@ -32,6 +34,8 @@ tests:
       - {series: 'grayfin_host_locked{cluster="c",host="h"}', values: 0x30}
       - {series: 'grayfin_host_connected{cluster="c",host="h"}', values: 0x30}
       - {series: 'grayfin_campaign_halted{target="2"}', values: 1x30}
+      - {series: 'grayfin_host_failed{cluster="c",host="h"}', values: 1x30}
+      - {series: 'grayfin_cluster_mixed_versions{cluster="c"}', values: 1x30}
     promql_expr_test:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 20m
@@ -42,6 +46,8 @@ tests:
           - {labels: '{alertname="GrayfinRolloutHalted"}', value: 1}
           - {labels: '{alertname="GrayfinRolloutNeedsPerson"}', value: 1}
           - {labels: '{alertname="GrayfinCampaignHalted"}', value: 1}
+          - {labels: '{alertname="GrayfinHostFailed"}', value: 1}
+          - {labels: '{alertname="GrayfinMixedVersions"}', value: 1}
           - {labels: '{alertname="GrayfinNodeDown"}', value: 1}
           - {labels: '{alertname="GrayfinHostAgentAway"}', value: 1}
           - {labels: '{alertname="GrayfinNoticeUnsent"}', value: 1}

@@ -35,6 +35,19 @@ groups:
         annotations:
           summary: "The rollout of {{ $labels.cluster }} waits for a person"
           description: "Type: grayfin rollout list"
+      - alert: GrayfinHostFailed
+        expr: grayfin_host_failed == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.host }} of {{ $labels.cluster }} has failed in a rollout, and is not mended"
+          description: "Its nodes may run and still fail their clients. Type: grayfin hosts"
+      - alert: GrayfinMixedVersions
+        expr: grayfin_cluster_mixed_versions == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The hosts of {{ $labels.cluster }} run different versions, and no upgrade is under way"
+          description: "Type: grayfin hosts"
       - alert: GrayfinCampaignHalted
         expr: grayfin_campaign_halted == 1
         labels: {severity: warning}

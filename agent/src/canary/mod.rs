@@ -692,6 +692,7 @@ pub fn merge_status(sum: &mut CanaryStatus, one: &CanaryStatus) {
         }
     }
     sum.sent += one.sent;
+    sum.table_vanished |= one.table_vanished;
     sum.acknowledged += one.acknowledged;
     sum.unknown += one.unknown;
     sum.verified += one.verified;

@@ -90,19 +90,20 @@ impl CanaryTable {
     }
 
     /// Creates the canary's own database and table if they are missing.
+    /// Returns whether this call has created it.
     pub(super) async fn ensure_exists(
         &self,
         lease: &mut PooledConnection<'_>,
         deadline: Duration,
-    ) -> Result<(), CanaryTableError> {
+    ) -> Result<bool, CanaryTableError> {
         if !self.own {
-            return Ok(());
+            return Ok(false);
         }
         let call = CallOptions::normal(deadline);
         let names = [Value::text(self.database.as_str()), Value::text(self.table.as_str())];
         let there = lease.call_function(&EXISTS_TABLE, &names, &call).await;
         match there.map(|value| value.boolean()) {
-            Ok(Some(true)) => return Ok(()),
+            Ok(Some(true)) => return Ok(false),
             Ok(Some(false)) => {}
             Ok(None) => {
                 let why = "`existsTable` answered neither true nor false";
@@ -113,10 +114,10 @@ impl CanaryTable {
         let script =
             catalogue::create_canary_table(&self.database, &self.table, &self.engine, PARTS);
         let made = lease.run_script(&script, &call).await;
-        let Err(error) = made else { return Ok(()) };
+        let Err(error) = made else { return Ok(true) };
         // Another writer may have created it concurrently.
         match lease.call_function(&EXISTS_TABLE, &names, &call).await.map(|value| value.boolean()) {
-            Ok(Some(true)) => Ok(()),
+            Ok(Some(true)) => Ok(false),
             Ok(Some(false)) if error.is_server() => {
                 Err(CanaryTableError::NotMade(self.describe_create_error(&error)))
             }

@@ -103,6 +103,8 @@ struct WriterState {
     broken: bool,
     /// The table is missing, and DolphinDB refuses to create it.
     without_table: bool,
+    /// The table had to be created again after rows were acknowledged.
+    table_vanished: bool,
     /// No row is due just now, so no gap grows.
     resting: bool,
     /// The writer has slowed down, and no row was acknowledged at the full rate since.
@@ -131,6 +133,7 @@ impl SharedWriterState {
             started,
             broken: false,
             without_table: false,
+            table_vanished: false,
             resting: false,
             idle: false,
             probes: WriteProbes::default(),
@@ -167,7 +170,12 @@ impl SharedWriterState {
         };
         let status = tally.status(word);
         let unknown = status.unknown.saturating_sub(state.in_flight);
-        CanaryStatus { unknown, problem: state.problem.clone(), ..status }
+        CanaryStatus {
+            unknown,
+            problem: state.problem.clone(),
+            table_vanished: state.table_vanished,
+            ..status
+        }
     }
 
     /// A snapshot of the tally.
@@ -468,7 +476,11 @@ impl Writer {
             return Disconnect::Node(why);
         }
         match self.target.ensure_exists(&mut lease, site.limits.insert).await {
-            Ok(()) => self.shown.set_table_error(None),
+            Ok(is_new) => {
+                self.shown.set_table_error(None);
+                let mut state = self.shown.state();
+                state.table_vanished |= is_new && state.tally.acked.count() > 0;
+            }
             Err(CanaryTableError::NotMade(why)) => return Disconnect::Table(why),
             Err(CanaryTableError::Unknown(why)) => return Disconnect::Node(why),
         }

@@ -144,6 +144,7 @@ impl Applier<'_> {
             Cmd::SiteChecked { rollout, result, findings } => {
                 self.apply_site_check(rollout, result, findings)
             }
+            Cmd::HostRecovered { rollout, host } => self.clear_recovered_host(rollout, host),
             Cmd::LeaderSeen { rollout, leader } => self.record_leader(rollout, leader),
             Cmd::Waiting { rollout, reasons } => {
                 if mutant_active("no-release-by-time") {
@@ -203,10 +204,11 @@ impl Applier<'_> {
 
     /// Changes a rollout's state, emits an event, and cleans up if the state is final.
     pub(crate) fn set_state(&mut self, rollout: &RolloutId, to: RolloutState) {
-        let Some(entry) = self.state.rollouts.get_mut(rollout) else { return };
-        if entry.state == to || entry.state.is_final() {
+        if self.state_of(rollout).is_none_or(|from| from == to || from.is_final()) {
             return;
         }
+        self.update_failures(rollout, to);
+        let Some(entry) = self.state.rollouts.get_mut(rollout) else { return };
         entry.state = to;
         // A failed or incomplete rollout retains its reason.
         if !matches!(to, RolloutState::Halted | RolloutState::Failed | RolloutState::Incomplete) {

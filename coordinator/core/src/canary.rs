@@ -27,7 +27,7 @@ impl Rollout {
     pub(crate) fn canary_status(&self, live: Option<&CanaryStatus>) -> CanaryStatus {
         let mut status = self.canary.total(live);
         let waits = self.state == RolloutState::Paused || is_postponed(&self.waiting);
-        if waits && self.canary.phase == CanaryPhase::Idle && !self.has_begun() {
+        if waits && self.canary.phase == CanaryPhase::Idle && !self.has_judged_hosts() {
             "resting".clone_into(&mut status.state);
         }
         status
@@ -48,6 +48,10 @@ impl Applier<'_> {
         let Some(entry) = self.state.rollouts.get_mut(id).filter(|r| !r.state.is_final()) else {
             return Response::ignored("there is no such unfinished rollout");
         };
+        if idle && entry.state == RolloutState::Running && entry.keeps_verdicts() {
+            // It waits for a window, which outdates the last read-back. A resume does the same.
+            entry.canary.purpose.clear();
+        }
         let writes_there = entry.canary.phase == CanaryPhase::Writing { host: host.clone() };
         if writes_there && entry.canary.idle != idle {
             entry.canary.idle = idle;
@@ -180,6 +184,7 @@ impl Applier<'_> {
             // Resent in a new session. A read-back result is the sum of a host's writers, not the status of one.
             return Response::ignored("this answer was heard before");
         }
+        entry.canary.table_vanished |= report.status.table_vanished;
         let writers = &mut entry.canary.writers;
         let known = writers.iter_mut().find(|w| w.epoch == report.epoch && w.host == report.host);
         match known {
@@ -215,7 +220,7 @@ impl RolloutDecider<'_> {
     /// Slows the writer down while no host will begin soon. Before the first host it stops the writer, since there is
     /// nothing to prove.
     pub(crate) fn idle_canary(&mut self, avoid: Option<&HostId>) {
-        if self.rollout.has_begun() {
+        if self.rollout.has_judged_hosts() {
             self.ensure_writer(avoid, true);
         } else if let Some(host) = self.rollout.canary.phase.host() {
             let rollout = self.rollout.id.clone();
@@ -230,7 +235,7 @@ impl RolloutDecider<'_> {
     /// For when no next host can be chosen. That is no reason to wake the canary, but maintenance windows still apply.
     pub(crate) fn maintain_canary(&mut self) {
         let canary = &self.rollout.canary;
-        let rests = canary.phase == CanaryPhase::Idle && !self.rollout.has_begun();
+        let rests = canary.phase == CanaryPhase::Idle && !self.rollout.has_judged_hosts();
         let findings = gates::evaluate_gates(
             [Gate::Window, Gate::FleetRollout],
             &self.gate_input(GatePhase::Grant, None),

@@ -25,6 +25,9 @@ impl Applier<'_> {
         if let ControlAction::AttestPoweredOff { host, token } = &control.action {
             return self.declare_dead(control, host, *token);
         }
+        if let ControlAction::AcknowledgeHost { host } = &control.action {
+            return self.acknowledge_host(control, host);
+        }
         if let ControlAction::Readmit { host, ledger, floor, closes } = &control.action {
             return self.readmit(control, host, ledger, *floor, *closes);
         }
@@ -40,10 +43,12 @@ impl Applier<'_> {
             matches!(control.action, ControlAction::GiveBack | ControlAction::AwaitReboot { .. });
         if entry.state.is_final() && !ends_turn {
             let ended = entry.state;
-            let again = format!(
-                "`{}` begins another one and skips the hosts that are done",
-                entry.repeat_request().start_command()
-            );
+            let again = operator_actions::fix_remedy(self.state, entry).unwrap_or_else(|| {
+                format!(
+                    "`{}` begins another one and skips the hosts that are done",
+                    operator_actions::next_request(self.state, entry).start_command()
+                )
+            });
             let acknowledge = data_loss::unacknowledged(entry).map(|why| why.remedy);
             if matches!(control.action, ControlAction::Abort | ControlAction::Retry)
                 && let Some(answer) = self.bring_up_broken(id, &control.action)
@@ -79,6 +84,7 @@ impl Applier<'_> {
             }
             ControlAction::AttestPoweredOff { .. }
             | ControlAction::Readmit { .. }
+            | ControlAction::AcknowledgeHost { .. }
             | ControlAction::AcknowledgeLoss => Response::Done,
         };
         if answer == Response::Done {
@@ -166,6 +172,11 @@ impl Applier<'_> {
         let Some(entry) = self.state.rollouts.get_mut(id) else { return };
         if entry.halted.as_ref().is_some_and(|why| why.code == Code::NodeExited) {
             entry.exits.clear();
+        }
+        if entry.halted.as_ref().is_some_and(|why| why.code == Code::OldNodeFails) {
+            let old = entry.probes_after.iter().flat_map(|probes| &probes.old);
+            let failing = old.filter(|(_, probes)| probes.failing().is_some());
+            entry.accepted_old_nodes.extend(failing.map(|(alias, _)| alias.clone()));
         }
         // An earlier release recorded a loss only in the checks, which are cleared below.
         entry.loss = entry.data_loss();
@@ -283,6 +294,10 @@ impl Applier<'_> {
                 "no host failed: name the one to leave out with `--host`".to_owned(),
             );
         };
+        let is_alive = self.state.hosts.get(&host).is_some_and(|it| it.gone.is_none());
+        if is_alive && entry.unsoaked_hosts().any(|run| run.host == host) {
+            return refuse_up(id, &host);
+        }
         let reason = format!("{} (`{}`)", control.reason, control.by);
         let cluster = entry.cluster.clone();
         let against = is_untrusted(self.state, &host)
@@ -313,9 +328,7 @@ impl Applier<'_> {
                 self.continue_rollout(id);
             }
             (HostPhase::Recovering | HostPhase::Closing, _) => {
-                return wrong_state(format!(
-                    "`{host}` is up, so there is nothing to leave out: `grayfin explain {id}` says what it waits for"
-                ));
+                return refuse_up(id, &host);
             }
             (HostPhase::Failed | HostPhase::Working { .. }, _) => {
                 return wrong_state(format!(
@@ -418,6 +431,12 @@ impl Applier<'_> {
 
 fn no_such_rollout(id: &RolloutId) -> Response {
     Response::refused(Code::NoSuchObject, format!("there is no rollout `{id}`"))
+}
+
+fn refuse_up(id: &RolloutId, host: &HostId) -> Response {
+    wrong_state(format!(
+        "`{host}` is up, so there is nothing to leave out: `grayfin explain {id}` says what it waits for"
+    ))
 }
 
 fn refuse_busy(host: &HostId) -> Response {

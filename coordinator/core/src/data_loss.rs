@@ -26,6 +26,12 @@ pub(crate) const AT_END: &str = "end";
 /// The purpose of an abort's read-back.
 pub(crate) const AT_ABORT: &str = "abort";
 
+/// The purpose of the read-back after a pause, a halt or a wait for a window.
+pub(crate) const AFTER_REST: &str = "rest";
+
+/// The purpose of the read-back that counts the rows of a vanished table.
+pub(crate) const AFTER_VANISHING: &str = "vanished";
+
 /// The purpose of a later rollout's read-back is this, and then its id.
 pub(crate) const BEFORE_NEXT: &str = "before ";
 
@@ -144,6 +150,62 @@ pub fn unacknowledged(rollout: &Rollout) -> Option<Reason> {
             format!(
                 "stop all maintenance, and find out what became of them. No host of this cluster goes down before `{}`",
                 acknowledge_command(&rollout.id)
+            ),
+        )
+    })
+}
+
+/// Whether the last read-back is from before a pause, a halt or a wait for a window, or is the one after it.
+pub(crate) fn has_rested(rollout: &Rollout) -> bool {
+    let canary = &rollout.canary;
+    let follows_host =
+        rollout.hosts.iter().any(|run| (run.started_ms.is_some() || run.soaked) && run.has_ended());
+    follows_host && !canary.wrote.is_empty() && ["", AFTER_REST].contains(&canary.purpose.as_str())
+}
+
+/// Why a host that has kept its lock through a halt may stop no node yet.
+pub(crate) fn rest_obstacle(rollout: &Rollout) -> Option<Reason> {
+    rollout.current_host().filter(|run| !run.is_disturbed() && has_rested(rollout))?;
+    let canary = &rollout.canary;
+    if canary.is_round_answered() && canary.loss().is_some() {
+        return Some(missing_rows(rollout));
+    }
+    let is_read = |host: &&HostId| canary.checks.get(*host).is_some_and(ReadBackRound::is_complete);
+    Some(Reason::new(
+        Code::FactUnknown,
+        canary.wrote.iter().find(|host| !is_read(host))?.as_str(),
+        "the canary's rows that it wrote are read back now",
+        "it ends automatically, as long as the host agent is connected",
+    ))
+}
+
+/// Describes what the last read-back found missing.
+pub(crate) fn missing_rows(Rollout { id: rollout, canary, .. }: &Rollout) -> Reason {
+    let total = canary.total(None);
+    Reason::new(
+        Code::CanaryLoss,
+        "canary",
+        format!(
+            "{} acknowledged row(s) are missing: {}",
+            total.lost,
+            total.lost_examples.join(", ")
+        ),
+        format!(
+            "find out what became of them before continuing; `grayfin rollout resume {rollout}` reads them back again, `grayfin rollout abort {rollout}` ends"
+        ),
+    )
+}
+
+/// Describes a canary table that vanished during a rollout.
+pub(crate) fn vanished_table(rollout: &Rollout) -> Option<Reason> {
+    rollout.canary.table_vanished.then(|| {
+        Reason::new(
+            Code::CanaryLoss,
+            "canary",
+            "its table has vanished, with rows that DolphinDB had acknowledged",
+            format!(
+                "find out whether somebody dropped it, and whether other tables are missing. Then `grayfin rollout abort {}`",
+                rollout.id
             ),
         )
     })

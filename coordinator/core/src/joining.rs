@@ -218,6 +218,7 @@ impl Applier<'_> {
         let left = JoinRecord { generation, allotted, left: true, ..JoinRecord::default() };
         self.state.joining.hosts.insert(host.clone(), left);
         self.state.hosts.remove(host);
+        self.clear_failed_host(host);
         self.refresh_promises();
         let (action, reason) = (format!("remove host {host}"), reason.to_owned());
         self.broadcast_action(by, &EventBody::Operator { action, reason });

@@ -27,6 +27,7 @@ pub mod clocks;
 mod control;
 pub mod data_loss;
 pub mod decide;
+pub mod failures;
 pub mod fleet;
 mod forecast;
 pub mod gates;
@@ -72,7 +73,8 @@ pub use view::View;
 /// storage engine; plans name why their versions may run side by side, and upgrades can prove that for other clusters;
 /// host agents store long chunk lists. 10: other tools take turns; units that did not restart. 11: a turn lasts as long
 /// as its tool; lost rows, vouches and request digests; an idle canary; no group is bootstrapped on a restored log.
-/// 12: upgraded nodes are watched and judged; unverified rows. 13: plans keep the options of their request.
+/// 12: upgraded nodes are watched and judged; unverified rows. 13: plans keep the options of their request; failed
+/// hosts and versions.
 pub const FORM: u8 = 13;
 
 /// Computes SHA-256 in hex. The caller supplies it, so that the core needs no cryptography.

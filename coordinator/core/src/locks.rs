@@ -359,6 +359,10 @@ impl Applier<'_> {
             "coordinator",
             EventBody::HostVerified { host: host.clone(), soaked_ms },
         );
+        let entry = self.state.rollouts.get_mut(rollout).filter(|it| it.keeps_verdicts());
+        if let Some(run) = entry.and_then(|it| it.host_mut(host)) {
+            run.soaked = true;
+        }
         self.order_close(rollout, host, CloseAs::Done);
         self.set_waiting(rollout, Vec::new());
         Response::Done

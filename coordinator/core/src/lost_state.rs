@@ -417,6 +417,7 @@ impl Applier<'_> {
             );
         }
         self.mark_dead(host, control);
+        self.clear_failed_host(host);
         Response::Done
     }
 

@@ -258,7 +258,42 @@ pub fn suggested_commands(state: &State, rollout: &Rollout) -> Vec<String> {
     if rollout.state == RolloutState::Succeeded || rollout.plan.turn.is_some() {
         return vec![format!("grayfin rollout status {id}")];
     }
-    vec![rollout.repeat_request().start_command()]
+    vec![next_request(state, rollout).start_command()]
+}
+
+/// Whether a rollout is an upgrade to a version that has failed in its cluster.
+pub(crate) fn has_failed_target(state: &State, rollout: &Rollout) -> bool {
+    rollout.plan.is_upgrade()
+        && state.failed_version(&rollout.cluster, &rollout.plan.target).is_some()
+}
+
+/// Advises a fix, if a rollout's target has failed.
+pub(crate) fn fix_remedy(state: &State, rollout: &Rollout) -> Option<String> {
+    has_failed_target(state, rollout).then(|| describe_fix(rollout.repeat_request()))
+}
+
+/// Advises a fix in place of a request whose target has failed.
+pub(crate) fn describe_fix(request: PlanRequest) -> String {
+    let (target, fix) = (request.target.clone(), request.for_fixed_version().start_command());
+    format!("{target} has failed, so upgrade to a version with the fix: `{fix}`")
+}
+
+/// The request that is advised after a rollout which did not succeed.
+pub(crate) fn next_request(state: &State, rollout: &Rollout) -> PlanRequest {
+    let request = rollout.repeat_request();
+    if has_failed_target(state, rollout) {
+        return request.for_fixed_version();
+    }
+    // A restart must show that it has mended a failed host before it reaches another one.
+    let has_failed = |run: &HostRun| state.failed_host(&rollout.cluster, &run.host).is_some();
+    if rollout.hosts.iter().any(has_failed) {
+        let hosts = rollout.hosts.iter().filter(|run| has_failed(run) || !run.is_upgraded());
+        return PlanRequest {
+            restart: rollout.plan.restart_of(hosts.map(|run| &run.host)),
+            ..request
+        };
+    }
+    request
 }
 
 /// The request that upgrades a cluster, with the options of its last rollout to that version.

@@ -85,11 +85,12 @@ pub fn build(
     findings.extend(plan.as_ref().and_then(plugins_in_script_mode));
     let widened = plan.iter().flat_map(|plan| overrides::widened(&input, request, plan));
     findings.extend(widened.map(refuse_override));
+    findings.extend(plan.as_ref().and_then(coverage_finding));
     let ready = plan.is_some() && findings.iter().all(gates::allows_start);
     let assessment = is_upgrade(&input).then(|| assess::assess(&input));
     let answer = PlanResponse { plan, findings, ready, assessment, preflight: None };
     let preflight = Preflight {
-        notes: notes::describe(&input),
+        notes: notes::describe(&input, answer.plan.as_ref()),
         ..lists::preflight_with_forecast(state, &answer)
     };
     PlanResponse { preflight: Some(preflight), ..answer }
@@ -213,6 +214,18 @@ fn blocking_finding(gate: &str, reason: Reason) -> Finding {
     }
 }
 
+/// So `preflight` and the event log say what the overrides of probes cover.
+fn coverage_finding(plan: &Plan) -> Option<Finding> {
+    let notes = overrides::coverage_notes(plan);
+    (!notes.is_empty()).then(|| Finding {
+        gate: "overrides".to_owned(),
+        rule: Gate::Serves.rule().to_owned(),
+        decision: Decision::Pass,
+        overridden: None,
+        note: Some(notes.join("; ")),
+    })
+}
+
 /// Builds a response with no plan and a single blocking reason.
 fn blocked_response(gate: &str, reason: Reason) -> PlanResponse {
     let findings = vec![blocking_finding(gate, reason)];
@@ -280,7 +293,13 @@ fn assemble_plan(
             input.accepted_exited_nodes(host).is_empty(),
             input.schedule.first.as_ref() == Some(host),
         );
-        (is_up, !is_chosen, !fails(host), Some(*host) == leads.as_ref())
+        (
+            is_up,
+            !input.is_failed_host(host),
+            !is_chosen,
+            !fails(host),
+            Some(*host) == leads.as_ref(),
+        )
     });
     let ordered: Vec<&HostId> = done.iter().chain(todo).collect();
     let nodes: Vec<_> =
@@ -293,8 +312,11 @@ fn assemble_plan(
     for host in ordered {
         let replicas = kept.next().flatten().and_then(|least| u32::try_from(least).ok());
         let mut host = host_plan(input, host, leader, leads.as_ref(), done.contains(host))?;
-        if fails(&host.host) && input.accepted_exited_nodes(&host.host).is_empty() {
-            next_host::NOT_SERVING.clone_into(&mut host.reason);
+        if fails(&host.host)
+            && !input.is_failed_host(&host.host)
+            && input.accepted_exited_nodes(&host.host).is_empty()
+        {
+            host.reason = next_host::not_serving_reason(input, &host.host, &failing);
         }
         let is_own = request.mode_of_hosts && !input.restart;
         let mode = host.mode.filter(|mode| is_own && *mode != request.mode);
@@ -304,6 +326,8 @@ fn assemble_plan(
     if hosts.is_empty() {
         return None;
     }
+    let failure = input.state.failed_version(input.cluster, input.target);
+    let failure = failure.filter(|_| input.is_overridden(Gate::FailedVersion.name()));
     let mut plan = Plan {
         hash: String::new(),
         cluster: input.cluster.clone(),
@@ -327,10 +351,20 @@ fn assemble_plan(
         point_of_no_return: if input.restart { "" } else { POINT_OF_NO_RETURN }.to_owned(),
         restart: input.restart,
         schedule: request.schedule.clone(),
+        overridden_nodes: overrides::covered_nodes(input, request),
+        accepted_failure: failure.map(|it| it.rollout.clone()),
+        soak_first: if is_upgrade(input) {
+            gates::failures::hosts_to_soak(input, done)
+        } else {
+            Vec::new()
+        },
         requested: request.turn.is_none().then(|| request.requested_options()),
         site_check: request.site_check && request.turn.is_none(),
         turn: request.turn.as_ref().map(|turn| turns::planned_turn(input.view, turn)),
     };
+    for host in plan.hosts.iter_mut().filter(|it| plan.soak_first.contains(&it.host)) {
+        host.reason = format!("it is on {} already, and must pass a soak", input.target);
+    }
     plan.hash = hash(&plan, hasher);
     Some(plan)
 }
@@ -411,6 +445,7 @@ fn host_plan(
         _ if already_done && !is_upgrade(input) => "it stays up".to_owned(),
         _ if already_done => format!("it is on {} already: verified and skipped", input.target),
         _ if !input.accepted_exited_nodes(host).is_empty() => goes_first_reason(input, host),
+        _ if input.turn.is_none() && input.is_failed_host(host) => next_host::FAILED.to_owned(),
         _ if input.schedule.first.as_ref() == Some(host) => next_host::CHOSEN.to_owned(),
         None => "which DolphinDB controller leads is not known now".to_owned(),
         Some(leader) => {

@@ -28,8 +28,9 @@ fn json_digest(request: impl Serialize, hasher: Hasher<'_>) -> String {
 pub fn digest(command: &Cmd, hasher: Hasher<'_>) -> String {
     if let Cmd::Control(control) = command {
         let asked = (control.action.label(), &control.reason, &control.by);
-        if let ControlAction::Readmit { host, .. } | ControlAction::AttestPoweredOff { host, .. } =
-            &control.action
+        if let ControlAction::Readmit { host, .. }
+        | ControlAction::AcknowledgeHost { host }
+        | ControlAction::AttestPoweredOff { host, .. } = &control.action
         {
             return json_digest((asked, host), hasher);
         }

@@ -17,6 +17,7 @@ use grayfin_types::{
 
 use crate::{
     apply::Applier,
+    operator_actions::{fix_remedy, next_request},
     state::{
         CanaryRun, CloseAs, FINISHED_KEPT, HostRun, LockStage, PendingHostAction, Rollout,
         StagingProgress, TURNS_KEPT, WatchedProcesses, commands::Response, rollout::RolloutStart,
@@ -60,9 +61,7 @@ impl Applier<'_> {
         if start.plan.turn.is_none() && !start.plan.restart {
             self.begin_trial(&start.plan, &start.rollout);
         }
-        // Older clients would drop these fields, and then find the event's hash wrong. The next event lists the findings.
-        let plan =
-            Box::new(Plan { accepted_findings: None, requested: None, ..start.plan.clone() });
+        let plan = Box::new(start.plan.for_event());
         self.emit_action(&start.rollout, &start.by, EventBody::Started { plan });
         let findings = start.findings.clone();
         self.emit(&start.rollout, "coordinator", EventBody::Gates { host: None, findings });
@@ -107,7 +106,9 @@ impl Applier<'_> {
             loss: None,
             unverified: None,
             exits: BTreeMap::new(),
-            probes_before: BTreeMap::new(),
+            slow_at_halt: Vec::new(),
+            accepted_old_nodes: BTreeSet::new(),
+            probes_before: self.inherited_probes(&start.plan),
             probes_after: None,
             site_check: None,
             waiting: Vec::new(),
@@ -121,12 +122,24 @@ impl Applier<'_> {
         self.state.rollouts.insert(start.rollout.clone(), rollout);
     }
 
+    /// Hosts that soak first are compared with the baseline of the rollout that upgraded them.
+    fn inherited_probes(&self, plan: &Plan) -> BTreeMap<NodeAlias, ProbeResults> {
+        let nodes =
+            || plan.soak_first.iter().filter_map(|host| plan.host(host)).flat_map(|it| &it.nodes);
+        let upgrades = self.state.upgrades_to(&plan.cluster, &plan.target).into_iter();
+        let mut baselines = upgrades.map(|rollout| &rollout.probes_before);
+        let baseline = baselines.find(|it| nodes().any(|node| it.contains_key(&node.alias)));
+        baseline.cloned().unwrap_or_default()
+    }
+
     /// Evicts the oldest finished rollouts beyond the limits, so that the state stays bounded. Turns have their own
     /// limit: there may be several each night. Turns of older builds share the limit of upgrades, and are evicted
     /// first.
     fn evict_old_rollouts(&mut self) {
-        let pinned: BTreeSet<RolloutId> =
+        let mut pinned: BTreeSet<RolloutId> =
             self.state.broken.iter().map(|b| b.rollout.clone()).collect();
+        let failed_hosts = self.state.failures.values().flat_map(|it| it.hosts.values());
+        pinned.extend(failed_hosts.map(|it| it.failure.rollout.clone()));
         for (tracked, kept) in [(false, FINISHED_KEPT), (true, TURNS_KEPT)] {
             let mut finished: Vec<(bool, u64, RolloutId)> = self
                 .state
@@ -151,6 +164,7 @@ impl Applier<'_> {
             return Response::ignored("there is no such rollout");
         };
         let running = entry.state == RolloutState::Running;
+        let has_soaked = entry.plan.soak_first.contains(host);
         let fits = entry
             .host_mut(host)
             .filter(|run| running && matches!(run.phase(), HostPhase::Waiting | HostPhase::Staged));
@@ -158,6 +172,11 @@ impl Applier<'_> {
             return Response::ignored("the host's turn is not now");
         };
         run.on_left_out();
+        run.soaked = has_soaked;
+        if has_soaked && entry.unsoaked_hosts().next().is_none() {
+            // The old nodes get a new baseline, under another load: an inherited one is no longer comparable.
+            entry.probes_before.clear();
+        }
         let body = EventBody::Skipped { host: host.clone(), reason: why.to_owned() };
         self.emit(id, "coordinator", body);
         Response::Done
@@ -203,6 +222,7 @@ impl Applier<'_> {
         run.watched = Some(watched.clone());
         run.exits = run.exits.saturating_add(exits.len() as u64);
         entry.exits.extend(exits.clone());
+        exits.values().for_each(|exit| self.record_verdict(id, exit));
         Response::Done
     }
 
@@ -248,6 +268,7 @@ impl Applier<'_> {
                 | RolloutState::Paused
                 | RolloutState::Verifying,
             ) => {
+                self.record_halt_failures(id, why);
                 self.halt(id, why.clone());
                 Response::Done
             }
@@ -293,6 +314,12 @@ impl Applier<'_> {
         if is_upgrade {
             self.emit(id, "coordinator", EventBody::FinalVerification { versions, ok: complete });
         }
+        let remedy = self.state.rollouts.get(id).map(|rollout| {
+            fix_remedy(self.state, rollout).unwrap_or_else(|| {
+                let command = next_request(self.state, rollout).start_command();
+                format!("start a rollout again: hosts that are done are skipped (`{command}`)")
+            })
+        });
         if !complete
             && is_upgrade
             && let Some(entry) = self.state.rollouts.get_mut(id)
@@ -313,10 +340,7 @@ impl Applier<'_> {
                 Code::VersionNotReached,
                 entry.cluster.to_string(),
                 evidence,
-                format!(
-                    "start a rollout again: hosts that are done are skipped (`{}`)",
-                    entry.repeat_request().start_command()
-                ),
+                remedy.unwrap_or_default(),
             ));
         }
         let to = match (ok, complete) {
@@ -459,6 +483,7 @@ impl Applier<'_> {
             self.release_lock(rollout, host, token);
             return;
         }
+        self.record_failed_start(rollout, host, state);
         let Some(entry) = self.state.rollouts.get_mut(rollout) else { return };
         let aborting = entry.state == RolloutState::Aborting;
         let closing = self

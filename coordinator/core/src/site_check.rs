@@ -36,7 +36,7 @@ pub struct CheckInput {
     pub moment: CheckMoment,
 }
 
-/// Returns the checks that should run now. None runs while a host is down, or a rollout rests.
+/// Returns the checks that should run now. None runs while a host is down, or a rollout is halted or postponed.
 pub fn due(state: &State) -> Vec<CheckInput> {
     state.unfinished_rollouts().filter_map(due_for).collect()
 }
@@ -44,11 +44,10 @@ pub fn due(state: &State) -> Vec<CheckInput> {
 fn due_for(rollout: &Rollout) -> Option<CheckInput> {
     let moment = rollout.check_moment().filter(|_| !rollout.plan.is_overridden(SITE_CHECK))?;
     let is_soaking = moment.host.is_some();
-    let is_running = rollout.state == RolloutState::Running;
-    let is_due = if is_soaking {
-        is_running || rollout.state == RolloutState::Paused
+    let is_due = if rollout.state == RolloutState::Paused {
+        rollout.upgraded_hosts().next().is_some()
     } else {
-        is_running && !is_postponed(&rollout.waiting)
+        rollout.state == RolloutState::Running && (is_soaking || !is_postponed(&rollout.waiting))
     };
     if !is_due {
         return None;

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use grayfin_coordinator_core::status_view::lists;
+use grayfin_coordinator_core::{State, View, failures};
 use grayfin_types::{
     Code, DdbVersion,
     events::{Event, EventBody},
@@ -34,8 +35,18 @@ fn strings<T: ToString>(all: &[T]) -> Vec<String> {
     all.iter().map(ToString::to_string).collect()
 }
 
-pub(super) fn cluster(line: ClusterLine) -> v1::Cluster {
+pub(super) fn cluster(state: &State, view: &View, line: ClusterLine) -> v1::Cluster {
     v1::Cluster {
+        failed_hosts: state
+            .failed_hosts(&line.cluster)
+            .map(|it| it.failure.host.to_string())
+            .collect(),
+        failed_versions: state
+            .failed_versions(&line.cluster)
+            .iter()
+            .map(|it| it.version.to_string())
+            .collect(),
+        mixed_versions: failures::mixed_versions(state, view, &line.cluster).is_some(),
         name: line.cluster.to_string(),
         labels: line.labels.into_iter().collect(),
         host_count: line.hosts.try_into().unwrap_or(u32::MAX),

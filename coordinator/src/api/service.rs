@@ -113,10 +113,11 @@ impl ClusterService for ApiService {
         auth::require_viewer(&request)?;
         self.require_leader().await?;
         let state = self.ctx.store.state();
-        let lines = self.ctx.view.read(|view| fleet::fleet_overview(&state, view)).clusters;
-        Ok(Response::new(v1::ListClustersResponse {
-            clusters: lines.into_iter().map(responses::cluster).collect(),
-        }))
+        let clusters = self.ctx.view.read(|view| {
+            let lines = fleet::fleet_overview(&state, view).clusters.into_iter();
+            lines.map(|line| responses::cluster(&state, view, line)).collect()
+        });
+        Ok(Response::new(v1::ListClustersResponse { clusters }))
     }
 
     async fn list_hosts(

@@ -57,7 +57,12 @@ pub(crate) async fn run(
         FleetCommand::Skip { cluster, act } => {
             send_action(client, CampaignAction::Skip, Some(cluster), act, output).await
         }
-        FleetCommand::Retry { cluster, act } => {
+        FleetCommand::Retry { cluster, consent: Some(reason), .. } => {
+            let act = FleetActionArgs { reason: reason.clone() };
+            send_action(client, CampaignAction::RetryFailedVersion, Some(cluster), &act, output)
+                .await
+        }
+        FleetCommand::Retry { cluster, act, consent: None } => {
             send_action(client, CampaignAction::Retry, Some(cluster), act, output).await
         }
         FleetCommand::Stop(act) => {
@@ -108,6 +113,10 @@ pub(crate) enum FleetCommand {
     Retry {
         /// The cluster
         cluster: ClusterId,
+        /// Upgrade it although the version has failed there
+        #[arg(long = "override", value_name = "failed-version=REASON")]
+        #[arg(value_parser = parse_consent, conflicts_with = "reason")]
+        consent: Option<String>,
         #[command(flatten)]
         act: FleetActionArgs,
     },
@@ -313,6 +322,15 @@ async fn send_action(
     Ok(Exit::Done)
 }
 
+/// Returns the reason of an override of `failed-version`.
+fn parse_consent(text: &str) -> Result<String, String> {
+    let crate::cli::output::Override { gate, reason } = text.parse()?;
+    if gate != grayfin_types::plan::FAILED_VERSION {
+        return Err("only `failed-version` can be overridden here".to_owned());
+    }
+    Ok(reason)
+}
+
 /// Returns the action's name, and what happens next.
 fn describe_action(action: CampaignAction, cluster: &str) -> (&'static str, String) {
     let (word, outcome) = match action {
@@ -323,7 +341,9 @@ fn describe_action(action: CampaignAction, cluster: &str) -> (&'static str, Stri
         CampaignAction::Resume => ("resume", "continues."),
         CampaignAction::Approve => ("approve", "continues with the wave that was waiting."),
         CampaignAction::Skip => return ("skip", format!("leaves {cluster} out.")),
-        CampaignAction::Retry => return ("retry", format!("takes {cluster} up again.")),
+        CampaignAction::Retry | CampaignAction::RetryFailedVersion => {
+            return ("retry", format!("takes {cluster} up again."));
+        }
         CampaignAction::Stop => (
             "stop",
             "has ended. Hosts that are being upgraded are finished first; then their rollouts pause.",

@@ -40,6 +40,14 @@ pub(crate) enum LockCommand {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum HostCommand {
+    /// Say that a host which failed in a rollout is healthy, so that it no longer needs attention
+    Acknowledge {
+        /// Its name
+        host: HostId,
+        /// The reason, for the report of that rollout
+        #[arg(long)]
+        reason: String,
+    },
     /// Let a host agent work again that is read-only, or that has a lock which the coordinators do not
     /// know. All nodes of the host must run and answer
     Readmit {
@@ -172,6 +180,22 @@ pub(crate) async fn readmit(
         ..ControlRequest::default()
     };
     confirm_and_send(client, request, confirmation, "readmit it", output).await
+}
+
+pub(crate) async fn acknowledge(
+    client: &Client,
+    host: &HostId,
+    reason: &str,
+    output: Output,
+) -> Result<Exit, Error> {
+    let request = ControlRequest {
+        request_id: new_request_id(),
+        action: ControlAction::AcknowledgeHost.into(),
+        host: host.to_string(),
+        reason: reason.to_owned(),
+        ..ControlRequest::default()
+    };
+    rollout::send_control(client, request, output).await
 }
 
 async fn show_host(client: &Client, host: &HostId, output: Output) -> Result<HostLine, Error> {

@@ -138,6 +138,9 @@ pub(crate) async fn start(
     output.print_json_or_text(&json!({ "id": id, "plan_hash": hash }), || {
         format!("rollout {id} started\n")
     })?;
+    // With `--yes` nobody has seen the plan.
+    let coverage = answer.findings.iter().filter(|it| start_args.yes && it.gate == "overrides");
+    coverage.filter_map(|it| it.note.as_ref()).for_each(|note| output.print_note(note));
     if start_args.watch {
         return watch::run(client, Some(&id), None, until_halt, output).await;
     }

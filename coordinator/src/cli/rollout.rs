@@ -327,6 +327,9 @@ fn describe_outcome(request: &ControlRequest) -> String {
         ControlAction::AttestPoweredOff => {
             format!("{host} counts as dead. Grayfin does not wait for it any more.")
         }
+        ControlAction::AcknowledgeHost => {
+            format!("{host} no longer counts as failed. A version that has failed still does.")
+        }
         ControlAction::Readmit => format!("{host} may be upgraded again."),
     }
 }
@@ -340,6 +343,7 @@ const fn action_names(action: ControlAction) -> (&'static str, &'static str) {
         ControlAction::Abort => "abort",
         ControlAction::Retry | ControlAction::RetryVouching => "retry",
         ControlAction::AcknowledgeLoss => "acknowledge-loss",
+        ControlAction::AcknowledgeHost => "host acknowledge",
         ControlAction::Skip => "skip",
         ControlAction::RollbackHost => "rollback-host",
         ControlAction::GiveBack | ControlAction::AwaitReboot => "turn --end",

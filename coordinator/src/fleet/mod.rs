@@ -313,6 +313,9 @@ impl Fleet for FleetService {
             v1::CampaignAction::Retry => {
                 FleetRolloutAction::Retry { cluster: parse_cluster(&message.cluster)? }
             }
+            v1::CampaignAction::RetryFailedVersion => {
+                FleetRolloutAction::RetryFailedVersion { cluster: parse_cluster(&message.cluster)? }
+            }
             v1::CampaignAction::Stop => FleetRolloutAction::Stop,
         };
         let named = Some(message.campaign).filter(|id| !id.is_empty()).map(FleetRolloutId::new);

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_coordinator_core::{
-    data_loss, fleet,
+    data_loss, failures, fleet,
     status_view::{self, lists},
 };
 use grayfin_language::translate;
@@ -12,7 +12,7 @@ use grayfin_types::{
     ClusterId,
     fleet::ClusterLine,
     host::{NodeFacts, NodeSpec},
-    reason::Observed,
+    reason::{Observed, Reason},
     rollout::{HostLine, RolloutStatus},
     status_view::{HostGroup, StatusView},
     text::{format_duration, pluralize},
@@ -54,12 +54,18 @@ struct NodeHealth {
     /// Host agents that are disconnected, or do not know whether a node is running.
     unknown: usize,
     problems: usize,
+    failed_hosts: usize,
+    mixed_versions: Option<Reason>,
     versions: BTreeSet<String>,
 }
 
 impl NodeHealth {
     fn for_cluster(page_ctx: &PageContext<'_>, cluster: &ClusterId) -> Self {
-        let mut sum = Self::default();
+        let mut sum = Self {
+            failed_hosts: page_ctx.state.failed_hosts(cluster).count(),
+            mixed_versions: failures::mixed_versions(page_ctx.state, page_ctx.view, cluster),
+            ..Self::default()
+        };
         let age_max_ms = page_ctx.ctx.config.policy(cluster).fact_age_max_ms;
         for host in page_ctx.state.hosts_of(cluster) {
             let seen = page_ctx.view.facts(&host.host, cluster);
@@ -84,7 +90,9 @@ impl NodeHealth {
     fn tone_and_label(&self) -> (Tone, &'static str) {
         match self {
             Self { down: 1.., .. } => (Tone::Bad, "nodes down"),
+            Self { failed_hosts: 1.., .. } => (Tone::Bad, "failed host"),
             Self { unknown: 1.., .. } => (Tone::Wait, "not known"),
+            Self { mixed_versions: Some(_), .. } => (Tone::Wait, "mixed versions"),
             Self { problems: 1.., .. } => (Tone::Wait, "problems"),
             Self { up: 0, .. } => (Tone::Plain, "no hosts"),
             Self { .. } => (Tone::Good, "up"),
@@ -120,10 +128,13 @@ pub(super) fn overview_page(page_ctx: &PageContext<'_>, query: &Query) -> Page {
     let judge = |line: ClusterLine| {
         let (nodes, rollout) =
             (NodeHealth::for_cluster(page_ctx, &line.cluster), shown.get(&line.cluster).copied());
-        let (tone, word) = match rollout {
-            Some((status, now)) => health_label(status, now),
-            None => (nodes.tone_and_label().0, nodes.tone_and_label().1.to_owned()),
-        };
+        // A rollout that goes well must not hide a failed host.
+        let label = rollout.map(|(status, now)| health_label(status, now));
+        let (tone, word) =
+            match label.filter(|(tone, _)| nodes.failed_hosts == 0 || *tone <= Tone::Wait) {
+                Some(label) => label,
+                None => (nodes.tone_and_label().0, nodes.tone_and_label().1.to_owned()),
+            };
         (tone, word, line, nodes, rollout)
     };
     let mut all: Vec<_> = fleet::fleet_overview(page_ctx.state, page_ctx.view)
@@ -203,6 +214,9 @@ pub(super) fn cluster_page(page_ctx: &PageContext<'_>, name: &str, query: &Query
     let sums = html! {
         (loss_alerts(page_ctx, &rollouts))
         p.lead { (badge(tone, word)) " " (nodes.describe()) }
+        @if let Some(why) = &nodes.mixed_versions {
+            .note.wait { p { (LocalizedText(&why.evidence)) " (" (why.code) ")" } p { (LocalizedText(&why.remedy)) } }
+        }
         @if let Some(line) = &line { p.faint { (LocalizedText(&format!("Maintenance window: {}. ", line.window.text))) (format_labels(line)) } }
     };
     let mut hosts = lists::enrolled_hosts(page_ctx.state, page_ctx.view, page_ctx.now_ms);

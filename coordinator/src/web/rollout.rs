@@ -290,11 +290,13 @@ fn checks_section(
     let recorded = || {
         let all = events.iter().rev().filter(|event| event.body.site_check().is_none());
         let mut all = all.filter_map(|event| {
-            let EventBody::Gates { findings, .. } = &event.body else { return None };
-            Some((
-                format!("Checks at {}", page_ctx.format_time(event.at_ms, "%H:%M:%S")),
-                findings.clone(),
-            ))
+            let EventBody::Gates { host, findings } = &event.body else { return None };
+            let time = page_ctx.format_time(event.at_ms, "%H:%M:%S");
+            let title = match host {
+                Some(host) => format!("Checks before {host} was stopped, at {time}"),
+                None => format!("Checks at {time}"),
+            };
+            Some((title, findings.clone()))
         });
         all.next()
     };

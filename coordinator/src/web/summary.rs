@@ -1,6 +1,6 @@
 //! What a change ticket needs to know of a rollout: the first screen of its report, and `summary` in `--json`.
 
-use std::cmp::Reverse;
+use std::{cmp::Reverse, collections::BTreeMap};
 
 use grayfin_coordinator_core::{data_loss, state::Rollout};
 use grayfin_language::translate;
@@ -60,6 +60,8 @@ enum Kind {
 #[derive(Debug, Serialize)]
 struct HostSummary {
     host: HostId,
+    /// The version that the rollout has left there; `None` if that is not known.
+    version: Option<DdbVersion>,
     /// `None` if it was not stopped.
     downtime_ms: Option<u64>,
     downtime_is_upper_bound: bool,
@@ -102,6 +104,7 @@ enum WaiverKind {
     Override,
     Vouch,
     AcceptedLoss,
+    FailedHost,
     LostRows,
     UnverifiedRows,
 }
@@ -113,6 +116,7 @@ impl WaiverKind {
             Self::Override => "Ignored check",
             Self::Vouch => "Vouched for",
             Self::AcceptedLoss => "Accepted loss",
+            Self::FailedHost => "Failed host acknowledged",
             Self::LostRows => "Lost rows acknowledged",
             Self::UnverifiedRows => "Unverified rows acknowledged",
         }
@@ -140,6 +144,9 @@ fn waivers(rollout: &Rollout) -> Vec<Waiver> {
     }
     plan.overrides.iter().for_each(|it| add(WaiverKind::Override, &it.gate, &it.by, &it.reason));
     for run in &rollout.hosts {
+        if let Some(it) = &run.acknowledged {
+            add(WaiverKind::FailedHost, run.host.as_str(), &it.by, &it.reason);
+        }
         for it in &run.vouches {
             let subject = [run.host.as_str(), it.fact.name()].join(", ");
             add(WaiverKind::Vouch, &subject, &it.by, &it.reason);
@@ -161,6 +168,7 @@ impl Summary {
             let lane = timeline.lanes.get(&it.host);
             HostSummary {
                 host: it.host.clone(),
+                version: rollout.installed_version(&it.host).cloned(),
                 downtime_ms: lane.and_then(|it| it.downtime_ms(status.ended_ms.unwrap_or(now_ms))),
                 downtime_is_upper_bound: lane.is_some_and(|it| it.is_upper_bound),
                 down: lane.is_some_and(|it| it.is_down()),
@@ -216,6 +224,7 @@ impl Summary {
             dl.facts {
                 (fact("Result", html! { (badge(tone, &word)) " " (LocalizedText(&now.now)) }))
                 (fact("Version", self.render_versions()))
+                @if self.kind == Kind::Upgrade { (fact("Version of each host", self.render_host_versions())) }
                 (fact("Started by", &self.by))
                 @if let Some(change) = &self.change { (fact("Change ticket", change)) }
                 (fact("Start time", date(self.started_ms)))
@@ -278,6 +287,22 @@ impl Summary {
         html! {
             @if self.kind == Kind::Upgrade { (from.join(", ")) " → " b { (self.to) } }
             @else { (self.to) " " span.faint { "(" (translate("not changed")) ")" } }
+        }
+    }
+
+    fn render_host_versions(&self) -> Markup {
+        let mut hosts: BTreeMap<Option<&DdbVersion>, Vec<&str>> = BTreeMap::new();
+        for it in &self.hosts {
+            hosts.entry(it.version.as_ref()).or_default().push(it.host.as_str());
+        }
+        html! {
+            @for (version, names) in &hosts {
+                div {
+                    b { @if let Some(version) = version { (version) } @else { (translate("not known")) } } " "
+                    @if hosts.len() == 1 && names.len() > HOSTS_SHOWN { (translate(&pluralize(names.len(), "host"))) }
+                    @else { (names.join(", ")) }
+                }
+            }
         }
     }
 

@@ -25,7 +25,7 @@ use crate::{
 };
 
 /// Returns `summary` of `--json`, and the text of the file's first section.
-async fn report(lab: &Lab, id: &str, language: &str) -> (Value, String) {
+pub(crate) async fn report(lab: &Lab, id: &str, language: &str) -> (Value, String) {
     let file = lab.pki.dir().join("report.html");
     let command =
         ["rollout", "report", id, "--json", "--lang", language, "--output", file.to_str().unwrap()];

@@ -4,15 +4,17 @@
 use std::{fs, net::SocketAddr};
 
 use grayfin_coordinator::{
+    api::v1::{ListClustersRequest, cluster_service_client::ClusterServiceClient},
     config::{Config, WebConfig},
     serve::CoordinatorHandle,
 };
+use grayfin_coordinator_core::Cmd;
 use grayfin_language::Language;
 use grayfin_proto::{
     certificates::{self, Identity},
     v1::{Empty, PageWish, web_client::WebClient},
 };
-use grayfin_types::Generation;
+use grayfin_types::{Code, Generation, events::EventBody, reason::Reason, rollout::RolloutState};
 use http_body_util::BodyExt;
 use hyper::{Request, Response, StatusCode, header};
 use tonic::{body::Body, transport::Channel};
@@ -23,8 +25,9 @@ use crate::{
     common::{self, DEADLINE},
     coordinator::{configuration, free_port},
     language::english_in,
+    report::report,
     rollout::{Lab, follow},
-    world::host,
+    world::{NEW, OLD, host},
 };
 
 const MARKUP: &str = "</p><script>alert(`1`)</script>";
@@ -312,6 +315,63 @@ fn metrics_are_for_viewers_and_have_what_the_rules_and_the_board_name() {
         for name in words.filter(|word| word.starts_with("grayfin_")) {
             assert!(source.contains(&format!("\"{name}\"")), "there is no {name}");
         }
+        running.stop().await.unwrap();
+    });
+}
+
+/// Aborts an upgrade whose first host fails queries. Returns the rollout and that host.
+async fn abort_after_a_failure(lab: &Lab, running: &CoordinatorHandle) -> (String, String) {
+    let start =
+        ["rollout", "start", "--to", NEW, "--yes", "--canary", "off", "--pause-after", "first"];
+    grayfin(lab, &start).await.expect(0);
+    let store = &running.context().store;
+    let rollout = store.state().newest_rollout(None).unwrap().id.clone();
+    let id = rollout.to_string();
+    follow(lab, &id, |it| it.body == EventBody::State { state: RolloutState::Paused }).await;
+    let first = store.state().rollouts[&rollout].plan.hosts[0].clone();
+    let reason = Reason::new(Code::NotServing, first.nodes[0].alias.as_str(), "a node is down", "");
+    store.propose(Cmd::Halt { rollout, reason }).await.unwrap();
+    grayfin(lab, &["rollout", "abort", &id]).await.expect(0);
+    follow(lab, &id, |_| false).await;
+    (id, first.host.to_string())
+}
+
+#[test]
+fn a_failed_host_shows_everywhere_until_it_is_acknowledged_and_mixed_versions_stay() {
+    let lab = Lab::new();
+    common::process(async {
+        let (running, _fakes) = lab.up_with(with_page(&lab)).await;
+        let (id, failed) = abort_after_a_failure(&lab, &running).await;
+        let (browser, link) = link(&lab, &running).await;
+        let cookie = cookie(&browser, &link).await;
+        let scraper = channel(&lab, &viewer(), running.context().config.metrics.unwrap());
+        let mut api = ClusterServiceClient::new(channel(&lab, &viewer(), running.address()));
+        for (count, label) in [(1, "failed host"), (0, "mixed versions")] {
+            let hosts = grayfin(&lab, &["hosts"]).await.expect(0).out;
+            assert_eq!(["GF0437", "GF0334"].map(|code| hosts.matches(code).count()), [count, 1]);
+            let page = text(send(&browser, "GET", "/", &cookie).await).await;
+            assert!(page.contains(label), "{page}");
+            let metrics = text(send(&scraper, "GET", "/metrics", "").await).await;
+            for line in [
+                format!(r#"grayfin_host_failed{{cluster="trade",host="{failed}"}} {count}"#),
+                format!(r#"grayfin_failed_version_info{{cluster="trade",version="{NEW}"}} 1"#),
+                r#"grayfin_cluster_mixed_versions{cluster="trade"} 1"#.to_owned(),
+            ] {
+                assert!(metrics.contains(&line), "no {line} in {metrics}");
+            }
+            let response = api.list_clusters(ListClustersRequest {}).await.unwrap().into_inner();
+            let cluster = &response.clusters[0];
+            assert_eq!((cluster.failed_hosts.len(), cluster.mixed_versions), (count, true));
+            assert_eq!(cluster.failed_versions, [NEW]);
+            if count == 1 {
+                grayfin(&lab, &["host", "acknowledge", &failed, "--reason", "checked"])
+                    .await
+                    .expect(0);
+            }
+        }
+        let (summary, text) = report(&lab, &id, "en").await;
+        assert_eq!([0, 1, 2].map(|at| &summary["hosts"][at]["version"]), [NEW, OLD, OLD]);
+        assert!(text.contains(&format!("{NEW} {failed}")) && text.contains("checked"), "{text}");
         running.stop().await.unwrap();
     });
 }

@@ -1,5 +1,7 @@
 //! The plan of a rollout: immutable content and order.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -37,6 +39,9 @@ pub const HOST_CHECKS: &str = "host-checks";
 
 /// The check whose override covers only the nodes that were down when it was given.
 pub const NODES_UP: &str = "nodes-up";
+
+/// The check whose override is the consent to a version that has failed.
+pub const FAILED_VERSION: &str = "failed-version";
 
 /// The rows that the canary writes per second, unless a request says otherwise.
 pub const CANARY_RATE: u32 = 100;
@@ -415,6 +420,16 @@ pub struct Plan {
     /// `None` in the plans of older coordinators.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub requested: Option<RequestedOptions>,
+    /// The rollout in which the target has failed, if an operator overrode `failed-version`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub accepted_failure: Option<RolloutId>,
+    /// Hosts that run the target already, and must pass a soak before another host is stopped.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub soak_first: Vec<HostId>,
+    /// The nodes that the override of a probe covers, by check. Without an entry it covers all: in older plans, in those
+    /// of fleet rollouts, and if no node had failed at the start.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub overridden_nodes: BTreeMap<String, BTreeSet<NodeAlias>>,
 }
 
 /// What can be done if an upgrade goes wrong.
@@ -454,6 +469,9 @@ impl Plan {
             turn: None,
             restart: false,
             requested: None,
+            accepted_failure: None,
+            soak_first: Vec::new(),
+            overridden_nodes: BTreeMap::new(),
             site_check: false,
             schedule: Schedule::default(),
         }
@@ -462,6 +480,19 @@ impl Plan {
     /// The oldest schema whose readers carry this plan out as it is meant.
     pub const fn schema(&self) -> u32 {
         if self.restart || !self.plugins.is_empty() { SCHEMA_MAX } else { SCHEMA }
+    }
+
+    /// The plan without the fields that older clients would drop, so that they can check the hash of its event.
+    #[must_use]
+    pub fn for_event(&self) -> Self {
+        Self {
+            accepted_findings: None,
+            requested: None,
+            accepted_failure: None,
+            soak_first: Vec::new(),
+            overridden_nodes: BTreeMap::new(),
+            ..self.clone()
+        }
     }
 
     /// Whether it is neither a restart nor a turn.

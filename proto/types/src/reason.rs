@@ -155,6 +155,8 @@ codes! {
     ProofNew = "GF0330", You, "another cluster has proven this upgrade, and nobody has relied on that yet";
     PackageTravels = "GF0331", Automatic, "the package is on its way to the host";
     VersionsMixed = "GF0332", You, "a restart needs one version on every host";
+    VersionFailed = "GF0333", You, "this version has failed in this cluster before";
+    UpgradeUnfinished = "GF0334", You, "the hosts run different versions, and no rollout is under way";
     QuorumAtRisk = "GF0401", DatabaseAdmin, "too few DolphinDB controllers would stay alive";
     ReplicaAtRisk = "GF0402", DatabaseAdmin, "a chunk would have no current replica on another host";
     GroupAtRisk = "GF0403", DatabaseAdmin, "a streaming or MVCC Raft group would lose its majority";
@@ -191,6 +193,8 @@ codes! {
     ExecutableReplaced = "GF0434", HostAdmin, "the executable on disk is not the one that runs";
     NoWindow = "GF0435", You, "no maintenance window will open";
     ClientsAffected = "GF0436", DatabaseAdmin, "clients keep using a node that fails";
+    HostFailed = "GF0437", You, "a host has failed in a rollout, and has passed no soak since";
+    OldNodeFails = "GF0438", You, "an old node fails queries beside upgraded ones";
     StepTimeout = "GF0501", You, "a step took longer than its limit";
     StopFailed = "GF0502", You, "a process did not end";
     ProcessAppeared = "GF0503", You, "a DolphinDB process appeared while none may run";
@@ -344,6 +348,11 @@ impl Reason {
     ) -> Self {
         let (subject, evidence, remedy) = (subject.into(), evidence.into(), remedy.into());
         Self { code, subject, evidence, remedy, facts: None }
+    }
+
+    /// Whether its subject is this node.
+    pub fn is_about(&self, node: &crate::NodeAlias) -> bool {
+        self.subject_key() == ReasonKey(node.as_str())
     }
 
     /// The subject, as a key that distinguishes reasons with the same code.

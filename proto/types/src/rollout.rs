@@ -180,6 +180,9 @@ pub struct CanaryStatus {
     /// its host agent is new enough.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub nodes: Option<BTreeMap<NodeAlias, ProbeResults>>,
+    /// The writer found its table gone after rows were acknowledged, and made it again. Only a writer reports that.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub table_vanished: bool,
 }
 
 /// What the canary did in one storage engine.

@@ -1,15 +1,15 @@
 //! The commands that start a rollout again. They are pasted at night, so they repeat every option and widen no consent.
 //!
 //! An override that covered only some nodes or findings is repeated as `CHECK@ROLLOUT`. The new plan is refused if it
-//! would cover more than it did in that rollout.
+//! would cover more than it did in that rollout. `failed-version@ROLLOUT` covers only the failure in that rollout.
 
 use std::collections::BTreeSet;
 
 use crate::{
     HostId, RolloutId,
     plan::{
-        CANARY_RATE, CanarySpec, HOST_CHECKS, NODES_UP, Override, PauseAfter, Plan, PlanRequest,
-        Policy, RecoveryPolicy, RequestedOptions, Schedule, UpgradeMode,
+        CANARY_RATE, CanarySpec, FAILED_VERSION, HOST_CHECKS, NODES_UP, Override, PauseAfter, Plan,
+        PlanRequest, Policy, RecoveryPolicy, RequestedOptions, Schedule, UpgradeMode,
     },
     proofs::EvidenceKind,
     text::shell_quote,
@@ -43,9 +43,25 @@ impl PlanRequest {
     /// Adds an override whose reason the operator is to fill in. It replaces an earlier one of that check.
     #[must_use]
     pub fn with_override(mut self, check: &str) -> Self {
-        self.overrides.retain(|(name, _)| split_override(name).0 != check);
+        self.overrides.retain(|(name, _)| split_override(name).0 != split_override(check).0);
         self.overrides.push((check.to_owned(), "REASON".to_owned()));
         self
+    }
+
+    /// The same for a version that the operator is to fill in. No consent carries over, and failed hosts go first.
+    #[must_use]
+    pub fn for_fixed_version(self) -> Self {
+        Self {
+            target: "FIXED_VERSION".to_owned(),
+            restart: None,
+            accept_compat_risk: None,
+            accept_proof: false,
+            overrides: Vec::new(),
+            accept_losses: Vec::new(),
+            allow_kill: false,
+            schedule: Schedule { first: None, ..self.schedule },
+            ..self
+        }
     }
 
     pub fn requested_options(&self) -> RequestedOptions {
@@ -109,9 +125,13 @@ impl Plan {
     /// The request that repeats this plan, which is that of `rollout`.
     pub fn repeat_request(&self, rollout: &RolloutId) -> PlanRequest {
         let mut request = self.to_request();
+        request
+            .overrides
+            .retain(|(check, _)| check != FAILED_VERSION || self.accepted_failure.is_some());
         for (check, _) in &mut request.overrides {
-            if self.override_scope(check).is_some() {
-                *check = format!("{check}@{rollout}");
+            let failure = self.accepted_failure.as_ref().filter(|_| check == FAILED_VERSION);
+            if let Some(limit) = failure.or_else(|| self.override_scope(check).map(|_| rollout)) {
+                *check = format!("{check}@{limit}");
             }
         }
         request
@@ -170,7 +190,7 @@ impl Plan {
                 let findings = self.accepted_findings.as_ref()?.iter();
                 Some(findings.map(|it| format!("{}/{}/{}", it.host, it.code, it.subject)).collect())
             }
-            _ => None,
+            _ => Some(self.overridden_nodes.get(check)?.iter().map(ToString::to_string).collect()),
         }
     }
 

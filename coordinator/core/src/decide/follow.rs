@@ -3,17 +3,17 @@
 use std::collections::BTreeMap;
 
 use grayfin_types::{
-    ClusterId, Code, HostId,
+    ClusterId, Code, HostId, Token,
     cluster::ClusterFacts,
     host::{HostFacts, NodeSpec, ProcessState},
-    reason::{Observed, Reason},
-    rollout::HostPhase,
+    reason::{Finding, Observed, Reason},
+    rollout::{HostPhase, RolloutState},
     rule::{check_rule, mutant_active},
     text::{format_duration, format_time_progress},
 };
 
 use crate::{
-    data_loss::AT_END,
+    data_loss::{self, AT_END},
     decide::{Decision, RolloutDecider, proofs},
     gates::{self, GatePhase},
     operator_actions,
@@ -34,8 +34,10 @@ impl RolloutDecider<'_> {
             HostPhase::Granting => self.drive_grant(&run.host, token),
             HostPhase::Working { .. } => {
                 self.run_canary(Some(&run.host));
+                self.read_back_for_retry();
                 self.report_other_hosts(&run.host);
                 self.waiting.extend(self.rollout.exits.values().cloned());
+                self.waiting.extend(data_loss::vanished_table(self.rollout));
                 if run.is_lent() {
                     self.waiting.extend(turns::taken_reasons(self.view, self.rollout, self.now_ms));
                 } else if !self.view.is_connected(&run.host) && self.rollout.plan.turn.is_some() {
@@ -120,17 +122,17 @@ impl RolloutDecider<'_> {
             ));
             return;
         };
-        let Some(soaked_ms) = self.check_soak(run, soak) else {
+        // Re-evaluated here: the last sample may have gone stale.
+        let findings =
+            gates::evaluate_after_host(self.state, self.view, self.rollout, &run.host, self.now_ms);
+        let Some(soaked_ms) = self.check_soak(run, soak, &findings) else {
             self.enforce_recovery_timeout(run, soak);
             return;
         };
-        // Rows that were read back before a bad sample, or under an earlier leader, may have been lost since. They are
-        // read again at the end of the final soak.
-        let term = self.state.lease.as_ref().map_or(0, |lease| lease.term.0);
-        let (token, attempt, restarts) = (soak.token, run.attempt, soak.restarts);
-        if !self.verify_canary_rows(&format!("{}:{token}:{attempt}:{term}:{restarts}", run.host)) {
+        if !self.verify_rows_of_soak(soak) {
             return;
         }
+        self.clear_recovered_hosts(&findings);
         self.commands.push(Cmd::Close {
             rollout: self.rollout.id.clone(),
             host: run.host.clone(),
@@ -139,12 +141,22 @@ impl RolloutDecider<'_> {
         });
     }
 
+    /// Rows that were read back before a bad sample, or under an earlier leader, may have been lost since. They are read
+    /// again at the end of the final soak.
+    pub(super) fn verify_rows_of_soak(&mut self, soak: &Soak) -> bool {
+        let term = self.state.lease.as_ref().map_or(0, |lease| lease.term.0);
+        let Soak { host, token, attempt, restarts, .. } = soak;
+        self.verify_canary_rows(&format!("{host}:{token}:{attempt}:{term}:{restarts}"))
+    }
+
     /// Returns how long the cluster has been healthy, once that is long enough.
-    fn check_soak(&mut self, run: &HostRun, soak: &Soak) -> Option<u64> {
-        // Re-evaluated here: the last sample may have gone stale.
-        let findings =
-            gates::evaluate_after_host(self.state, self.view, self.rollout, &run.host, self.now_ms);
-        let against = gates::failures(&findings);
+    pub(super) fn check_soak(
+        &mut self,
+        run: &HostRun,
+        soak: &Soak,
+        findings: &[Finding],
+    ) -> Option<u64> {
+        let against = gates::failures(findings);
         if !against.is_empty() {
             self.waiting.extend(against);
             return None;
@@ -306,7 +318,10 @@ impl View {
         let Some(rollout) = state.active_rollout(cluster) else { return };
         let waiting =
             rollout.hosts.iter().find(|h| h.is_current() && h.phase() == HostPhase::Recovering);
-        let Some((run, token)) = waiting.and_then(|run| Some((run, run.token?))) else {
+        let locked = waiting.and_then(|run| Some((run, run.token?)));
+        let late =
+            rollout.unsoaked_hosts().next().filter(|_| rollout.state == RolloutState::Running);
+        let Some((run, token)) = locked.or_else(|| Some((late?, Token(0)))) else {
             self.soaks.remove(&rollout.id);
             return;
         };
@@ -315,7 +330,11 @@ impl View {
         let before = self.soaks.remove(&rollout.id).filter(|soak| {
             soak.host == run.host && soak.token == token && soak.attempt == run.attempt
         });
-        let findings = gates::evaluate_after_host(state, self, rollout, &run.host, now_ms);
+        let findings = if locked.is_some() {
+            gates::evaluate_after_host(state, self, rollout, &run.host, now_ms)
+        } else {
+            gates::evaluate_late_soak(state, self, rollout, now_ms)
+        };
         let good = check_rule("soak-begins-again", findings.iter().all(gates::is_passing));
         let leader = self
             .clusters

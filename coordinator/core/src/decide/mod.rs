@@ -5,7 +5,8 @@
 //! 1. **Prepare.** Record which chunks already lack replicas. Have one host unpack the package, watch its nodes for a
 //!    while, then have the other hosts do the same. Nothing is stopped.
 //! 2. **Choose** the next host, that of the DolphinDB leader controller last. Move the canary to another host. When all
-//!    checks pass, allocate a fencing token. When no host is left, go to 6.
+//!    checks pass, allocate a fencing token. When no host is left, go to 6. Hosts that run the target without a passed
+//!    soak get one first.
 //! 3. **Grant.** Wait until every other host agent has promised the token. Run the checks again. Then the lock is in
 //!    force, and the host agent is ordered to upgrade its host.
 //! 4. **Follow.** The host agent works autonomously. Before it stops nodes it requests a permit, which
@@ -30,6 +31,7 @@
 //!    probe.
 
 mod follow;
+mod late_soak;
 mod new_version;
 pub mod next_host;
 mod proofs;
@@ -214,6 +216,7 @@ impl<'a> RolloutDecider<'a> {
                 None if mutant_active("pause-between-hosts") => self.advance_to_next_host(),
                 None => {
                     self.idle_canary(None);
+                    self.report_failing_nodes();
                     self.wait(Reason::new(
                         Code::WrongState,
                         self.rollout.id.to_string(),
@@ -224,6 +227,7 @@ impl<'a> RolloutDecider<'a> {
             },
             RolloutState::Halted => {
                 self.set_canary_rate(true);
+                self.count_vanished_rows();
                 self.waiting.clone_from(&self.rollout.waiting);
             }
             RolloutState::Aborting => self.drive_abort(in_turn),
@@ -309,6 +313,7 @@ impl<'a> RolloutDecider<'a> {
         let worth = before.is_none_or(|before| {
             before.state != live.status.state
                 || before.problem != live.status.problem
+                || before.table_vanished != live.status.table_vanished
                 || live.status.acknowledged >= before.acknowledged.saturating_add(rows)
                 || live.status.longest_gap_ms >= before.longest_gap_ms.saturating_add(1_000)
         });

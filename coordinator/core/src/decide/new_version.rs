@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 
 use grayfin_types::{
-    reason::{Decision, Reason},
+    reason::{Decision, Finding, Reason},
     rollout::{HostPhase, RolloutState},
     rule::mutant_active,
 };
 
 use crate::{
+    data_loss,
     decide::RolloutDecider,
     gates::{self, Gate, GatePhase},
     operator_actions::is_busy,
@@ -49,9 +50,11 @@ impl RolloutDecider<'_> {
 
     fn halt_reason(&self) -> Option<Reason> {
         let input = self.gate_input(GatePhase::Grant, None);
-        self.exit_halt_reason()
+        data_loss::vanished_table(self.rollout)
+            .or_else(|| self.exit_halt_reason())
             .or_else(|| gates::replaced_executables(&input).next())
             .or_else(|| self.probe_halt_reason())
+            .or_else(|| self.old_node_halt_reason())
     }
 
     fn exit_halt_reason(&self) -> Option<Reason> {
@@ -87,6 +90,35 @@ impl RolloutDecider<'_> {
             why.remedy, self.rollout.id
         );
         Some(Reason { remedy, ..why.clone() })
+    }
+
+    fn old_node_halt_reason(&self) -> Option<Reason> {
+        let decision = Gate::OldNodesServe.evaluate(&self.gate_input(GatePhase::Grant, None));
+        decision.reasons().first().filter(|_| matches!(decision, Decision::Block { .. })).cloned()
+    }
+
+    /// Adds the upgraded nodes that fail or are slow to the waits of a pause.
+    pub(super) fn report_failing_nodes(&mut self) {
+        let input = self.gate_input(GatePhase::Grant, None);
+        let findings = gates::evaluate_gates(Gate::PROBES, &input);
+        let reasons = gates::failures(&findings).into_iter();
+        self.waiting.extend(reasons.filter(|why| why.code.is_version_fault()));
+    }
+
+    /// Called when a soak has passed. It has judged every upgraded host; that of a turn judges none.
+    pub(super) fn clear_recovered_hosts(&mut self, findings: &[Finding]) {
+        let rollout = self.rollout;
+        for run in rollout.upgraded_hosts().filter(|_| rollout.keeps_verdicts()) {
+            let record = self.state.failed_host(&rollout.cluster, &run.host);
+            if record
+                .is_some_and(|record| gates::failures::has_recovered(rollout, record, findings))
+            {
+                self.commands.push(Cmd::HostRecovered {
+                    rollout: rollout.id.clone(),
+                    host: run.host.clone(),
+                });
+            }
+        }
     }
 
     /// Records how the old nodes answer, before the next host. Returns false while that is not known.

@@ -1,6 +1,6 @@
 //! Choosing the next host, and granting its lock.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
     Code, HostId, NodeAlias, Token, reason::Reason, rollout::RolloutState, rule::check_rule,
@@ -22,6 +22,10 @@ impl RolloutDecider<'_> {
     /// No host is in turn: verifies those that are done already, then chooses one.
     pub(super) fn advance_to_next_host(&mut self) {
         if self.skip_upgraded_hosts() || !self.verify_earlier_rows() {
+            return;
+        }
+        if let Some(run) = self.rollout.unsoaked_hosts().next() {
+            self.drive_late_soak(run);
             return;
         }
         let choice = match choose_next_host(self.state, self.view, self.rollout, self.now_ms) {
@@ -63,7 +67,8 @@ impl RolloutDecider<'_> {
             return;
         }
         self.waiting = gates::failures(&findings);
-        if self.waiting.is_empty() && self.record_baseline_probes() {
+        if self.waiting.is_empty() && self.verify_rows_after_rest() && self.record_baseline_probes()
+        {
             let rollout = self.rollout.id.clone();
             self.commands.push(Cmd::AllotToken { rollout, host: choice.host });
         }
@@ -76,7 +81,7 @@ impl RolloutDecider<'_> {
             if run.staging != StagingProgress::NotNeeded || run.has_ended() {
                 continue;
             }
-            if self.wait_if_dead(&run.host) {
+            if self.wait_if_dead(&run.host) || rollout.plan.soak_first.contains(&run.host) {
                 continue;
             }
             let input = self.gate_input(GatePhase::After, Some(&run.host));
@@ -245,7 +250,7 @@ impl RolloutDecider<'_> {
 
 // The order of hosts: first those without the DolphinDB leader controller, last the one that has it. A host with nodes
 // down that an operator wants upgraded as it is comes before all others, since no other host may go down at the same
-// time. Next come hosts with a node that fails queries.
+// time. Next come failed hosts, then hosts with a node that fails queries.
 //
 // The leader can move, so it is read again before each choice. A rollout thus causes at most one failover, if nothing
 // else goes wrong.
@@ -255,7 +260,18 @@ pub(crate) const DOWN: &str =
     "some of its nodes are down, and an operator accepted that with `--override nodes-up`";
 
 /// The same for a host with a node that fails.
-pub(crate) const NOT_SERVING: &str = "early, because one of its nodes does not answer queries";
+pub(crate) fn not_serving_reason(
+    input: &GateInput<'_>,
+    host: &HostId,
+    failing: &BTreeSet<NodeAlias>,
+) -> String {
+    let own = input.nodes_of(host).unwrap_or_default();
+    let names: Vec<&str> = own.intersection(failing).map(NodeAlias::as_str).collect();
+    format!("early, because queries through `{}` fail already", names.join(", "))
+}
+
+/// The same for a failed host.
+pub(crate) const FAILED: &str = "first, because it has failed in an earlier rollout";
 
 /// The same for the host of `--first`.
 pub(crate) const CHOSEN: &str = "first, as the operator chose";
@@ -276,8 +292,8 @@ pub fn choose_next_host(
     rollout: &Rollout,
     now_ms: u64,
 ) -> Result<Option<HostChoice>, Vec<Reason>> {
-    let left: Vec<&HostId> =
-        rollout.hosts.iter().filter(|h| !h.has_ended()).map(|h| &h.host).collect();
+    let left = rollout.hosts.iter().filter(|run| !run.has_ended()).map(|run| &run.host);
+    let left: Vec<&HostId> = left.filter(|host| !rollout.plan.soak_first.contains(host)).collect();
     let Some(first) = left.first() else { return Ok(None) };
     if let Some(turn) = &rollout.plan.turn {
         return Ok(Some(HostChoice {
@@ -292,13 +308,26 @@ pub fn choose_next_host(
     if let Some(host) = left.iter().find(|host| !input.accepted_exited_nodes(host).is_empty()) {
         return Ok(Some(HostChoice { host: (*host).clone(), reason: DOWN.to_owned() }));
     }
+    let has_last_serving_node = |host: &HostId| {
+        let decision = Gate::ServingElsewhere
+            .evaluate(&GateInput { hosts: std::slice::from_ref(host), ..input });
+        decision.reasons().iter().any(|why| why.code == Code::LastServing)
+    };
+    if let Some(host) =
+        left.iter().find(|host| input.is_failed_host(host) && !has_last_serving_node(host))
+    {
+        return Ok(Some(HostChoice { host: (*host).clone(), reason: FAILED.to_owned() }));
+    }
     // Even if it has become the leader since: the operator wants no other host to be the first.
     if let Some(host) = rollout.plan.schedule.first.as_ref().filter(|host| left.contains(host)) {
         return Ok(Some(HostChoice { host: host.clone(), reason: CHOSEN.to_owned() }));
     }
     let failing = serving::failing_old_nodes(&input);
     if let Some(host) = left.iter().find(|host| serving::has_any(&input, host, &failing)) {
-        return Ok(Some(HostChoice { host: (*host).clone(), reason: NOT_SERVING.to_owned() }));
+        return Ok(Some(HostChoice {
+            host: (*host).clone(),
+            reason: not_serving_reason(&input, host, &failing),
+        }));
     }
     let reason = |host: &HostId| explain_position(Some(host) == leads, leader, left.len());
     let choice = left.iter().find(|host| Some(**host) != leads).unwrap_or(first);

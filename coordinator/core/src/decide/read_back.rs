@@ -3,7 +3,7 @@
 use grayfin_types::{Code, HostId, reason::Reason, rollout::CanaryStatus, rule::check_rule};
 
 use crate::{
-    data_loss::{self, AT_ABORT, BEFORE_NEXT},
+    data_loss::{self, AFTER_REST, AFTER_VANISHING, AT_ABORT, BEFORE_NEXT},
     decide::RolloutDecider,
     operator_actions::{self, start_agent_remedy},
     state::{CanaryPhase, ReadBackRound, Rollout, commands::Cmd},
@@ -57,20 +57,31 @@ impl RolloutDecider<'_> {
             self.waiting.extend(reasons);
             return all_there;
         }
-        let why = Reason::new(
-            Code::CanaryLoss,
-            "canary",
-            format!(
-                "{} acknowledged row(s) are missing: {}",
-                total.lost,
-                total.lost_examples.join(", ")
-            ),
-            format!(
-                "find out what became of them before continuing; `grayfin rollout resume {rollout}` reads them back again, `grayfin rollout abort {rollout}` ends"
-            ),
-        );
-        self.commands.push(Cmd::Halt { rollout, reason: why });
+        self.commands.push(Cmd::Halt { rollout, reason: data_loss::missing_rows(self.rollout) });
         false
+    }
+
+    /// Rows can be lost while a rollout rests. Returns true once the next host may begin.
+    pub(super) fn verify_rows_after_rest(&mut self) -> bool {
+        !data_loss::has_rested(self.rollout) || self.verify_canary_rows(AFTER_REST)
+    }
+
+    /// The same for a host that is retried under its lock. Its first permit waits for the result.
+    pub(super) fn read_back_for_retry(&mut self) {
+        let is_due = self.rollout.canary.purpose.is_empty() || self.is_round_overdue(self.rollout);
+        if is_due && data_loss::rest_obstacle(self.rollout).is_some() {
+            let (rollout, purpose) = (self.rollout.id.clone(), AFTER_REST.to_owned());
+            self.commands.push(Cmd::CanaryCheck { rollout, purpose });
+        }
+    }
+
+    /// Has the rows of a vanished table counted, so that a halted rollout does not show them as present.
+    pub(super) fn count_vanished_rows(&mut self) {
+        let canary = &self.rollout.canary;
+        if canary.table_vanished && canary.purpose != AFTER_VANISHING {
+            let (rollout, purpose) = (self.rollout.id.clone(), AFTER_VANISHING.to_owned());
+            self.commands.push(Cmd::CanaryCheck { rollout, purpose });
+        }
     }
 
     /// The reason for waiting on a host's read-back, with its remedy. No other host can read those rows back.

@@ -11,6 +11,7 @@ use grayfin_types::{
 
 use crate::{
     apply::Applier,
+    failures::spares_version,
     fleet::{self, FailureBlame, assign_blame, ensure_can_start},
     gates::software,
     operator_actions::may_have_started_new,
@@ -247,6 +248,9 @@ impl Applier<'_> {
             FleetRolloutAction::Approve => self.approve_wave(&id),
             FleetRolloutAction::Skip { cluster } => self.skip_cluster(&id, cluster, request),
             FleetRolloutAction::Retry { cluster } => self.retry_cluster(&id, cluster, request),
+            FleetRolloutAction::RetryFailedVersion { cluster } => {
+                self.retry_failed_version(&id, cluster, request)
+            }
             FleetRolloutAction::Stop => {
                 // Recorded first: nothing is written to a fleet rollout that has ended.
                 self.record_action(&steer.describe(), request);
@@ -362,6 +366,34 @@ impl Applier<'_> {
                 _,
             ) => wrong_state(format!("nothing failed at `{cluster}`")),
         }
+    }
+
+    fn retry_failed_version(
+        &mut self,
+        id: &FleetRolloutId,
+        cluster: &ClusterId,
+        request: &FleetChangeRequest,
+    ) -> Response {
+        if request.reason.trim().is_empty() {
+            return Response::refused(
+                Code::BadRequest,
+                "it needs a reason: `--override CHECK=REASON`",
+            );
+        }
+        let target = self.state.fleet.fleet_rollouts.get(id).map(|it| &it.target);
+        let failure = target.and_then(|target| self.state.failed_version(cluster, target));
+        let consent = failure.map(|failure| crate::state::fleet::FailureConsent {
+            rollout: failure.rollout.clone(),
+            by: request.by.clone(),
+            reason: request.reason.clone(),
+        });
+        let response = self.retry_cluster(id, cluster, request);
+        if let Ok(member) = self.member_mut(id, cluster)
+            && member.state == ClusterState::Waiting
+        {
+            member.consent = consent;
+        }
+        response
     }
 
     fn member_mut(
@@ -589,6 +621,7 @@ impl Applier<'_> {
         };
         let cluster = rollout.cluster.clone();
         let reason = rollout.halted.clone();
+        let is_spared = reason.as_ref().is_some_and(|why| spares_version(rollout, why));
         let started = rollout.hosts.iter().any(|run| run.is_current() && may_have_started_new(run));
         let took = |run: &HostRun| Some(run.ended_ms?.saturating_sub(run.started_ms?));
         let took_ms = rollout.hosts.iter().filter_map(took).fold(0, u64::saturating_add);
@@ -623,7 +656,7 @@ impl Applier<'_> {
             }
         };
         let failed = matches!(to, RolloutState::Halted | RolloutState::Failed);
-        if let Some(reason) = reason.filter(|_| failed)
+        if let Some(reason) = reason.filter(|_| failed && !is_spared)
             && assign_blame(reason.code, started) == FailureBlame::Version
         {
             record_version_failure(fleet_rollout, &cluster, &reason);

@@ -124,6 +124,7 @@ pub const fn assign_blame(code: Code, started: bool) -> FailureBlame {
                 | Code::VersionNotReached
                 | Code::CanaryLoss
                 | Code::StagingDisturbed
+                | Code::OldNodeFails
                 | Code::Internal
         );
     let site = matches!(
@@ -460,11 +461,25 @@ impl FleetRolloutView<'_> {
             } else if !self.is_check_due(cluster, member) {
                 continue;
             }
-            let request =
-                fleet_rollout.terms.plan_request(cluster, &fleet_rollout.target, &fleet_rollout.by);
-            wanted.push(PendingPlan { request, start });
+            wanted.push(PendingPlan { request: self.plan_request(cluster, member), start });
         }
         wanted
+    }
+
+    /// A consent to a failed version covers no failure that came after it.
+    fn plan_request(&self, cluster: &ClusterId, member: &FleetRolloutMember) -> PlanRequest {
+        let FleetRollout { terms, target, by, started_ms, .. } = self.fleet_rollout;
+        let (mut request, check) =
+            (terms.plan_request(cluster, target, by), Gate::FailedVersion.name());
+        let Some(failure) = self.state.failed_version(cluster, target) else { return request };
+        let consent = member.consent.as_ref().filter(|it| it.rollout == failure.rollout);
+        if consent.is_some() || failure.at_ms >= *started_ms {
+            request.overrides.retain(|(name, _)| name != check);
+        }
+        request
+            .overrides
+            .extend(consent.map(|it| (check.to_owned(), format!("{}: {}", it.by, it.reason))));
+        request
     }
 
     /// Before the first wave every cluster is checked. Later only those that an operator had to fix are: a cluster that

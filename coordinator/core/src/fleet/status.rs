@@ -276,8 +276,12 @@ impl FleetRolloutView<'_> {
             let text = format!("its rollout was aborted; {}", progress());
             let remedy = if self.fleet_rollout.ended_ms.is_some() {
                 let planned = || self.fleet_rollout.terms.plan_request(cluster, target, "");
-                let request = rollout.map_or_else(planned, |it| it.repeat_request());
+                let request = rollout.map_or_else(planned, |it| {
+                    crate::operator_actions::next_request(self.state, it)
+                });
                 format!("`{}`", request.start_command())
+            } else if self.state.failed_version(cluster, target).is_some() {
+                crate::gates::failures::fleet_remedy(cluster)
             } else {
                 format!("`grayfin fleet retry {cluster}`, or `grayfin fleet skip {cluster}`")
             };

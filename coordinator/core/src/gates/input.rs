@@ -80,6 +80,25 @@ impl<'a> GateInput<'a> {
         self.overrides.iter().any(|it| it.gate == check)
     }
 
+    /// The nodes to which the override of a check is limited.
+    fn overridden_nodes(&self, gate: Gate) -> Option<&'a BTreeSet<NodeAlias>> {
+        self.rollout?.plan.overridden_nodes.get(gate.name())
+    }
+
+    /// Whether an override of the check, if there is one, reaches this reason.
+    pub(super) fn is_in_override_scope(&self, gate: Gate, why: &Reason) -> bool {
+        self.overridden_nodes(gate).is_none_or(|nodes| nodes.iter().any(|node| why.is_about(node)))
+    }
+
+    pub(super) fn is_overridden_for(&self, gate: Gate, node: &NodeAlias) -> bool {
+        self.is_overridden(gate.name())
+            && self.overridden_nodes(gate).is_none_or(|nodes| nodes.contains(node))
+    }
+
+    pub(crate) fn is_failed_host(&self, host: &HostId) -> bool {
+        self.state.failed_host(self.cluster, host).is_some()
+    }
+
     /// Creates the input for a running rollout and one host.
     pub fn for_rollout(
         state: &'a State,

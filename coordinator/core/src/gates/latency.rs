@@ -15,6 +15,7 @@ use grayfin_types::{
 
 use crate::gates::{
     Gate, GateInput, GateResult, GateVerdict,
+    failures::override_verdict,
     serving::{self, BASELINE_PROBES, not_judged, probing_reason},
 };
 
@@ -113,8 +114,8 @@ pub(super) fn latency(input: &GateInput<'_>) -> GateResult {
                     format_latency(before_us)
                 ),
                 format!(
-                    "see its log and the load of its host; it continues automatically when the node is faster. To continue in spite of it: {}",
-                    input.override_commands(Gate::Latency)
+                    "see its log and the load of its host; it continues automatically when the node is faster. {}",
+                    override_verdict(input, Gate::Latency)
                 ),
             )),
         }

@@ -5,10 +5,12 @@
 
 mod after_host;
 mod availability;
+pub(crate) mod failures;
 pub(crate) mod host_agents;
 mod input;
 pub mod known_problems;
 pub mod latency;
+pub(crate) mod old_nodes;
 pub(crate) mod plugins;
 pub mod proofs;
 mod replicas;
@@ -49,6 +51,9 @@ pub(crate) use stays_up::{process_changes, replaced_executables};
 const REASONS_MAX: usize = 10;
 
 impl Gate {
+    /// The checks that probe each upgraded node.
+    pub(crate) const PROBES: [Self; 3] = [Self::Serves, Self::AcceptsWrites, Self::Latency];
+
     /// The name that operators see and that `--override` takes.
     pub const fn name(self) -> &'static str {
         self.spec().name
@@ -85,6 +90,7 @@ impl Gate {
         let (decision, note) = match (self.spec().ask)(input) {
             Ok(mut verdict) => {
                 let note = verdict.note.take();
+                verdict.prefer(|why| !input.is_in_override_scope(self, why));
                 (verdict.into_decision(), note)
             }
             Err(why) => (Decision::Wait { reasons: vec![why] }, None),
@@ -161,7 +167,8 @@ fn build_finding(
     let by_name = gate == Gate::NodesUp && input.rollout.is_some_and(|r| r.plan.down.is_some());
     // Not overridable: the host agent would still refuse before it stops a node.
     let stays = decision.reasons().iter().any(|why| why.code == Code::StopScriptTooWide);
-    let may_be = gate.is_overridable() && !by_name && !stays && !decision.is_pass();
+    let is_in_scope = decision.reasons().iter().all(|why| input.is_in_override_scope(gate, why));
+    let may_be = gate.is_overridable() && is_in_scope && !by_name && !stays && !decision.is_pass();
     let set_aside = input.overrides.iter().find(|o| may_be && o.gate == gate.name());
     Finding {
         gate: gate.name().to_owned(),
@@ -198,6 +205,30 @@ pub fn evaluate_after_host(
     now_ms: u64,
 ) -> Vec<Finding> {
     evaluate_all(&GateInput::for_rollout(state, view, rollout, After, Some(host), now_ms))
+}
+
+/// The checks of hosts that soak without a lock. They judge only the version: the next host may be down, and need its
+/// upgrade before the cluster is healthy. The checks before that host cover the rest.
+pub(crate) fn evaluate_late_soak(
+    state: &State,
+    view: &View,
+    rollout: &Rollout,
+    now_ms: u64,
+) -> Vec<Finding> {
+    let input = GateInput::for_rollout(state, view, rollout, After, None, now_ms);
+    let hosts: Vec<HostId> = rollout.unsoaked_hosts().map(|run| run.host.clone()).collect();
+    let mut findings = evaluate_gates([Gate::Versions], &GateInput { hosts: &hosts, ..input });
+    let gates = [
+        Gate::FactsFresh,
+        Gate::Canary,
+        Gate::StaysUp,
+        Gate::Serves,
+        Gate::AcceptsWrites,
+        Gate::Latency,
+        Gate::SiteCheck,
+    ];
+    findings.extend(evaluate_gates(gates, &input));
+    findings
 }
 
 /// The checks before a host is held.
@@ -277,6 +308,14 @@ impl GateVerdict {
     /// An operator who accepts the reasons one by one must see every one.
     pub(crate) const fn list_all(&mut self) {
         self.lists_all = true;
+    }
+
+    /// Keeps only the reasons that match, if any does.
+    fn prefer(&mut self, matches: impl Fn(&Reason) -> bool) {
+        if self.blocks.iter().chain(&self.waits).any(&matches) {
+            self.blocks.retain(&matches);
+            self.waits.retain(&matches);
+        }
     }
 
     fn into_decision(self) -> Decision {
@@ -406,7 +445,10 @@ gates! {
         => row("cluster-free", "S1", &[Start], host_agents::cluster_free),
     /// An operator has acknowledged every row that an earlier rollout of the cluster lost.
     LostRows: "no lost rows wait to be acknowledged"
-        => row("lost-rows", "S11", &[Start, Grant], start_options::lost_rows),
+        => row("lost-rows", "S11", &[Start, Grant, FirstPermit], start_options::lost_rows),
+    /// The target has not failed in this cluster.
+    FailedVersion: "the new version has not failed in this cluster"
+        => row("failed-version", "S7", &[Start], failures::failed_version).overridable().for_upgrades(),
     /// No partner (`never_with`) of the cluster is being upgraded.
     Partners: "no partner of the cluster is being upgraded"
         => row("partners", "S4", &[Start, Grant, FirstPermit], start_options::partners),
@@ -452,6 +494,9 @@ gates! {
     /// No upgraded node is much slower than before, unless the old nodes are too.
     Latency: "no restarted node is much slower than before"
         => row("latency", "S7", &[Grant, After], latency::latency).overridable().for_rollouts(),
+    /// Every old node that answered queries before still does.
+    OldNodesServe: "the old nodes still answer queries"
+        => row("old-nodes-serve", "S7", &[Grant], old_nodes::old_nodes_serve).for_upgrades(),
     /// The site's own command has passed since the last host came up.
     SiteCheck: "the site check passes"
         => row("site-check", "S7", &[Grant, After], site_check::site_check).overridable().only(GateScope::SiteCheck),

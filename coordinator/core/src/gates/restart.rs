@@ -9,8 +9,9 @@ use grayfin_types::{
 };
 
 use crate::{
+    failures::finish_upgrade_remedy,
     gates::{GateInput, GateResult, check_each_host, host_version, is_target},
-    operator_actions::{start_agent_remedy, upgrade_request},
+    operator_actions::start_agent_remedy,
     state::State,
     view::View,
 };
@@ -28,14 +29,13 @@ pub(crate) fn running_version(
         let same = found.keys().find(|it| is_target(it, &version)).cloned();
         found.entry(same.unwrap_or(version)).or_default().push(host.as_str());
     }
-    let each = found.iter().map(|(version, hosts)| format!("{version} on {}", hosts.join(", ")));
+    let each = found.iter().map(|(version, hosts)| format!("{version} ({})", hosts.join(", ")));
     let each = each.collect::<Vec<_>>().join("; ");
     match (found.pop_last(), found.is_empty()) {
         (Some((version, _)), true) => Ok(version),
         (Some((newest, _)), false) => {
             let evidence = format!("its hosts run different versions: {each}");
-            let finish = upgrade_request(state, cluster, &newest).start_command();
-            let remedy = format!("finish the upgrade first: `{finish}`");
+            let remedy = finish_upgrade_remedy(state, cluster, &newest);
             Err(Reason::new(Code::VersionsMixed, cluster.as_str(), evidence, remedy))
         }
         (None, _) => {

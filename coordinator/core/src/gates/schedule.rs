@@ -24,15 +24,22 @@ fn objection(input: &GateInput<'_>, first: &HostId) -> Result<Option<String>, Re
     }
     let failing = serving::failing_old_nodes(input);
     let urgency = |host: &HostId| {
-        (!input.accepted_exited_nodes(host).is_empty(), serving::has_any(input, host, &failing))
+        (
+            !input.accepted_exited_nodes(host).is_empty(),
+            input.is_failed_host(host),
+            serving::has_any(input, host, &failing),
+        )
     };
     if let Some(other) = input.hosts.iter().find(|host| urgency(host) > urgency(first)) {
+        if input.is_failed_host(other) {
+            return Ok(Some(format!("{other} must go first: it has failed in an earlier rollout")));
+        }
         return Ok(Some(format!(
             "{other} must go first: one of its nodes is down or fails queries"
         )));
     }
     let leader = input.leader()?;
-    let is_forced = input.hosts.len() == 1 || urgency(first) != (false, false);
+    let is_forced = input.hosts.len() == 1 || urgency(first) != (false, false, false);
     let leads = input.topology().host_of(leader) == Some(first);
     Ok((leads && !is_forced).then(|| {
         format!("it has the leading DolphinDB controller, {leader}: writes would pause for two elections instead of one")

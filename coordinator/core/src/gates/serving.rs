@@ -6,13 +6,14 @@ use grayfin_types::{
     Code, HostId, NodeAlias,
     cluster::ClusterNode,
     ids::NodeRole,
-    plan::CanarySpec,
+    plan::{CanarySpec, PlanRequest},
     reason::{Observed, Reason},
     serving::{FailureStreak, ProbeResults, ProbeSnapshot},
 };
 
 use crate::gates::{
-    Gate, GateInput, GatePhase, GateResult, GateVerdict, is_target, writes::write_results,
+    Gate, GateInput, GatePhase, GateResult, GateVerdict, failures::override_verdict, is_target,
+    writes::write_results,
 };
 
 /// So many successful probes make a node's baseline: their median ignores a cold first one.
@@ -149,7 +150,7 @@ pub(super) fn serves(input: &GateInput<'_>) -> GateResult {
     let old_serves = old().any(|node| node.now.serves());
     // If all nodes fail, the cause may be elsewhere: an election, or the observer's own network.
     let any_serves = nodes.iter().any(|node| node.now.serves());
-    let mut verdict = GateVerdict::default();
+    let mut verdict = GateVerdict { note: failing_before_note(input), ..GateVerdict::default() };
     for node in nodes.iter().filter(|node| node.upgraded && !node.now.serves()) {
         let is_required = old_serves || node.before.is_some_and(|it| it.successes > 0);
         let may_be_required = is_required || old().any(|node| node.now.is_empty());
@@ -160,13 +161,26 @@ pub(super) fn serves(input: &GateInput<'_>) -> GateResult {
             }
             continue;
         };
-        let evidence = if input.restart {
+        let failed_before = input.rollout.is_some_and(|it| it.failed_before(node.alias));
+        let evidence = if failed_before {
+            format!(
+                "queries through this {} fail, as they did before the rollout: {}",
+                node.role, streak.error
+            )
+        } else if input.restart {
             format!("queries through this restarted {} fail: {}", node.role, streak.error)
         } else {
             format!("queries through this upgraded {} fail: {}", node.role, streak.error)
         };
         if is_required && (input.rollout.is_none() || node.now.failing().is_some()) {
-            let remedy = failure_remedy(input, Gate::Serves);
+            let remedy = if failed_before {
+                format!(
+                    "see its log. If this rollout was to mend it, it has not: abort. If the fault is this node's alone: {}",
+                    input.override_commands(Gate::Serves)
+                )
+            } else {
+                failure_remedy(input, Gate::Serves)
+            };
             let why = Reason::new(Code::NotServing, node.alias.as_str(), evidence, remedy);
             if any_serves && has_lasted(input, streak) {
                 verdict.block(why);
@@ -204,8 +218,8 @@ pub(super) fn failure_remedy(input: &GateInput<'_>, gate: Gate) -> String {
         );
     }
     format!(
-        "see its log. If the new version is at fault, upgrade to one with the fix. To continue in spite of it: {}",
-        input.override_commands(gate)
+        "see its log. If the new version is at fault, upgrade to one with the fix. {}",
+        override_verdict(input, gate)
     )
 }
 
@@ -215,10 +229,13 @@ pub(super) fn probing_reason(
     subject: &str,
     evidence: String,
 ) -> Reason {
-    let remedy = format!(
-        "it continues automatically; only if this stays: {}",
+    // An override that is limited to other nodes would be so again.
+    let commands = if input.is_overridden(gate.name()) {
+        input.start_commands(&PlanRequest { canary: CanarySpec::Off, ..input.repeat_request() })
+    } else {
         input.override_commands(gate)
-    );
+    };
+    let remedy = format!("it continues automatically; only if this stays: {commands}");
     Reason::new(Code::NodeProbed, subject, evidence, remedy)
 }
 
@@ -255,17 +272,31 @@ pub(super) fn serving_elsewhere(input: &GateInput<'_>) -> GateResult {
     ))
 }
 
-/// The nodes that are still to be upgraded and fail, while another node answers. Their hosts go first: that stops no
-/// node that serves, and the new version may have the fix.
-pub(crate) fn failing_old_nodes(input: &GateInput<'_>) -> BTreeSet<NodeAlias> {
+/// The nodes that fail queries while another node answers.
+pub(crate) fn failing_nodes<'a>(input: &GateInput<'a>) -> impl Iterator<Item = ProbedNode<'a>> {
     let nodes = probed_nodes(input).unwrap_or_default();
     // A plan has one probe of each node.
     let fails = |now: &ProbeResults| {
         if input.rollout.is_some() { now.failing().is_some() } else { now.failure.is_some() }
     };
     let any_serves = nodes.iter().any(|node| node.now.serves());
-    let failing = nodes.iter().filter(|node| any_serves && !node.upgraded && fails(node.now));
-    failing.map(|node| node.alias.clone()).collect()
+    nodes.into_iter().filter(move |node| any_serves && fails(node.now))
+}
+
+/// Those of them that are still to be upgraded. Their hosts go first: that stops no node that serves, and the new version
+/// may have the fix.
+pub(crate) fn failing_old_nodes(input: &GateInput<'_>) -> BTreeSet<NodeAlias> {
+    failing_nodes(input).filter(|node| !node.upgraded).map(|node| node.alias.clone()).collect()
+}
+
+pub(crate) fn failing_before_note(input: &GateInput<'_>) -> Option<String> {
+    let nodes = failing_old_nodes(input);
+    let judged = nodes.iter().filter(|node| !input.is_overridden_for(Gate::Serves, node));
+    let names: Vec<&str> = judged.map(NodeAlias::as_str).collect();
+    (!names.is_empty()).then(|| format!(
+        "queries through `{}` fail already. If they still fail afterwards, the rollout halts, unless it has `--override serves=REASON`",
+        names.join(", ")
+    ))
 }
 
 /// Whether a host has one of these nodes.
@@ -286,9 +317,17 @@ pub(crate) fn baseline_probes(
     let has_begun = input.rollout.is_some_and(|rollout| rollout.has_begun());
     let lacking =
         nodes.iter().filter(|node| !node.upgraded && (!has_begun || node.before.is_none()));
+    // A fix for slowness is measured against the time before it. So are the other nodes, which are its control.
+    let mut slow_hosts =
+        input.state.failed_hosts(input.cluster).filter(|it| it.codes.contains(&Code::NodeSlow));
+    let healthy = slow_hosts
+        .find_map(|it| Some(&input.state.rollouts.get(&it.failure.rollout)?.probes_before));
     let baseline = lacking.map(|node| {
         if node.now.successes >= BASELINE_PROBES || node.now.failing().is_some() {
-            return Ok((node.alias.clone(), node.now.clone()));
+            let earlier = healthy
+                .and_then(|it| it.get(node.alias))
+                .filter(|it| it.serves() && node.now.serves());
+            return Ok((node.alias.clone(), earlier.unwrap_or(node.now).clone()));
         }
         let (evidence, remedy) = (
             "it is probed before its restart, for comparison",

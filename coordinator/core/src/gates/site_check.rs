@@ -3,7 +3,8 @@
 use grayfin_types::{Code, reason::Reason, rollout::RolloutState, text::quoted};
 
 use crate::{
-    gates::{Gate, GateInput, GatePhase, GateResult, GateVerdict},
+    failures::spares_version,
+    gates::{Gate, GateInput, GatePhase, GateResult, GateVerdict, failures::override_verdict},
     state::CheckVerdict,
     view::CheckResult,
 };
@@ -47,7 +48,12 @@ pub(super) fn site_check(input: &GateInput<'_>) -> GateResult {
         }
         CheckVerdict::Halt => {
             let evidence = says("the site check has failed");
-            verdict.block(why(Code::SiteCheckFailed, evidence, "find the cause"));
+            let mut failure = why(Code::SiteCheckFailed, evidence, "find the cause");
+            if !spares_version(rollout, &failure) {
+                failure.remedy =
+                    format!("find the cause. {}", override_verdict(input, Gate::SiteCheck));
+            }
+            verdict.block(failure);
         }
         CheckVerdict::Broken => {
             let evidence = says(&format!("the site check gives no answer: {}", result.error));

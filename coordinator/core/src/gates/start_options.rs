@@ -109,6 +109,10 @@ fn check_memory_restored(
 pub(super) fn lost_rows(input: &GateInput<'_>) -> GateResult {
     let blocks = data_loss::blocking_losses(input.state, input.cluster).collect();
     let mut verdict = GateVerdict { blocks, ..GateVerdict::default() };
+    if let Some(rollout) = input.rollout.filter(|_| input.moment == GatePhase::FirstPermit) {
+        verdict.blocks.extend(data_loss::vanished_table(rollout));
+        verdict.waits.extend(data_loss::rest_obstacle(rollout));
+    }
     // The event log of the rollout that lost the rows is closed, so the next one's records who acknowledged them.
     let before =
         input.state.newest_rollout(Some(input.cluster)).filter(|_| input.rollout.is_none());

@@ -40,9 +40,9 @@ pub(crate) fn write_results<'a>(
 /// A node that fails queries fails writes too. The check `serves` judges it, so that one override covers it.
 fn left_to_serves<'a>(input: &GateInput<'a>) -> Vec<&'a NodeAlias> {
     let nodes = probed_nodes(input).unwrap_or_default();
-    let is_overridden = input.is_overridden(Gate::Serves.name());
-    let is_judged = is_overridden || nodes.iter().any(|node| node.now.serves());
-    let failing = nodes.iter().filter(|node| is_judged && node.now.failure.is_some());
+    let any_serves = nodes.iter().any(|node| node.now.serves());
+    let is_judged = |alias| any_serves || input.is_overridden_for(Gate::Serves, alias);
+    let failing = nodes.iter().filter(|node| is_judged(node.alias) && node.now.failure.is_some());
     failing.map(|node| node.alias).collect()
 }
 

@@ -4,10 +4,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
-    Code, HostId, cluster::ClusterFacts, ids::NodeRole, reason::Observed, text::pluralize,
+    Code, HostId, cluster::ClusterFacts, ids::NodeRole, plan::Plan, reason::Observed,
+    text::pluralize,
 };
 
-use crate::gates::GateInput;
+use crate::{
+    gates::{GateInput, serving},
+    plan::overrides,
+};
 
 const CLIENTS: &str = "clients that know only one node fail while its host is down: let them connect with `highAvailability` on, and with data nodes of several hosts in `highAvailabilitySites`";
 
@@ -21,8 +25,13 @@ const RAFT_HOLDS_SETTINGS: &str = "an edit of the file cluster.cfg has no effect
 const SETTINGS_MAX: usize = 30;
 
 /// Describes what changes and the impact on users, one sentence per item.
-pub(super) fn describe(input: &GateInput<'_>) -> Vec<String> {
-    let mut notes = setting_notes(input);
+pub(super) fn describe(input: &GateInput<'_>, plan: Option<&Plan>) -> Vec<String> {
+    let failed_hosts = input.state.failed_hosts(input.cluster);
+    let mut notes: Vec<String> = failed_hosts.map(|it| it.failure.describe()).collect();
+    notes.extend(plan.and_then(soak_note));
+    notes.extend(serving::failing_before_note(input));
+    notes.extend(plan.into_iter().flat_map(overrides::coverage_notes));
+    notes.extend(setting_notes(input));
     notes.push(CLIENTS.to_owned());
     notes.extend(tied_unit_notes(input));
     let Ok(facts) = input.cluster_facts() else { return notes };
@@ -32,6 +41,17 @@ pub(super) fn describe(input: &GateInput<'_>) -> Vec<String> {
     notes.extend(compute_group_notes(input));
     notes.extend(raft_progress_notes(facts));
     notes
+}
+
+fn soak_note(plan: &Plan) -> Option<String> {
+    let hosts: Vec<&str> = plan.soak_first.iter().map(HostId::as_str).collect();
+    (!hosts.is_empty()).then(|| {
+        format!(
+            "`{}` must pass a soak with {} before any host is stopped",
+            hosts.join(", "),
+            plan.target
+        )
+    })
 }
 
 /// Units that systemd stops together with nodes; hosts with the same ones share a sentence.

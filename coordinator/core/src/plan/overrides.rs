@@ -1,14 +1,16 @@
 //! The overrides of a request: whether they are valid, and what they cover.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use grayfin_types::{
-    Code, RolloutId,
+    Code, NodeAlias, RolloutId,
     plan::{Override, Plan, PlanRequest},
     reason::Reason,
     start_command::split_override,
     text::quoted,
 };
 
-use crate::gates::{Gate, GateInput, WITHOUT_SHOULD};
+use crate::gates::{Gate, GateInput, WITHOUT_SHOULD, serving};
 
 pub(super) fn requested(request: &PlanRequest) -> Vec<Override> {
     let to_override = |(name, reason): &(String, String)| Override {
@@ -50,6 +52,14 @@ fn earlier_plan<'a>(input: &GateInput<'a>, name: &str) -> Option<&'a Plan> {
 pub(super) fn widened(input: &GateInput<'_>, request: &PlanRequest, plan: &Plan) -> Vec<Reason> {
     let refuse = |(name, _): &(String, String)| {
         let (check, Some(rollout)) = split_override(name) else { return None };
+        if check == Gate::FailedVersion.name() {
+            let is_same = plan.accepted_failure.as_ref().is_some_and(|id| id.as_str() == rollout);
+            let evidence = format!(
+                "this version has not failed in rollout {rollout}, or has failed again since"
+            );
+            let remedy = "start without overrides, and read what stands against it now";
+            return (!is_same).then(|| Reason::new(Code::BadRequest, name, evidence, remedy));
+        }
         let evidence = match earlier_plan(input, name).filter(|_| !request.for_fleet) {
             None => format!(
                 "rollout {rollout} is unknown, or had no such override for this cluster and version"
@@ -72,4 +82,40 @@ pub(super) fn widened(input: &GateInput<'_>, request: &PlanRequest, plan: &Plan)
         Some(Reason::new(Code::BadRequest, name, evidence, remedy))
     };
     request.overrides.iter().filter_map(refuse).collect()
+}
+
+/// The nodes that each override of a probe covers: those that fail now or are in the failure record.
+pub(super) fn covered_nodes(
+    input: &GateInput<'_>,
+    request: &PlanRequest,
+) -> BTreeMap<String, BTreeSet<NodeAlias>> {
+    let cover = |(name, _): &(String, String)| {
+        let gate =
+            Gate::from_name(split_override(name).0).filter(|it| Gate::PROBES.contains(it))?;
+        let mut nodes = BTreeSet::new();
+        if gate == Gate::Serves {
+            nodes.extend(serving::failing_nodes(input).map(|node| node.alias.clone()));
+        }
+        match earlier_plan(input, name).and_then(|plan| plan.overridden_nodes.get(gate.name())) {
+            Some(earlier) => nodes.extend(earlier.iter().cloned()),
+            None => nodes
+                .extend(input.state.failed_hosts(input.cluster).flat_map(|it| it.nodes.clone())),
+        }
+        (!nodes.is_empty()).then(|| (gate.name().to_owned(), nodes))
+    };
+    request.overrides.iter().filter(|_| !request.for_fleet).filter_map(cover).collect()
+}
+
+/// Says what each override of a probe covers.
+pub(super) fn coverage_notes(plan: &Plan) -> Vec<String> {
+    let checks = Gate::PROBES.map(Gate::name).into_iter().filter(|check| plan.is_overridden(check));
+    let describe = |check| match plan.override_scope(check) {
+        Some(nodes) => {
+            format!("the override of `{check}` covers only `{}`", Vec::from_iter(nodes).join(", "))
+        }
+        None => format!(
+            "WARNING: the override of `{check}` lists no node, so it covers all: this check stops no bad version"
+        ),
+    };
+    checks.map(describe).collect()
 }

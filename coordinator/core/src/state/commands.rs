@@ -239,6 +239,8 @@ pub enum Cmd {
         /// The new leader.
         leader: NodeAlias,
     },
+    /// A failed host has passed a soak.
+    HostRecovered { rollout: RolloutId, host: HostId },
     /// The site check has a new result.
     SiteChecked {
         rollout: RolloutId,
@@ -325,6 +327,7 @@ kinds! {
     Temporary => "temporary",
     Former => "former",
     LeaderSeen => "leader_seen",
+    HostRecovered => "host_recovered",
     SiteChecked => "site_checked",
     Waiting => "waiting",
     Halt => "halt",
@@ -376,6 +379,8 @@ pub enum ControlAction {
     },
     /// Let maintenance continue although this rollout has lost rows.
     AcknowledgeLoss,
+    /// A host no longer counts as failed.
+    AcknowledgeHost { host: HostId },
     /// The tool that had the host's turn has exited.
     GiveBack,
     /// The tool of a turn has exited, and the host is given back when it has left this boot.
@@ -418,6 +423,7 @@ impl ControlAction {
             Self::RollbackHost => "rollback-host",
             Self::Vouch { .. } => "override",
             Self::AcknowledgeLoss => "acknowledge-loss",
+            Self::AcknowledgeHost { .. } => "acknowledge",
             Self::GiveBack => "give back",
             Self::AwaitReboot { .. } => "await reboot",
             Self::BreakLock { .. } => "break",

@@ -183,6 +183,18 @@ pub struct FleetRolloutMember {
     /// Who skipped it, and why.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub skipped: Option<String>,
+    /// It lasts until the cluster's next rollout begins.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub consent: Option<FailureConsent>,
+}
+
+/// An operator's consent to upgrade a cluster to a version that has failed there.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FailureConsent {
+    /// The rollout in which it failed.
+    pub rollout: RolloutId,
+    pub by: String,
+    pub reason: String,
 }
 
 impl FleetRolloutMember {
@@ -198,6 +210,7 @@ impl FleetRolloutMember {
             ended_ms: None,
             took_ms: None,
             skipped: None,
+            consent: None,
         }
     }
 
@@ -519,6 +532,8 @@ pub enum FleetRolloutAction {
     Skip { cluster: ClusterId },
     /// A failed or skipped cluster is retried, or its halted rollout resumes.
     Retry { cluster: ClusterId },
+    /// The same, although the version has failed in that cluster.
+    RetryFailedVersion { cluster: ClusterId },
     /// The fleet rollout ends, and its rollouts are paused.
     Stop,
 }
@@ -532,6 +547,9 @@ impl FleetRolloutAction {
             Self::Approve => "approve".to_owned(),
             Self::Skip { cluster } => format!("skip {cluster}"),
             Self::Retry { cluster } => format!("retry {cluster}"),
+            Self::RetryFailedVersion { cluster } => {
+                format!("retry {cluster} in spite of its failure")
+            }
             Self::Stop => "stop".to_owned(),
         }
     }

@@ -22,7 +22,7 @@ use grayfin_types::{
     Code, HostId, Token,
     host::Processes,
     host_sequence::{Report, SequenceState},
-    rollout::HostPhase,
+    rollout::{HostPhase, LossAcknowledgement},
     rule::mutant_active,
     step::Step,
     vouch::Vouch,
@@ -141,6 +141,12 @@ pub struct HostRun {
     /// The rollout halted over a check after its upgrade, which has not passed since.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     check_failed: bool,
+    /// It has passed a soak in this rollout. An abort ends a host as done without one.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub soaked: bool,
+    /// Who has acknowledged that it failed in this rollout.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub acknowledged: Option<LossAcknowledgement>,
     /// Its processes since its upgrade. Dropped when the rollout ends.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub watched: Option<WatchedProcesses>,
@@ -193,6 +199,8 @@ impl HostRun {
             units_down: Vec::new(),
             vouches: Vec::new(),
             check_failed: false,
+            soaked: false,
+            acknowledged: None,
             watched: None,
             exits: 0,
             progress_ms: 0,

@@ -4,6 +4,7 @@
 //! changes it.
 
 pub mod commands;
+mod failures;
 pub mod fleet;
 mod host_agents;
 mod host_run;
@@ -25,6 +26,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use self::commands::Response;
 
 pub use self::shared_map::SharedMap;
+pub use failures::{ClusterFailures, FailedHost, Failure};
 pub use fleet::{
     AppliedSettings, FLEET_ROLLOUTS_KEPT, FREEZES_MAX, Fleet, FleetRollout, FleetRolloutMember,
     FleetRolloutStage, MarketCalendar, VersionFailure,
@@ -105,6 +107,8 @@ pub struct State {
     /// Which versions have worked side by side on this site.
     #[serde(default, skip_serializing_if = "Proofs::is_empty")]
     pub proofs: Proofs,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub failures: BTreeMap<ClusterId, ClusterFailures>,
     /// Responses to operators' requests by request id, so that a retry is idempotent.
     pub requests: BTreeMap<String, Response>,
     /// Their order of arrival, oldest first.
@@ -138,6 +142,7 @@ impl Default for State {
             notices: NoticeQueue::default(),
             fleet: Fleet::default(),
             proofs: Proofs::default(),
+            failures: BTreeMap::new(),
             requests: BTreeMap::new(),
             request_order: VecDeque::new(),
             request_digests: BTreeMap::new(),

@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
-    ClusterId, Code, HostId, NodeAlias, OrderNumber, RolloutId, Seq,
+    ClusterId, Code, DdbVersion, HostId, NodeAlias, OrderNumber, RolloutId, Seq,
     cluster::{BaselineRef, UnsettledChunk},
     host::NodeSpec,
+    host_sequence::SequenceState,
     plan::{CanaryOrder, Plan, PlanRequest},
     reason::{Finding, Reason},
     rollout::{CanaryStatus, DataLoss, EngineRows, HostPhase, RolloutState, UnverifiedRows},
@@ -73,6 +74,12 @@ pub struct Rollout {
     /// The exits of upgraded nodes for which no operator has resumed the rollout yet (S7).
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub exits: BTreeMap<NodeAlias, Reason>,
+    /// The slow nodes that it waited for when it halted. An abort records them as failed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub slow_at_halt: Vec<Reason>,
+    /// Old nodes that fail queries beside upgraded ones, and in spite of which an operator has resumed the rollout.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub accepted_old_nodes: BTreeSet<NodeAlias>,
     /// The read probes of each node before its upgrade.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub probes_before: BTreeMap<NodeAlias, ProbeResults>,
@@ -169,6 +176,39 @@ impl Rollout {
         self.hosts.iter().filter(move |run| run.is_upgraded() && !is_unnamed(run))
     }
 
+    /// Whether its verdicts outlive it. Not for a turn, nor for the rollout of an older coordinator, whose log is applied
+    /// as it was then.
+    pub(crate) const fn keeps_verdicts(&self) -> bool {
+        self.plan.requested.is_some()
+    }
+
+    /// Whether a node failed queries before this rollout stopped any host.
+    pub(crate) fn failed_before(&self, node: &NodeAlias) -> bool {
+        self.probes_before.get(node).is_some_and(|probes| probes.failing().is_some())
+    }
+
+    /// The hosts that ran the target before this rollout, and have yet to pass their soak.
+    pub(crate) fn unsoaked_hosts(&self) -> impl Iterator<Item = &HostRun> {
+        self.plan
+            .soak_first
+            .iter()
+            .filter_map(|host| self.host(host))
+            .filter(|run| !run.has_ended())
+    }
+
+    /// The version that this rollout has left on a host; `None` in the middle of its upgrade.
+    pub fn installed_version(&self, host: &HostId) -> Option<&DdbVersion> {
+        let run = self.host(host)?;
+        let has_started = matches!(
+            run.sequence(),
+            Some(SequenceState::Up | SequenceState::Failed { first_start: true, .. })
+        );
+        if run.is_upgraded() || has_started || self.plan.restart {
+            return Some(&self.plan.target);
+        }
+        self.plan.host(host)?.from.as_ref().filter(|_| !run.may_be_down())
+    }
+
     /// Whether it has halted because an upgraded node fails queries or writes.
     pub(crate) fn is_halted_by_probes(&self) -> bool {
         let is_probe = |why: &Reason| matches!(why.code, Code::NotServing | Code::WritesRefused);
@@ -214,6 +254,11 @@ impl Rollout {
     /// Returns whether any host has been locked in this rollout.
     pub fn has_begun(&self) -> bool {
         self.hosts.iter().any(|run| run.started_ms.is_some())
+    }
+
+    /// Returns whether it has stopped or soaked a host, so that the canary has something to watch.
+    pub(crate) fn has_judged_hosts(&self) -> bool {
+        self.has_begun() || self.hosts.iter().any(|run| run.soaked)
     }
 
     /// Returns whether every host has what it needs to begin.
@@ -351,7 +396,7 @@ pub struct CanaryRun {
     pub writers: Vec<WriterStatus>,
     /// The current read-back round, by host; empty before the first.
     pub checks: BTreeMap<HostId, ReadBackRound>,
-    /// What the current round is for; empty before the first.
+    /// What the current round is for; empty before the first, and after a pause, a halt or a wait for a window.
     pub purpose: String,
     /// Rounds so far.
     pub rounds: u32,
@@ -360,6 +405,9 @@ pub struct CanaryRun {
     /// The current writer was ordered to write only an occasional row.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub idle: bool,
+    /// A writer has found its table gone.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub table_vanished: bool,
 }
 
 impl CanaryRun {
@@ -375,6 +423,7 @@ impl CanaryRun {
             rounds: 0,
             refused: BTreeMap::new(),
             idle: false,
+            table_vanished: false,
         }
     }
 

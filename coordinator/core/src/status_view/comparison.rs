@@ -83,6 +83,7 @@ pub(super) fn build(
         .into_iter()
         .map(|alias| (speeds.get(alias) == Some(&Speed::Fine), row(alias)))
         .collect();
+    rows.extend(failing_old_rows(rollout, &now).map(|row| (false, row)));
     rows.sort_by_key(|(is_fine, row)| (!row.failed, *is_fine));
     let more = rows.len().saturating_sub(ROWS_MAX);
     let rows =
@@ -98,6 +99,19 @@ pub(super) fn build(
 
 fn latency_of(results: &ProbeResults) -> Option<Latency> {
     results.serves().then_some(results.latency)
+}
+
+fn failing_old_rows(rollout: &Rollout, now: &ProbeSnapshot) -> impl Iterator<Item = ComparisonRow> {
+    let failing = now.old.iter().filter(|(_, probes)| probes.failing().is_some());
+    failing.filter_map(|(alias, _)| {
+        Some(ComparisonRow {
+            node: alias.to_string(),
+            before: Some(latency_of(rollout.probes_before.get(alias)?)?),
+            now: None,
+            result: "old node, fails queries".to_owned(),
+            failed: true,
+        })
+    })
 }
 
 /// The median of the old nodes.

@@ -14,6 +14,7 @@ use grayfin_types::{
 use crate::{
     data_loss,
     decide::{decide, next_host},
+    failures,
     gates::{self, Gate, GateInput, GatePhase},
     operator_actions,
     permit::lost_promises,
@@ -365,6 +366,7 @@ pub(crate) fn add_obstacles(
     waiting.extend(stop_advice::for_halt(state, view, rollout, now_ms));
     if rollout.state.is_final() {
         waiting.extend(broken_lock_obstacles(state, rollout));
+        waiting.extend(failures::open_failures(state, rollout));
     }
     if rollout.state == RolloutState::Halted || rollout.state.is_final() {
         // Temporary settings are still to be restored after a lock is broken, and eventually for a failed host (S10).
@@ -506,7 +508,7 @@ fn describe_host_rollback(rollout: &Rollout, run: &HostRun) -> String {
     let (host, target) = (&run.host, &rollout.plan.target);
     match run.sequence() {
         Some(SequenceState::Failed { first_start: true, .. } | SequenceState::Up) => format!(
-            "no: {target} may have started on `{host}`, and it rewrites the metadata; finish the upgrade"
+            "no: {target} may have started on `{host}`, and it rewrites the metadata; only this version or a newer one can run there"
         ),
         Some(SequenceState::Running { step }) if step.is_past_first_start() => format!(
             "no: {target} is starting on `{host}`, and it rewrites the metadata; the upgrade must be finished"

@@ -1,11 +1,11 @@
 //! The impact of a halt, for whoever is on call: is the database available, and can it wait until morning?
 
-use grayfin_types::{host::ProcessState, rollout::RolloutState, text::format_count};
+use grayfin_types::{Code, host::ProcessState, rollout::RolloutState, text::format_count};
 use serde::Serialize;
 
 use crate::{
-    State, View,
-    gates::{Gate, GateInput, GatePhase, serving, writes},
+    State, View, data_loss,
+    gates::{Gate, GateInput, GatePhase, old_nodes, serving, writes},
     state::{CanaryPhase, Rollout},
     status_view::lists,
 };
@@ -40,7 +40,9 @@ pub fn for_rollout(state: &State, view: &View, rollout: &Rollout, now_ms: u64) -
             format_count(lost)
         ));
     }
-    if let Some(why) = rollout.second_host_down() {
+    if let Some(why) =
+        rollout.second_host_down().cloned().or_else(|| data_loss::vanished_table(rollout))
+    {
         let text = format!("The database may not serve: {}: {}.", why.subject, why.evidence);
         return ImpactSummary::urgent(text);
     }
@@ -109,7 +111,8 @@ fn availability_from_cluster(input: &GateInput<'_>, rollout: &Rollout) -> Availa
         return Err(doubt(&format!("test writes fail: {problem}")));
     }
     let probed = serving::probed_nodes(input).unwrap_or_default();
-    if let Some(node) = probed.iter().find(|node| node.upgraded && node.now.failing().is_some()) {
+    let upgraded = probed.into_iter().find(|node| node.upgraded && node.now.failing().is_some());
+    if let Some(node) = upgraded.or_else(|| old_nodes::newly_failing(input).next()) {
         return Err(doubt(&format!("queries through `{}` fail", node.alias)));
     }
     let mut written = writes::write_results(input).into_iter().flatten();
@@ -137,6 +140,11 @@ fn availability_from_hosts(input: &GateInput<'_>) -> Availability {
         down.extend(ended.map(|node| node.spec.alias.as_str()));
     }
     if down.is_empty() {
+        let mut failed = input.state.failed_hosts(input.cluster);
+        let fails_clients = |code: &Code| matches!(code, Code::NotServing | Code::WritesRefused);
+        if let Some(record) = failed.find(|it| it.codes.iter().any(fails_clients)) {
+            return Err(format!("The database may not serve: {}.", record.failure.describe()));
+        }
         return Ok((describe_down_nodes(&down), false));
     }
     Err(format!(

@@ -17,6 +17,7 @@ use grayfin_types::{
 use crate::{
     State, View, data_loss,
     decide::{are_same_reasons, decide},
+    failures,
     forecast::Forecast,
     gates::Gate,
     state::{HostRun, LockStage, Rollout},
@@ -182,6 +183,11 @@ fn wait_reasons(rollout: &Rollout, now: &BTreeMap<RolloutId, Vec<Reason>>) -> Ve
 pub fn hosts(state: &State, view: &View, now_ms: u64) -> Vec<HostLine> {
     let mut lines = enrolled_hosts(state, view, now_ms);
     for cluster in state.clusters() {
+        if let Some(why) = failures::mixed_versions(state, view, &cluster)
+            && let Some(first) = lines.iter_mut().find(|line| line.clusters.contains(&cluster))
+        {
+            first.problems.push(to_problem(why));
+        }
         let topology = Topology::from_view(state, view, &cluster);
         let without = topology.agentless_addresses();
         let first =
@@ -203,6 +209,10 @@ pub fn hosts(state: &State, view: &View, now_ms: u64) -> Vec<HostLine> {
         }
     }
     lines
+}
+
+fn to_problem(Reason { code, subject, evidence, remedy, .. }: Reason) -> Problem {
+    Problem { code, subject, detail: format!("{evidence}; {remedy}") }
 }
 
 /// All hosts, without cluster-wide problems.
@@ -230,6 +240,12 @@ pub fn enrolled_hosts(state: &State, view: &View, now_ms: u64) -> Vec<HostLine> 
             if let Some(gone) = &enrolment.gone {
                 let why = format!("`{}` declared it dead: {}", gone.by, quoted(&gone.reason));
                 problems.push(own(Code::PoweredOff, why));
+            }
+            for cluster in &enrolment.clusters {
+                let record = state.failed_host(cluster, &enrolment.host);
+                problems.extend(
+                    record.map(|it| to_problem(failures::host_reason(state, cluster, &it.failure))),
+                );
             }
             HostLine {
                 host: enrolment.host.clone(),
@@ -325,6 +341,9 @@ pub(crate) fn preflight_with_forecast(state: &State, answer: &PlanResponse) -> P
         // The host that is staged first is watched before the others are staged.
         time.ms = time.ms.saturating_add(plan.policy.stage_watch_ms);
     }
+    if !plan.soak_first.is_empty() {
+        time.ms = time.ms.saturating_add(plan.policy.soak_ms);
+    }
     preflight.time = Some(time);
     preflight
 }
@@ -333,7 +352,8 @@ pub(crate) fn preflight_with_forecast(state: &State, answer: &PlanResponse) -> P
 pub fn preflight_summary(answer: &PlanResponse) -> Preflight {
     let checks = describe_checks(&answer.findings);
     let hosts = answer.plan.iter().flat_map(|plan| &plan.hosts);
-    let is_done = answer.plan.is_some() && hosts.clone().all(|host| host.already_done);
+    let is_done = answer.plan.as_ref().is_some_and(|plan| plan.soak_first.is_empty())
+        && hosts.clone().all(|host| host.already_done);
     let many = |result| checks.iter().filter(|check| check.result == result).count();
     let (blocks, waits) = (many(CheckResult::Block), many(CheckResult::Wait));
     let (outcome, text) = match &answer.plan {

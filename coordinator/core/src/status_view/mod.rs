@@ -22,6 +22,7 @@ use grayfin_types::{
 
 use crate::{
     data_loss,
+    failures::spares_version,
     forecast::Forecast,
     gates::{self, Gate, GateInput, GatePhase},
     locks, notices,
@@ -610,6 +611,8 @@ fn available_actions(state: &State, rollout: &Rollout) -> Vec<OperatorAction> {
             "break the lock: the new agent of its host does not know it"
         } else if lent {
             "only if the tool is gone: wait for the nodes, and end the turn"
+        } else if operator_actions::has_failed_target(state, rollout) {
+            "upgrade to a version with the fix"
         } else {
             "start again; finished hosts are skipped"
         };
@@ -638,6 +641,11 @@ pub(super) fn vouch_actions(
     vouching::unvouched_facts(state, view, rollout, now_ms).into_iter().map(action).collect()
 }
 
+fn is_version_suspect(rollout: &Rollout) -> bool {
+    let is_verdict = |why: &Reason| why.code.is_version_fault() && !spares_version(rollout, why);
+    rollout.plan.is_upgrade() && rollout.halted.as_ref().is_some_and(is_verdict)
+}
+
 fn describe_effect(verb: RolloutAction, rollout: &Rollout) -> String {
     let run = rollout.current_host();
     let host = run.map(|run| run.host.as_str()).unwrap_or_default();
@@ -647,6 +655,9 @@ fn describe_effect(verb: RolloutAction, rollout: &Rollout) -> String {
             format!("finish {host}, then stop until you resume")
         }
         RolloutAction::Pause => "start no host until you resume".to_owned(),
+        RolloutAction::Resume if is_version_suspect(rollout) => {
+            "continue, only if the version is not at fault".to_owned()
+        }
         RolloutAction::Resume if rollout.state == RolloutState::Halted => {
             "check again, and continue".to_owned()
         }

@@ -601,7 +601,7 @@ pub struct FleetView {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Soak {
     pub host: HostId,
-    /// Its lock's fencing token.
+    /// Its lock's fencing token; 0 in a soak without a lock.
     pub token: Token,
     /// A retry or resume restarts the soak.
     pub attempt: u32,

@@ -66,6 +66,9 @@ fn host_plan(host: &str, number: u8, leads: bool) -> HostPlan {
 pub(crate) fn sample_plan() -> Plan {
     Plan {
         requested: None,
+        accepted_failure: None,
+        soak_first: Vec::new(),
+        overridden_nodes: std::collections::BTreeMap::new(),
         hash: "0123456789abcdef".repeat(4),
         cluster: "trade".parse().unwrap(),
         target: "2.00.8.12".parse().unwrap(),

@@ -78,6 +78,7 @@ pub(crate) struct FakeHostAgent {
     pub(crate) fault: Option<Fault>,
     pub(crate) runs: u32,
     pub(crate) rows_lost: u64,
+    pub(crate) table_vanished: bool,
     pub(crate) rows_unread: u64,
     /// It accepts a read-back, and never reports its result.
     pub(crate) read_back_hangs: bool,
@@ -129,6 +130,7 @@ impl FakeHostAgent {
             fault: None,
             runs: 0,
             rows_lost: 0,
+            table_vanished: false,
             rows_unread: 0,
             read_back_hangs: false,
             vouched: Vec::new(),
@@ -379,6 +381,7 @@ impl FakeHostAgent {
         let rows = self.acked.entry(*epoch).or_default();
         *rows = if *idle { (*rows).max(1) } else { *rows + 20 };
         let status = CanaryStatus {
+            table_vanished: self.table_vanished,
             state: if *idle { "idle" } else { "writing" }.to_owned(),
             host: Some(self.host.clone()),
             sent: *rows,

@@ -22,9 +22,9 @@ use crate::{
     world::{Dice, World, request},
 };
 
-const SLOW: Option<Latency> = Some(Latency { ping_us: 400, query_us: 210_000 });
+pub(crate) const SLOW: Option<Latency> = Some(Latency { ping_us: 400, query_us: 210_000 });
 
-fn new_is_slow(node: &Node) -> Option<Latency> {
+pub(crate) fn new_is_slow(node: &Node) -> Option<Latency> {
     if is_new(node) { SLOW } else { FAST }
 }
 
@@ -57,6 +57,8 @@ fn a_much_slower_version_waits_after_one_host_notifies_and_continues_when_it_is_
 fn the_remedy_continues_and_the_aborted_rollout_keeps_its_figures() {
     let mut world = started(&request(CANARY), new_is_slow);
     let (why, first) = (world.until_waiting(Code::NodeSlow), world.id.clone());
+    world.follow_override(&why);
+    let why = world.until_waiting(Code::NodeSlow);
     world.follow_override(&why);
     world.finish(RolloutState::Succeeded);
     world.id = first;

@@ -166,6 +166,7 @@ fn a_broken_lock_is_recorded_and_the_next_grant_needs_a_promise_or_the_attestati
     assert!(world.state.broken.is_empty());
     let mut again = request(CanarySpec::Off);
     again.overrides.push(("partition-capacity".to_owned(), "one host is gone".to_owned()));
+    again.overrides.push(("failed-version".to_owned(), "its host was dying".to_owned()));
     let answer = world.start(&again);
     assert!(answer.ready, "{:#?}", answer.findings);
     assert_eq!(told(&world, "attest-powered-off"), ["`db2` is powered off: because"]);

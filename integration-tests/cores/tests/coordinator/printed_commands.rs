@@ -90,7 +90,7 @@ fn a_node_that_the_cluster_may_need_must_stay_up() {
         world.until_halted();
         match cause {
             "no live node would have one" => {
-                world.model.set_up(&alias("node3"), false, world.now_ms)
+                world.model.set_up(&alias("node3"), false, world.now_ms);
             }
             "is known to work" => behave(&mut world, |_| None),
             _ => {}

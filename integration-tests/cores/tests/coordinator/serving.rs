@@ -92,16 +92,22 @@ fn starting_again_is_refused_and_no_override_stops_the_last_data_node_that_serve
     let mut world = started(&request(CANARY), new_fails);
     let why = world.until_halted();
     world.follow_override(&why);
+    let why = world.until_halted();
+    assert_eq!((why.subject.as_str(), world.granted()), ("node3", vec![host(3)]));
+    world.follow_override(&why);
     let last = world.until_waiting(Code::LastServing);
     world.steps(300);
-    assert_eq!((last.subject.as_str(), world.granted()), ("node1", vec![host(3)]));
+    assert_eq!((last.subject.as_str(), world.granted()), ("node1", vec![]));
     world.follow_remedy(&last, ControlAction::Abort);
     world.finish(RolloutState::Aborted);
 
     world.id = RolloutId::new("again").unwrap();
     let answer = world.start(&request(CANARY));
     let codes: Vec<Code> = failures(&answer.findings).iter().map(|why| why.code).collect();
-    assert_eq!((answer.ready, codes), (false, vec![Code::NotServing; 2]));
+    assert_eq!(
+        (answer.ready, codes),
+        (false, vec![Code::VersionFailed, Code::NotServing, Code::NotServing])
+    );
 }
 
 #[test]

@@ -27,7 +27,7 @@ fn started(request: &PlanRequest) -> World {
 }
 
 /// Plays the leader's runner for a while. Returns what the check was told.
-fn play(
+pub(crate) fn play(
     world: &mut World,
     steps: usize,
     check: impl Fn(&CheckInput) -> CheckVerdict,
@@ -51,7 +51,7 @@ fn play(
     told
 }
 
-fn after_a_host(verdict: CheckVerdict) -> impl Fn(&CheckInput) -> CheckVerdict {
+pub(crate) fn after_a_host(verdict: CheckVerdict) -> impl Fn(&CheckInput) -> CheckVerdict {
     move |input| if input.host.is_some() { verdict } else { CheckVerdict::Pass }
 }
 

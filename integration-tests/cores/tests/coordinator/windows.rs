@@ -34,7 +34,7 @@ pub(crate) fn tell(world: &mut World, openings: Vec<OpenWindow>) {
 }
 
 /// No window is open from now on.
-fn freeze(world: &mut World) {
+pub(crate) fn freeze(world: &mut World) {
     let from_ms = 1_700_000_000_000 + world.now_ms;
     let (until_ms, select) = (from_ms + 3_600_000, Selector::default());
     wish(world, FleetAction::Freeze { from_ms, until_ms, select });

@@ -473,10 +473,14 @@ impl World {
         (lock.stage != LockStage::Asking).then(|| lock.host.clone())
     }
 
-    /// Starts a second rollout, against which nothing may stand.
+    /// Starts a second rollout, against which nothing may stand but a failed start in the first.
     pub(crate) fn start_another(&mut self) {
         self.id = RolloutId::new("r2").unwrap();
-        let answer = self.start(&request(CanarySpec::Off));
+        let mut request = request(CanarySpec::Off);
+        if self.state.failed_versions(&cluster()).iter().any(|it| it.code == Code::StartFailed) {
+            request.overrides.push(("failed-version".to_owned(), "repaired".to_owned()));
+        }
+        let answer = self.start(&request);
         assert!(answer.ready, "{:#?}", answer.findings);
     }
 

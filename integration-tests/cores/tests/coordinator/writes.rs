@@ -12,6 +12,7 @@ use grayfin_types::{
 
 use crate::{
     model::{NEW, Node, alias, host, version},
+    printed_commands::overriding,
     probes::{FAST, WriteProber},
     serving::{CANARY, note, started},
     world::{World, request},
@@ -48,7 +49,7 @@ fn starting_again_halts_before_any_host_and_the_override_continues() {
     world.follow_remedy(&why, ControlAction::Abort);
     world.finish(RolloutState::Aborted);
     world.id = RolloutId::new("again").unwrap();
-    assert!(world.start(&request(CANARY)).ready);
+    assert!(world.start(&overriding("failed-version", request(CANARY))).ready);
     let why = world.until_halted();
     assert_eq!((why.code, world.granted().len()), (Code::WritesRefused, 0));
     world.follow_override(&why);

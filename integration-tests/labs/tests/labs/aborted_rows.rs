@@ -74,3 +74,28 @@ async fn the_next_rollout_finds_what_an_abort_could_not_read() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn a_table_that_vanishes_in_a_pause_halts_the_rollout_unasked() {
+    suite::in_lab(&options(), async |lab| {
+        let id =
+            lab.start_rollout(TO, &[&CANARY[..], &["--pause-after", "first"]].concat()).await?;
+        lab.wait_state(&id, RolloutState::Paused).await?;
+        let client = lab.ddb(&lab.alias(1, Role::DataNode)?)?;
+        lab.expect_row_loss();
+        wait::until("the database to be dropped", NOTICE_LIMIT, || async {
+            let dropped = client.run("dropDatabase(\"dfs://grayfin_canary\")").await;
+            dropped.map(drop).map_err(|error| format!("{error:#}"))
+        })
+        .await?;
+        lab.wait_halted(&id, &["GF0901", "its table has vanished"]).await?;
+        lab.wait_status(&id, "to count the rows", |status| status.data_loss.is_some()).await?;
+        abort(lab, &id).await?;
+        let output = lab.cli(&["rollout", "acknowledge-loss", &id, "--reason", "a test"]).await?;
+        ensure!(output.code == Some(0), "{}", suite::combined_output(&output));
+        let id = lab.start_rollout(TO, &CANARY).await?;
+        lab.wait_state(&id, RolloutState::Succeeded).await.map(drop)
+    })
+    .await;
+}

@@ -59,10 +59,35 @@ async fn a_node_that_crashes_halts_the_rollout_however_quickly_it_is_back() {
         suite::print_line(&lab.cli(&["rollout", "status", &id]).await?.out);
         ensure_one_host_upgraded(lab, &hosts).await?;
         lab.restart(&node).await?;
-        lab.steer("resume", &id).await?;
-        lab.wait_succeeded(&id, TO, observer).await.map(drop)
+        ensure_verdict_outlives_abort(lab, &id, &data).await?;
+        ensure_one_host_upgraded(lab, &hosts).await?;
+
+        let id = lab.start_rollout(TO, &[&CANARY[..], &CONSENT].concat()).await?;
+        lab.wait_succeeded(&id, TO, observer).await?;
+        let events = lab.cli(&["rollout", "watch", &id, "--from", "1"]).await?.out;
+        ensure!(events.contains("has passed its soak"), "{events}");
+        let output = lab.cli(&["hosts"]).await?.out;
+        ensure!(!output.contains("GF0"), "{output}");
+        Ok(())
     })
     .await;
+}
+
+const CONSENT: [&str; 2] = ["--override", "failed-version=a test"];
+
+async fn ensure_verdict_outlives_abort(lab: &Lab, id: &str, node: &str) -> anyhow::Result<()> {
+    lab.steer("abort", id).await?;
+    lab.wait_state(id, RolloutState::Aborted).await?;
+    lab.restart(&Target::Coordinator(1)).await?;
+    lab.wait_hosts_connected().await?;
+    lab.wait_healthy().await?;
+    let names = [id, node, "--to FIXED_VERSION"];
+    let refusal =
+        Refusal { to: TO, more: &CANARY, code: Code::VersionFailed, also: &[], names: &names };
+    lab.ensure_refused(&refusal).await?;
+    let output = lab.cli(&["hosts"]).await?.out;
+    ensure!(output.contains("GF0437") && output.contains("GF0334"), "{output}");
+    Ok(())
 }
 
 /// A function of every data node misbehaves once that node is upgraded.
@@ -102,13 +127,22 @@ async fn a_version_that_serves_nobody_stops_after_one_host_and_is_refused_afterw
         lab.steer("abort", &id).await?;
         lab.wait_state(&id, RolloutState::Aborted).await?;
         let names = [&lab.alias(first, Role::DataNode)?, "--override serves=REASON"];
-        let refusal =
-            Refusal { to: TO, more: &CANARY, code: Code::NotServing, also: &[], names: &names };
+        let refusal = Refusal {
+            to: TO,
+            more: &CANARY,
+            code: Code::NotServing,
+            also: &[Code::VersionFailed],
+            names: &names,
+        };
         lab.ensure_refused(&refusal).await?;
 
-        let id = lab
-            .start_rollout(TO, &[&CANARY[..], &["--override", "serves=a test"]].concat())
-            .await?;
+        // The override covers only the nodes that fail at its start.
+        let options = [&CANARY[..], &CONSENT, &["--override", "serves=a test"]].concat();
+        let id = lab.start_rollout(TO, &options).await?;
+        lab.wait_halted(&id, &["GF0425"]).await?;
+        lab.steer("abort", &id).await?;
+        lab.wait_state(&id, RolloutState::Aborted).await?;
+        let id = lab.start_rollout(TO, &options).await?;
         let is_last =
             |status: &RolloutStatus| status.waiting.iter().any(|why| why.code == Code::LastServing);
         lab.wait_status(&id, "to spare the last data node", is_last).await?;

@@ -103,6 +103,7 @@ impl World {
             | Cmd::CanaryGiveUp { .. }
             | Cmd::CanaryCheck { .. }
             | Cmd::CanaryReported(_)
+            | Cmd::HostRecovered { .. }
             | Cmd::SiteChecked { .. }
             | Cmd::LeaderSeen { .. }
             | Cmd::Waiting { .. }

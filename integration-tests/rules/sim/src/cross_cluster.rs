@@ -60,6 +60,7 @@ impl World {
             | Cmd::CanaryStop { rollout, .. }
             | Cmd::CanaryGiveUp { rollout }
             | Cmd::CanaryCheck { rollout, .. }
+            | Cmd::HostRecovered { rollout, .. }
             | Cmd::SiteChecked { rollout, .. }
             | Cmd::LeaderSeen { rollout, .. }
             | Cmd::Waiting { rollout, .. }

@@ -200,6 +200,11 @@ impl World {
         } else if over {
             // Its own operator upgrades it.
             (FleetRolloutAction::Skip { cluster }, "cluster left out of its fleet rollout")
+        } else if !self.groups[0].state.failed_versions(&cluster).is_empty() {
+            (
+                FleetRolloutAction::RetryFailedVersion { cluster },
+                "cluster taken up again by its fleet rollout",
+            )
         } else {
             (FleetRolloutAction::Retry { cluster }, "cluster taken up again by its fleet rollout")
         };

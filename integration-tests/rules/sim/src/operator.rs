@@ -12,7 +12,7 @@ use grayfin_coordinator_core::{
 };
 use grayfin_types::{
     Code, RolloutId, Token,
-    plan::{CanarySpec, PauseAfter, PlanRequest, Policy},
+    plan::{CanarySpec, FAILED_VERSION, PauseAfter, PlanRequest, Policy},
     reason::Reason,
     rollout::RolloutState,
 };
@@ -169,6 +169,10 @@ impl World {
         };
         let (accept_losses, mut overrides) = self.requested_overrides();
         overrides.extend(self.dead_host_override());
+        // The faults were the cause, not the version.
+        if self.operator.against.iter().any(|why| why.code == Code::VersionFailed) {
+            overrides.push((FAILED_VERSION.to_owned(), "a fault".to_owned()));
+        }
         let request = PlanRequest {
             accept_losses,
             overrides,
@@ -265,6 +269,7 @@ impl World {
             | ControlAction::Skip { .. }
             | ControlAction::RollbackHost
             | ControlAction::Vouch { .. }
+            | ControlAction::AcknowledgeHost { .. }
             | ControlAction::AcknowledgeLoss
             | ControlAction::GiveBack
             | ControlAction::AwaitReboot { .. }

@@ -22,6 +22,9 @@ impl World {
             ControlAction::AcknowledgeLoss => {
                 ("rollout acknowledge-loss", "not named when it was done: acknowledge-loss")
             }
+            ControlAction::AcknowledgeHost { .. } => {
+                ("host acknowledge", "not named when it was done: host acknowledge")
+            }
             ControlAction::Skip { .. } => ("rollout skip", "not named when it was done: skip"),
             ControlAction::RollbackHost => {
                 ("rollout rollback-host", "not named when it was done: rollback-host")

@@ -1,0 +1,45 @@
+//! The check that old nodes keep serving beside upgraded ones (S7). Finishing the upgrade may be the cure, or may spread
+//! the cause, so an operator chooses.
+
+use grayfin_types::{Code, reason::Reason};
+
+use crate::gates::{
+    Gate, GateInput, GateResult, GateVerdict,
+    serving::{ProbedNode, failing_nodes, has_lasted},
+};
+
+/// The old nodes that answered before the first host, and fail now.
+pub(crate) fn newly_failing<'a>(input: &GateInput<'a>) -> impl Iterator<Item = ProbedNode<'a>> {
+    let served = |node: &ProbedNode<'_>| node.before.is_some_and(|it| it.failing().is_none());
+    failing_nodes(input).filter(move |node| !node.upgraded && served(node))
+}
+
+pub(super) fn old_nodes_serve(input: &GateInput<'_>) -> GateResult {
+    let mut verdict = GateVerdict::default();
+    let mixed =
+        input.rollout.filter(|it| it.plan.is_upgrade() && it.upgraded_hosts().next().is_some());
+    let Some(rollout) = mixed else { return Ok(verdict) };
+    let is_accepted = |alias| {
+        rollout.accepted_old_nodes.contains(alias) || input.is_overridden_for(Gate::Serves, alias)
+    };
+    let nodes: Vec<ProbedNode<'_>> =
+        newly_failing(input).filter(|node| !is_accepted(node.alias)).collect();
+    let streaks = nodes.iter().filter_map(|node| node.now.failing());
+    let Some(streak) = streaks.max_by_key(|streak| streak.lasted_ms) else { return Ok(verdict) };
+    let names: Vec<&str> = nodes.iter().map(|node| node.alias.as_str()).collect();
+    let evidence = format!(
+        "not upgraded yet, and queries fail that worked before the first host: {}",
+        streak.error
+    );
+    if has_lasted(input, streak) {
+        let id = &rollout.id;
+        let remedy = format!(
+            "see the log. If the versions do not work side by side, finishing may be the cure: `grayfin rollout resume {id}` upgrades these nodes next. `grayfin rollout abort {id}` leaves the versions mixed"
+        );
+        verdict.block(Reason::new(Code::OldNodeFails, names.join(", "), evidence, remedy));
+    } else {
+        let remedy = "see the log. If this lasts, the rollout halts, and you choose";
+        verdict.wait(Reason::new(Code::OldNodeFails, names.join(", "), evidence, remedy));
+    }
+    Ok(verdict)
+}
