@@ -24,7 +24,11 @@ use crate::{
 };
 
 /// Kinds that nothing here commits, each with the reason.
-const ELSEWHERE: [(&str, &str); 12] = [
+const ELSEWHERE: [(&str, &str); 13] = [
+    (
+        "host_recovered",
+        "a failed host passes its soak; this comes before the soak's end, so the next leader repeats the soak",
+    ),
     ("site_checked", "the site has a check; the next leader runs it again"),
     (
         "clock_changed",

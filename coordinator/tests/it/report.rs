@@ -96,10 +96,11 @@ fn the_first_screen_has_what_a_ticket_needs_and_bad_news_first() {
             "Ignored check: licence: 续期中",
             "succeeded",
             &format!("{OLD} → {NEW}"),
+            &format!("{NEW} db1, db2, db3"),
             "CHG-7",
             "End time",
             "Downtime db1",
-            "db3",
+            "s db3",
             "not measured",
         ];
         let places: Vec<_> = in_order.iter().map(|it| text.find(it)).collect();

@@ -86,7 +86,7 @@ async fn a_table_that_was_just_shared_halts_the_rollout_before_any_stop() {
         lab.steer("abort", &id).await?;
         lab.wait_state(&id, RolloutState::Aborted).await?;
         let observer = lab.observer()?;
-        let id = lab.start_rollout(TO, &[&CANARY[..], &start[6..]].concat()).await?;
+        let id = lab.start_rollout(TO, &start[6..]).await?;
         lab.wait_succeeded(&id, TO, observer).await.map(drop)
     })
     .await;

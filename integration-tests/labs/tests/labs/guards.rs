@@ -146,9 +146,11 @@ async fn second_controller_dies_while_a_host_is_down(
 async fn rows_disappear(lab: &Lab, host: u8) -> anyhow::Result<()> {
     lab.restart_agent_with_stops(host, &["ledger.ended.up.after".to_owned()]).await?;
     lab.wait_hosts_connected().await?;
-    lab.wait_ready(TO, &CANARY).await?;
+    let options =
+        [&CANARY[..], &["--override", "failed-version=its controller was killed"]].concat();
+    lab.wait_ready(TO, &options).await?;
     let observer = lab.observer()?;
-    let id = lab.start_rollout(TO, &CANARY).await?;
+    let id = lab.start_rollout(TO, &options).await?;
     lab.wait_agent_stopped(host).await?;
     let node = lab.alias(host, Role::DataNode)?;
     let client = lab.ddb(&node)?;

@@ -294,7 +294,9 @@ async fn an_abort_brings_the_host_back_before_the_upgrade_and_forward_after_the_
         let ended = lab.wait_rollout(&id, ROLLOUT_LIMIT).await?;
         ensure!(ended.state == RolloutState::Aborted, "{}", suite::summary(&ended));
         lab.wait_host_version(first, TO).await?;
-        let due = lab.pending_hosts(TO, &CANARY).await?;
+        lab.wait_preflight_refusal(TO, &CANARY, &["GF0333", &id]).await?;
+        let consent = [&CANARY[..], &["--override", "failed-version=a test"]].concat();
+        let due = lab.pending_hosts(TO, &consent).await?;
         ensure!(!due.contains(&first), "host {first} would be upgraded again: {due:?}");
         let seen = observer.stop();
         ensure!(seen.overlaps().is_empty(), "{:?}", seen.overlaps());
