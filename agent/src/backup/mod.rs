@@ -23,7 +23,7 @@ use std::{
 };
 
 use grayfin_proto::client;
-use grayfin_types::{ClusterId, Code, HostId, RolloutId, Token, rule::mutant_active};
+use grayfin_types::{ClusterId, Code, DdbVersion, HostId, RolloutId, Token, rule::mutant_active};
 
 use self::create::{ManifestLine, TREE, part_entries};
 use crate::{
@@ -401,15 +401,15 @@ impl<'a> BackupStore<'a> {
         }
     }
 
-    /// Prunes the backups of one host and cluster, and returns the removed names. Keeps the newest `keep` valid ones
-    /// (at least one), and removes no valid one unless the newest passes full verification. A backup taken under the
+    /// Prunes the backups of one host and cluster, and returns the removed names. Keeps what [`Retention`] names,
+    /// and removes no valid one unless the newest passes full verification. A backup taken under the
     /// lock `ended` was just verified, and stays regardless of its timestamp. Interrupted backups are removed too.
     /// Other owners' backups in the same directory are never touched.
     pub fn apply_retention(
         &self,
         owner: (&HostId, &ClusterId),
         ended: (&RolloutId, Token),
-        keep: u32,
+        retention: &Retention<'_>,
         control: &IoControl,
     ) -> Result<Vec<String>, Error> {
         let (host, cluster) = owner;
@@ -430,22 +430,60 @@ impl<'a> BackupStore<'a> {
         good.sort_by_key(|(_, header)| {
             std::cmp::Reverse((just_taken(header), header.token, header.created_ms))
         });
-        let keep = usize::try_from(keep.max(1)).unwrap_or(usize::MAX);
-        if good.len() <= keep {
+        let keep = usize::try_from(retention.keep.max(1)).unwrap_or(usize::MAX);
+        let mut kept_locks = retention.last_good_locks(good.iter().map(|(_, header)| *header));
+        kept_locks.push(ended);
+        let expired: Vec<_> = good
+            .iter()
+            .skip(keep)
+            .filter(|(_, header)| !kept_locks.contains(&(&header.rollout, header.token)))
+            .collect();
+        if expired.is_empty() {
             return Ok(removed);
         }
         if let Some((newest, _)) = good.first().filter(|(_, header)| !just_taken(header)) {
             self.verify(newest, control)?;
         }
-        for (old, _) in good.into_iter().skip(keep).filter(|(_, header)| !just_taken(header)) {
+        for &(old, _) in expired {
             // Rename first: a half-removed backup must not look complete.
             let gone = self.folder.join(partial_name(host, old));
             remove_tree(self.disk, &gone)?;
             rename_durably(self.disk, &self.folder.join(old), &gone)?;
             remove_tree(self.disk, &gone)?;
+            tracing::info!(backup = old, "removed an old backup");
             removed.push(old.to_owned());
         }
         Ok(removed)
+    }
+}
+
+/// Which backups stay: the newest ones, and those from before the last good version was replaced.
+#[derive(Debug, Clone, Copy)]
+pub struct Retention<'a> {
+    /// How many of the newest; at least one stays.
+    pub keep: u32,
+    pub running: &'a DdbVersion,
+    pub failed: &'a [DdbVersion],
+}
+
+impl Retention<'_> {
+    /// The newest lock with a backup of a version that neither runs nor has failed. A newer backup of an unknown
+    /// version may be that one, so its lock is returned too.
+    fn last_good_locks<'h>(
+        &self,
+        newest_first: impl Iterator<Item = &'h BackupHeader>,
+    ) -> Vec<(&'h RolloutId, Token)> {
+        let is_good = |version: &DdbVersion| {
+            !self.failed.iter().chain([self.running]).any(|it| it.has_same_numbers(version))
+        };
+        let mut locks = Vec::new();
+        for header in newest_first.filter(|header| header.from.as_ref().is_none_or(is_good)) {
+            locks.push((&header.rollout, header.token));
+            if header.from.is_some() {
+                break;
+            }
+        }
+        locks
     }
 }
 

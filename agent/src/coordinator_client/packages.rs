@@ -8,6 +8,7 @@ use std::{
     time::Duration,
 };
 
+use grayfin_agent_core::host_sequence::Phase;
 use grayfin_proto::{
     MESSAGE_MAX, documents,
     v1::{PackageFile, PackageGet, PackageWanted, packages_client::PackagesClient},
@@ -175,6 +176,13 @@ fn is_locked(link: &Link) -> bool {
     link.ledger.state(|state| state.open_token().is_some())
 }
 
+/// A halted host keeps its lock, and may need a package with the fix.
+fn is_sequence_running(link: &Link) -> bool {
+    link.ledger.state(|state| {
+        state.lock.as_ref().is_some_and(|lock| !matches!(lock.phase, Phase::Ended(_)))
+    })
+}
+
 /// Checks one package, and downloads it if it is needed here.
 async fn sync_package(link: &Link, fetched: &FetchedPackages, wanted: PackageWanted) {
     let Ok(cluster) = wanted.cluster.parse::<ClusterId>() else { return };
@@ -211,7 +219,7 @@ async fn sync_package(link: &Link, fetched: &FetchedPackages, wanted: PackageWan
     let wanted = PackageToFetch { file, sha256, bytes, free_floor_bytes: wanted.free_floor_bytes };
     let goes_on = |bytes| {
         say(TransferState::InTransit { bytes });
-        !is_locked(link)
+        !is_sequence_running(link)
     };
     match download(link, fetched, &wanted, &target, &goes_on).await {
         Ok(()) => say(TransferState::Present),

@@ -369,10 +369,12 @@ impl<E: Executor> Runner<E> {
             executor.verify(step, &ctx).await
         });
         let proof = proven.await.map_err(|e| step_failure(step, e))?;
-        if step == Step::Join && now.plan().turn.is_none() {
-            self.clean_up(now).await;
-        }
-        Ok(step_success(&[&words.0, &proof.0], begun))
+        let removed = if step == Step::Join && now.plan().turn.is_none() {
+            self.clean_up(now).await
+        } else {
+            StepSummary::default()
+        };
+        Ok(step_success(&[&words.0, &proof.0, &removed.0], begun))
     }
 
     async fn undo_step(
@@ -419,10 +421,11 @@ impl<E: Executor> Runner<E> {
 
     /// Runs while the lock is open, so that no other host is down: a service that watches the installation's directory
     /// may restart nodes because of it. If nothing was upgraded, the next upgrade cleans up.
-    async fn clean_up(&self, now: &Context) {
+    async fn clean_up(&self, now: &Context) -> StepSummary {
         failpoint::hit_fail_point(&["act.tidy.before"]);
-        staging::clean_up(&self.parts, now).await;
+        let summary = staging::clean_up(&self.parts, now).await;
         failpoint::hit_fail_point(&["act.tidy.after"]);
+        summary
     }
 }
 

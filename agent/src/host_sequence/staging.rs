@@ -169,13 +169,12 @@ const LOCK_FOLDER: &str = "hold-";
 const TIDY_MAX: Duration = Duration::from_secs(120);
 
 /// Cleans up after an upgrade or a failed staging. Errors are only logged.
-pub(super) async fn clean_up<E: Executor>(parts: &RunnerContext<E>, ctx: &Context) {
+pub(super) async fn clean_up<E: Executor>(parts: &RunnerContext<E>, ctx: &Context) -> StepSummary {
     let (executor, stop) = (Arc::clone(&parts.executor), Canceller::default());
     let ctx = ctx.for_step(Step::Join, false, TIDY_MAX, stop.clone());
     let tidy = |ctx| async move { executor.clean_up(&ctx).await };
-    if let Err(error) = call::run(&parts.ledger, &ctx, &stop, |_| false, tidy).await {
-        tracing::warn!(%error, "cannot tidy up");
-    }
+    let result = call::run(&parts.ledger, &ctx, &stop, |_| false, tidy).await;
+    result.inspect_err(|error| tracing::warn!(%error, "cannot tidy up")).unwrap_or_default()
 }
 
 pub(super) fn remove_work_dir(folder: &Path) {

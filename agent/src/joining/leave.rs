@@ -248,7 +248,9 @@ mod tests {
     fn what_somebody_wrote_by_hand_stays() {
         let folder = tempfile::tempdir().unwrap();
         let settings = settings(folder.path(), "# ours");
+        fs::create_dir(settings.state_dir.join("nodes")).unwrap();
         let kept = remove_files(&settings).unwrap();
+        assert!(!kept[1].join("nodes").exists());
         assert_eq!(kept, [folder.path().join("agent.toml"), folder.path().join("state-before-1")]);
         let left = files(folder.path());
         assert!(left.contains(&"secrets/agent.key".to_owned()), "{left:?}");

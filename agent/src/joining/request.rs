@@ -463,6 +463,9 @@ pub(super) fn archive_ledger(settings: &AgentConfig) -> Result<Option<PathBuf>, 
     if !settings.state_dir.join(ledger::FILE).exists() {
         return Ok(None);
     }
+    // The nodes' environments may hold secrets.
+    remove_tree(&RealDisk, &settings.state_dir.join(crate::steps::inheritance::DIR))
+        .map_err(|error| CliError::internal(error_chain(&error)))?;
     let prefix = archive_prefix(settings);
     let beside = |number: u32| settings.state_dir.with_file_name(format!("{prefix}{number}"));
     let free = (1..=u32::MAX).map(beside).find(|it| !it.exists()).unwrap_or_else(|| beside(0));

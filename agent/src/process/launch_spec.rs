@@ -38,7 +38,7 @@ pub struct LaunchSpec {
     pub spec: NodeSpec,
     /// The boot in which the process was seen; a pid means nothing in another one.
     pub boot_id: String,
-    /// Its process; `None` if it was not running.
+    /// The process that this was read from, perhaps under an earlier lock; `None` if there was none.
     pub identity: Option<ProcessIdentity>,
     /// Its systemd unit; empty if it has none.
     pub unit: String,

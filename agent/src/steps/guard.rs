@@ -9,7 +9,7 @@ use crate::{
         copying::ensure_backup_exists,
         host::{HostStep, HostSteps, Precheck},
         interlock::{InterlockState, installation_interlock},
-        node_identity::wait_for_volumes,
+        node_identity::{ensure_inherited_data, wait_for_volumes},
         permit::{acquire_permit, all_nodes, check_host},
         records::is_backed_up,
     },
@@ -54,6 +54,7 @@ impl HostStep for GuardStep {
 
     async fn execute(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
         check_host(host, ctx).await?;
+        ensure_inherited_data(host, ctx).await?;
         // Requests a permit this early so that a rollout that may not continue fails before anything is prepared.
         let (_go, seen) = acquire_permit(host, ctx, &all_nodes(ctx)).await?;
         Ok(seen)

@@ -48,8 +48,10 @@ mod copying;
 mod guard;
 mod hooks;
 mod host;
+pub(crate) mod inheritance;
 mod interlock;
 mod join;
+mod launch_capture;
 mod memory;
 mod node_identity;
 mod permit;
@@ -143,8 +145,11 @@ pub trait Executor: Send + Sync + 'static {
     ) -> impl Future<Output = Result<StepSummary, StepError>> + Send;
 
     /// Cleans up after the lock was closed, or after a rollout's staging is not needed any more:
-    /// retention of backups, unpacked packages. Failures are logged and change nothing.
-    fn clean_up(&self, ctx: &Context) -> impl Future<Output = Result<(), StepError>> + Send;
+    /// retention of backups, unpacked packages. The summary names each removed backup. Failures are only logged.
+    fn clean_up(
+        &self,
+        ctx: &Context,
+    ) -> impl Future<Output = Result<StepSummary, StepError>> + Send;
 }
 
 impl Executor for HostSteps {
@@ -188,7 +193,7 @@ impl Executor for HostSteps {
         dispatch!(step, undo(&self.for_call(ctx), ctx))
     }
 
-    async fn clean_up(&self, ctx: &Context) -> Result<(), StepError> {
+    async fn clean_up(&self, ctx: &Context) -> Result<StepSummary, StepError> {
         stage::clean_up(&self.for_call(ctx), ctx).await
     }
 }

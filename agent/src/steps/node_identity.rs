@@ -26,12 +26,16 @@ use crate::{
     steps::{
         backup_volume::select_parts,
         host::HostSteps,
+        inheritance,
         records::{backup_sources, is_backed_up},
     },
 };
 
 /// The nodes' identities before they were stopped.
 const IDENTITIES: Key<IdentitySnapshot> = Key::new("same");
+
+/// The identities that the next lock inherits.
+const LAST_IDENTITIES: Key<LastIdentities> = Key::new("identities");
 
 /// Changes that were reported to an operator, and may be intentional.
 const REPORTED_CHANGES: Key<Vec<String>> = Key::new("told-groups");
@@ -95,10 +99,98 @@ struct IdentitySnapshot {
     notes_start: bool,
 }
 
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct LastIdentities {
+    nodes: Vec<NodeIdentity>,
+    /// The nodes were started since their stop, and found to be the same.
+    verified: bool,
+}
+
+/// The identities that an earlier lock has recorded, of nodes that cannot show their own: those that are down, and
+/// those of a failed host that were started without the comparison.
+async fn inherit_identities(
+    host: &HostSteps,
+    ctx: &Context,
+) -> Result<Vec<NodeIdentity>, StepError> {
+    let nodes = host.local_nodes(ctx, |_| true).await?;
+    let is_failed = inheritance::is_failed_host(ctx);
+    if !is_failed && nodes.iter().all(|node| node.process.is_some()) {
+        return Ok(Vec::new());
+    }
+    let last = inheritance::load(ctx, &LAST_IDENTITIES)?;
+    let inherits_all = is_failed && !last.verified;
+    let inherit = |identity: NodeIdentity| {
+        let node = nodes.iter().find(|node| node.spec.alias == identity.alias)?;
+        // The plan has its address.
+        let site = format!("{}:{}", node.spec.address, node.spec.port);
+        (inherits_all || node.process.is_none()).then_some(NodeIdentity { site, ..identity })
+    };
+    Ok(last.nodes.into_iter().filter_map(inherit).collect())
+}
+
+/// Fails if a node that is down would not start on the data that it had. Call before anything is stopped.
+pub(super) async fn ensure_inherited_data(
+    host: &HostSteps,
+    ctx: &Context,
+) -> Result<(), StepError> {
+    let (before, token) = (inherit_identities(host, ctx).await?, ctx.token());
+    if before.is_empty() {
+        return Ok(());
+    }
+    let now = read_identities(host, ctx).await?;
+    let problem = ctx.run_blocking(move |_| {
+        let changes = volume_changes(&before, &now, token);
+        if changes.is_empty() {
+            return Ok(None);
+        }
+        let is_configured = |chunks: &PathBuf| {
+            let mut volumes = now.iter().flat_map(|node| &node.volumes);
+            volumes.any(|volume| decode_path(&volume.path).as_deref() == chunks.parent())
+        };
+        Ok(Some(match find_missing_dir(&before, &[], token).filter(is_configured) {
+            Some(gone) => describe_missing_dir(&gone, token),
+            None => describe_changes(&changes, Some(token)),
+        }))
+    });
+    problem.await?.map_or(Ok(()), |text| Err(StepError::new(Code::GuardRefused, text)))
+}
+
+/// Compares only volumes: the home of a node that is down may be a guess.
+fn volume_changes(before: &[NodeIdentity], now: &[NodeIdentity], token: Token) -> Vec<String> {
+    identity_changes(before, &with_volumes_of(before, now), token)
+}
+
+fn with_volumes_of(identities: &[NodeIdentity], now: &[NodeIdentity]) -> Vec<NodeIdentity> {
+    let update = |identity: &NodeIdentity| {
+        let current = now.iter().find(|it| it.alias == identity.alias).unwrap_or(identity);
+        NodeIdentity { volumes: current.volumes.clone(), ..identity.clone() }
+    };
+    identities.iter().map(update).collect()
+}
+
+/// The identities that the nodes must have after their start. If the inherited volumes are there, or their change is
+/// accepted, the current ones take their place.
+fn merge_identities(
+    mut inherited: Vec<NodeIdentity>,
+    mut now: Vec<NodeIdentity>,
+    token: Token,
+) -> Vec<NodeIdentity> {
+    if volume_changes(&inherited, &now, token).is_empty() {
+        inherited = with_volumes_of(&inherited, &now);
+    }
+    now.retain(|node| inherited.iter().all(|it| it.alias != node.alias));
+    [now, inherited].concat()
+}
+
 /// Records the nodes' identities, once per lock.
 pub(super) async fn capture_identities(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
     if ctx.captured(&IDENTITIES)?.is_none() {
-        let nodes = read_identities(host, ctx).await?;
+        let inherited = inherit_identities(host, ctx).await?;
+        let now = read_identities(host, ctx).await?;
+        let nodes =
+            ctx.run_blocking(move |ctx| Ok(merge_identities(inherited, now, ctx.token()))).await?;
+        let last = LastIdentities { nodes: nodes.clone(), verified: false };
+        inheritance::save(host, ctx, &LAST_IDENTITIES, &last)?;
         let live = ctx.with_deadline(host.nodes(ctx).live_settings(ctx)).await?;
         let groups = live.ok().map(|live| live.groups);
         let chunks = ctx.with_deadline(host.nodes(ctx).chunk_counts(ctx)).await?;
@@ -127,12 +219,7 @@ pub(super) async fn wait_for_volumes(ctx: &Context) -> Result<(), StepError> {
         let looked = ctx.run_blocking(move |_| Ok(find_missing_dir(&all.0, &all.1, token)));
         let Some(gone) = looked.await? else { return Ok(()) };
         if ctx.now() >= until {
-            let text = format!(
-                "`{}` is not there any more, or empty, and a node of this host had its data in it: nothing is \
-                     started without them. Is its volume mounted? Mount it and retry. If it is lost for good, {}",
-                gone.display(),
-                data_loss_remedy(&gone, token)
-            );
+            let text = describe_missing_dir(&gone, token);
             return Err(StepError::new(Code::StartFailed, text));
         }
         poller.pause(ctx).await?;
@@ -144,16 +231,10 @@ pub(super) async fn ensure_same_nodes(host: &HostSteps, ctx: &Context) -> Result
     // The host agent version that stopped them may have recorded only the paths of their metadata.
     let before = ctx.captured(&IDENTITIES)?.unwrap_or_default();
     let token = ctx.token();
-    let mut differ = identity_changes(&before.nodes, &read_identities(host, ctx).await?, token);
+    let nodes = read_identities(host, ctx).await?;
+    let mut differ = identity_changes(&before.nodes, &nodes, token);
     differ.extend(moved_metadata(&backup_sources(ctx)?, &select_parts(host, ctx).await?, token));
-    let or_meant = if differ.is_empty() {
-        String::new()
-    } else {
-        let mark = ack_file_name(token);
-        format!(
-            ". If a directory is meant to be another one, put an empty file `{mark}` into it, and retry"
-        )
-    };
+    let ack_token = (!differ.is_empty()).then_some(token);
     let mut meant =
         chunk_losses(&before.chunks, &ctx.with_deadline(host.nodes(ctx).chunk_counts(ctx)).await?);
     // Other nodes have re-replicated its chunks meanwhile, if recovery was allowed.
@@ -168,14 +249,36 @@ pub(super) async fn ensure_same_nodes(host: &HostSteps, ctx: &Context) -> Result
         meant.extend(lost_memberships(&own, groups, &wait_for_groups(host, ctx).await?));
     }
     differ.extend(unacknowledged(ctx, &REPORTED_CHANGES, meant)?);
-    if check_rule("same-node-again", differ.is_empty()) {
-        return Ok(());
+    if !check_rule("same-node-again", differ.is_empty()) {
+        return Err(StepError::new(Code::JoinFailed, describe_changes(&differ, ack_token)));
     }
-    let text = format!(
+    // No reason to fail a host that is up: the record from before the stop stays.
+    if let Err(error) =
+        inheritance::save(host, ctx, &LAST_IDENTITIES, &LastIdentities { nodes, verified: true })
+    {
+        tracing::warn!(%error, "cannot record the nodes' identities");
+    }
+    Ok(())
+}
+
+/// With a token, it also says how to accept a changed directory.
+fn describe_changes(changes: &[String], ack_token: Option<Token>) -> String {
+    let or_meant = ack_token.map(ack_file_name).map_or_else(String::new, |mark| {
+        format!(". If a directory is meant to be another one, put an empty file `{mark}` into it, and retry")
+    });
+    format!(
         "{}. Its old state is untouched: find out what has changed, put that right, and retry{or_meant}",
-        differ.join("; ")
-    );
-    Err(StepError::new(Code::JoinFailed, text))
+        changes.join("; ")
+    )
+}
+
+fn describe_missing_dir(gone: &Path, token: Token) -> String {
+    format!(
+        "`{}` is not there any more, or empty, and a node of this host had its data in it: nothing is \
+         started without them. Is its volume mounted? Mount it and retry. If it is lost for good, {}",
+        gone.display(),
+        data_loss_remedy(gone, token)
+    )
 }
 
 /// Returns the findings unless an operator has acknowledged them. Groups and data are changed by people, perhaps just

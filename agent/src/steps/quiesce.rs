@@ -13,31 +13,25 @@ use grayfin_types::{
 use serde_json::Value;
 
 use crate::{
-    checks::account::{check_no_su, check_root_command},
     config::StopMethod,
-    files::write_durably,
     probe::node_control::LocalNode,
-    process::{LaunchSpec, boot_id},
+    process::LaunchSpec,
     step_context::{Context, Poller, StepError, StepSummary, StopPermit, process_error},
     steps::{
-        account::{choose_account, reject_guessed_root},
         backup_volume::select_parts,
         common::{
-            fail_point, file_error, format_aliases, installation_systemctl, is_control_role,
-            is_worker_role, join_summaries,
+            fail_point, format_aliases, installation_systemctl, is_worker_role, join_summaries,
         },
         copying::{precopy, remove_precopy},
         hooks::{is_out_of_service, return_to_service, take_out_of_service},
         host::{HostStep, HostSteps, Precheck},
+        launch_capture::capture_launch_specs,
         memory::{describe_losses, is_before_first_stop, wait_for_jobs},
         node_identity::capture_identities,
         permit::{acquire_permit, ensure_all_running, ensure_restartable},
         records::{BACKUP_SOURCES, DOWN, LAUNCH_SPECS, UNITS, captured_units, launch_specs},
         site_paths::capture_site_paths,
-        starting::{
-            environment_file, start_command, start_controlling_nodes, start_worker_nodes,
-            wait_for_old_version,
-        },
+        starting::{start_controlling_nodes, start_worker_nodes, wait_for_old_version},
         stopping::{
             ROUNDS_MAX, UndoWait, hold_executable, is_untouched, persist_stop_intent,
             record_stop_intent, release_executable, signal_to_stop, stop_nodes, stop_units,
@@ -313,10 +307,7 @@ async fn restart_nodes(host: &HostSteps, ctx: &Context) -> Result<StepSummary, S
 
 /// Captures everything that cannot be determined once the nodes are down (S10).
 async fn capture_all(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
-    if ctx.captured(&LAUNCH_SPECS)?.is_none() {
-        let how = read_launch_specs(host, ctx).await?;
-        ctx.capture(&LAUNCH_SPECS, &how)?;
-    }
+    capture_launch_specs(host, ctx).await?;
     if ctx.captured(&BACKUP_SOURCES)?.is_none() {
         capture_site_paths(host, ctx).await?;
         ctx.capture(&BACKUP_SOURCES, &select_parts(host, ctx).await?)?;
@@ -355,52 +346,6 @@ async fn wait_until_ready(host: &HostSteps, ctx: &Context) -> Result<(), StepErr
         }
         poller.pause(ctx).await?;
     }
-}
-
-async fn read_launch_specs(host: &HostSteps, ctx: &Context) -> Result<Vec<LaunchSpec>, StepError> {
-    let failed = |e: crate::process::Error| process_error(&e, "see how the nodes run");
-    let boot = boot_id().map_err(|e| {
-        StepError::new(Code::FactUnknown, format!("read the machine's boot id: {e}"))
-    })?;
-    let systemctl = installation_systemctl(ctx);
-    let (mut all, mut down) = (Vec::new(), Vec::new());
-    for (at, node) in host.local_nodes(ctx, |_| true).await?.into_iter().enumerate() {
-        let spec = &node.spec;
-        let configured = ctx.installation().units.unit_for(spec).map(str::to_owned);
-        let Some(identity) = &node.process else {
-            down.push((at, node.spec, configured.unwrap_or_default()));
-            continue;
-        };
-        let unit = match configured {
-            Some(unit) => Some(unit),
-            None if is_worker_role(spec.role) => None,
-            None => systemctl.find_unit(identity).await.map_err(failed)?,
-        };
-        let how = LaunchSpec::from_process(spec, identity, &unit.unwrap_or_default(), &boot)
-            .map_err(failed)?;
-        save_environment(host, ctx, &how)?;
-        all.push(how);
-    }
-    for (at, spec, unit) in down {
-        let owner = choose_account(ctx.installation(), &all)?;
-        all.insert(at, LaunchSpec { unit, ..LaunchSpec::for_stopped_node(&spec, owner, &boot) });
-    }
-    // Checked before anything is stopped: a script that may not be run could not start the node again.
-    for how in all.iter().filter(|how| how.unit.is_empty() && is_control_role(how.spec.role)) {
-        let command = start_command(ctx.installation(), how.spec.role);
-        reject_guessed_root(&how.owner, ctx.installation(), &all)?;
-        check_root_command(&how.owner, ctx.installation(), command)?;
-        check_no_su(&how.owner, ctx.installation(), command)?;
-    }
-    Ok(all)
-}
-
-/// The environment goes into a file of its own that only root reads, and is removed with the lock.
-fn save_environment(host: &HostSteps, ctx: &Context, spec: &LaunchSpec) -> Result<(), StepError> {
-    let path = environment_file(ctx, &spec.spec.alias);
-    let bytes = serde_json::to_vec(&spec.environment()).unwrap_or_default();
-    write_durably(&*host.disk, &path, &bytes, 0o600)
-        .map_err(|e| file_error(ctx, Code::FactUnknown, &e))
 }
 
 async fn mask_units(ctx: &Context) -> Result<(), StepError> {

@@ -16,7 +16,7 @@ use grayfin_types::{
 use rustix::fs::{IFlags, Mode, OFlags, StatVfsMountFlags, ioctl_getflags};
 
 use crate::{
-    backup::{BackupStore, required_space},
+    backup::{BackupStore, Retention, required_space},
     config::Installation,
     files::{self, PathExt, display_path, open_file, remove_tree, sync_rename},
     host::state_dirs::{BackupSource, measure_sizes},
@@ -25,8 +25,8 @@ use crate::{
     steps::{
         backup_volume::{ensure_volume_responsive, select_parts},
         common::{
-            backup_error, cancellable_control, file_error, package_error, reporting_control,
-            stage_dir,
+            backup_error, cancellable_control, file_error, join_summaries, package_error,
+            reporting_control, stage_dir,
         },
         config_drift::snapshot_settings,
         copying::has_backup,
@@ -191,7 +191,7 @@ async fn check_disk_space(
 }
 
 /// Removes unpacked packages, old trees and old backups once the host is up.
-pub(super) async fn clean_up(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
+pub(super) async fn clean_up(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
     let this = host.clone();
     ctx.run_blocking(move |ctx| {
         let installation = ctx.installation();
@@ -208,24 +208,31 @@ pub(super) async fn clean_up(host: &HostSteps, ctx: &Context) -> Result<(), Step
                 }
             }
         }
-        if ctx.token().0 == 0 {
-            return Ok(());
-        }
-        ensure_volume_responsive(ctx)?;
-        if installation.backup_dir.is_directory() {
-            let store = BackupStore { disk, folder: &installation.backup_dir };
-            store
-                .apply_retention(
-                    (&ctx.input().host, &installation.cluster),
-                    (&ctx.input().rollout, ctx.token()),
-                    ctx.plan().policy.backups_kept,
-                    &cancellable_control(ctx),
-                )
-                .map_err(|e| backup_error(ctx, &e))?;
-        }
-        Ok(())
+        let removed = if ctx.token().0 == 0 { Vec::new() } else { prune_backups(&this, ctx)? };
+        Ok(join_summaries(removed.iter().map(|name| format!("removed the old backup `{name}`"))))
     })
     .await
+}
+
+fn prune_backups(host: &HostSteps, ctx: &Context) -> Result<Vec<String>, StepError> {
+    let (installation, plan) = (ctx.installation(), ctx.plan());
+    ensure_volume_responsive(ctx)?;
+    if !installation.backup_dir.is_directory() {
+        return Ok(Vec::new());
+    }
+    let retention = Retention {
+        keep: plan.policy.backups_kept,
+        running: &plan.target,
+        failed: &plan.failed_versions,
+    };
+    BackupStore { disk: &*host.disk, folder: &installation.backup_dir }
+        .apply_retention(
+            (&ctx.input().host, &installation.cluster),
+            (&ctx.input().rollout, ctx.token()),
+            &retention,
+            &cancellable_control(ctx),
+        )
+        .map_err(|e| backup_error(ctx, &e))
 }
 
 /// S14: fails if a library of the new version is damaged, or this system is too old for it. After its first start it would be too late to find out.

@@ -17,6 +17,7 @@ mod double;
 mod downtime;
 mod failed_starts;
 mod hooks;
+mod inheritance;
 mod joining;
 mod last_check;
 mod link;

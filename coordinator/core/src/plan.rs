@@ -353,6 +353,17 @@ fn assemble_plan(
         schedule: request.schedule.clone(),
         overridden_nodes: overrides::covered_nodes(input, request),
         accepted_failure: failure.map(|it| it.rollout.clone()),
+        failed_hosts: input
+            .state
+            .failed_hosts(input.cluster)
+            .map(|it| it.failure.host.clone())
+            .collect(),
+        failed_versions: input
+            .state
+            .failed_versions(input.cluster)
+            .iter()
+            .map(|it| it.version.clone())
+            .collect(),
         soak_first: if is_upgrade(input) {
             gates::failures::hosts_to_soak(input, done)
         } else {

@@ -426,6 +426,12 @@ pub struct Plan {
     /// Hosts that run the target already, and must pass a soak before another host is stopped.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub soak_first: Vec<HostId>,
+    /// The cluster's failed hosts at planning time.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub failed_hosts: Vec<HostId>,
+    /// The cluster's failed versions at planning time. Their backups displace none of a good version.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub failed_versions: Vec<DdbVersion>,
     /// The nodes that the override of a probe covers, by check. Without an entry it covers all: in older plans, in those
     /// of fleet rollouts, and if no node had failed at the start.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -471,6 +477,8 @@ impl Plan {
             requested: None,
             accepted_failure: None,
             soak_first: Vec::new(),
+            failed_hosts: Vec::new(),
+            failed_versions: Vec::new(),
             overridden_nodes: BTreeMap::new(),
             site_check: false,
             schedule: Schedule::default(),
@@ -490,6 +498,8 @@ impl Plan {
             requested: None,
             accepted_failure: None,
             soak_first: Vec::new(),
+            failed_hosts: Vec::new(),
+            failed_versions: Vec::new(),
             overridden_nodes: BTreeMap::new(),
             ..self.clone()
         }

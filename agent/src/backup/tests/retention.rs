@@ -1,6 +1,48 @@
 //! Which backups go when there are too many.
 
+use std::sync::LazyLock;
+
 use super::*;
+
+/// With the version that all these backups have, as after restarts.
+fn newest(keep: u32) -> Retention<'static> {
+    static RUNNING: LazyLock<DdbVersion> = LazyLock::new(|| "2.00.8.10".parse().unwrap());
+    Retention { keep, running: &RUNNING, failed: &[] }
+}
+
+#[test]
+fn the_last_good_version_outlasts_restarts_and_failed_attempts() {
+    let host = Host::new();
+    store!(host, store, control);
+    let (own, cluster) = ("host43".parse().unwrap(), "trade".parse().unwrap());
+    let version = |patch: u32| format!("2.00.8.{patch}").parse::<DdbVersion>().unwrap();
+    let (rollout, failed) = ("r1".parse().unwrap(), [version(3), version(4)]);
+    let locks: [(Option<u32>, u32, &[&str]); 9] = [
+        (Some(1), 2, &["b1"]),
+        (Some(2), 2, &["b2", "b1"]),
+        (Some(2), 3, &["b3"]),
+        (Some(3), 3, &["b4", "b3"]),
+        (Some(3), 4, &["b5", "b3"]),
+        (Some(4), 5, &["b6", "b3"]),
+        (None, 6, &["b7", "b3"]),
+        (Some(6), 6, &["b8", "b7", "b3"]),
+        (Some(6), 7, &["b9"]),
+    ];
+    for (number, (from, to, expected)) in (1..).zip(locks) {
+        let (token, from) = (Token(number), from.map(version));
+        let header = BackupHeader {
+            token,
+            from,
+            to: version(to),
+            ..host.header(&format!("b{number}"), number)
+        };
+        host.take_as(&RealDisk, &control, header).unwrap();
+        let retention = Retention { keep: 1, running: &version(to), failed: &failed };
+        store.apply_retention((&own, &cluster), (&rollout, token), &retention, &control).unwrap();
+        let names: Vec<String> = store.list().unwrap().into_iter().map(|it| it.name).collect();
+        assert_eq!(names, expected);
+    }
+}
 
 #[test]
 fn retention_keeps_the_newest_good_ones() {
@@ -20,8 +62,9 @@ fn retention_keeps_the_newest_good_ones() {
     store!(host, store, control);
     let (own, cluster) = ("host43".parse().unwrap(), "trade".parse().unwrap());
     let rollout = "r1".parse().unwrap();
-    let thin =
-        |keep| store.apply_retention((&own, &cluster), (&rollout, Token(99)), keep, &control);
+    let thin = |keep| {
+        store.apply_retention((&own, &cluster), (&rollout, Token(99)), &newest(keep), &control)
+    };
     let names = || -> Vec<String> { store.list().unwrap().into_iter().map(|l| l.name).collect() };
     // The newest is rotten: nothing good may go.
     let rotten = host.path("backups/b4/tree/HActl43-raft/raftWAL");
@@ -46,8 +89,9 @@ fn retention_keeps_the_newest_good_ones() {
     // Another host's in the same directory are none of ours.
     host.take("b6", 6);
     let stranger = "host44".parse().unwrap();
-    let removed =
-        store.apply_retention((&stranger, &cluster), (&rollout, Token(99)), 0, &control).unwrap();
+    let removed = store
+        .apply_retention((&stranger, &cluster), (&rollout, Token(99)), &newest(0), &control)
+        .unwrap();
     assert_eq!(removed, [host_44], "what it was interrupted in itself");
     assert!(names().contains(&"b5".to_owned()));
 }
@@ -65,7 +109,8 @@ fn the_backup_just_taken_stays_whatever_the_clock_said() {
     };
     let thin = |rollout: &str, token| {
         let ended = (&rollout.parse().unwrap(), Token(token));
-        let mut removed = store.apply_retention((&own, &cluster), ended, 1, &control).unwrap();
+        let mut removed =
+            store.apply_retention((&own, &cluster), ended, &newest(1), &control).unwrap();
         removed.sort();
         removed
     };
@@ -96,7 +141,8 @@ fn thinning_out_with_a_power_loss_at_any_operation_leaves_whole_backups() {
         (1..=3).for_each(|number| drop(host.take(&format!("b{number}"), number)));
         let disk = FaultyDisk::new(&host.path("trash"), Fault::Crash(at));
         let faulty = BackupStore { disk: &disk, folder: &host.path("backups") };
-        let ended = faulty.apply_retention((&own, &cluster), (&rollout, Token(99)), 1, &control);
+        let ended =
+            faulty.apply_retention((&own, &cluster), (&rollout, Token(99)), &newest(1), &control);
         disk.lose_power().unwrap();
         let whole = store.list().unwrap().into_iter().filter(|listed| listed.state.is_ok());
         let whole: Vec<String> = whole.map(|listed| listed.name).collect();

@@ -142,6 +142,7 @@ pub(crate) struct Host {
     pub(crate) mode: UpgradeMode,
     pub(crate) plugins: Vec<Package>,
     pub(crate) overrides: Vec<Override>,
+    pub(crate) is_failed: bool,
     /// The lock's.
     pub(crate) token: Token,
     pub(crate) double: Arc<FakeEnvironment>,
@@ -244,6 +245,7 @@ impl Host {
             mode: UpgradeMode::Native,
             plugins: Vec::new(),
             overrides: Vec::new(),
+            is_failed: false,
             token: Token(7),
             double: Arc::new(FakeEnvironment::default()),
             fake,
@@ -322,6 +324,7 @@ impl Host {
             plugins: self.plugins.clone(),
             overrides: self.overrides.clone(),
             down,
+            failed_hosts: Vec::from_iter(self.is_failed.then(|| host_plan.host.clone())),
             package: Package {
                 file: format!("DolphinDB_Linux64_V{NEW}.zip"),
                 sha256: self.sha256.clone(),

@@ -289,8 +289,8 @@ impl Executor for Host {
         Ok(StepSummary(format!("{step} undone")))
     }
 
-    async fn clean_up(&self, ctx: &Context) -> Result<(), StepError> {
+    async fn clean_up(&self, ctx: &Context) -> Result<StepSummary, StepError> {
         self.note("tidied", "once");
-        ctx.with_deadline(std::future::ready(())).await
+        ctx.with_deadline(std::future::ready(StepSummary::default())).await
     }
 }

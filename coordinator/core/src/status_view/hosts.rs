@@ -525,7 +525,7 @@ fn describe_host_rollback(rollout: &Rollout, run: &HostRun) -> String {
             "yes: {target} has not started on `{host}` yet; abort brings the old version back"
         ),
         Some(SequenceState::Refused { .. } | SequenceState::Undone { .. }) => {
-            format!("not needed: `{host}` runs the old version")
+            format!("not needed: `{host}` still has the old version")
         }
         Some(SequenceState::Lent | SequenceState::Closed) | None => {
             format!("not needed: nothing was done on `{host}` yet")

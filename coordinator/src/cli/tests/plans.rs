@@ -68,6 +68,8 @@ pub(crate) fn sample_plan() -> Plan {
         requested: None,
         accepted_failure: None,
         soak_first: Vec::new(),
+        failed_hosts: Vec::new(),
+        failed_versions: Vec::new(),
         overridden_nodes: std::collections::BTreeMap::new(),
         hash: "0123456789abcdef".repeat(4),
         cluster: "trade".parse().unwrap(),

@@ -122,7 +122,9 @@ fn after_any_failure_the_same_version_is_refused_and_a_fix_takes_the_failed_host
         (world.model.target, world.model.leader) = (FIX, Some(alias("ctl2")));
         world.writes.as_mut().unwrap().refusing.clear();
         let response = world.start_next(&PlanRequest { target: FIX.to_owned(), ..checked() });
-        assert_eq!(response.plan.unwrap().hosts[0].host, host(2));
+        let plan = response.plan.unwrap();
+        assert_eq!(plan.hosts[0].host, host(2));
+        assert_eq!((plan.failed_hosts, plan.failed_versions), (vec![host(2)], vec![version(NEW)]));
         assert!(
             response.preflight.unwrap().notes[0]
                 .starts_with("in rollout r1, db2 failed with 2.00.8.12: ")

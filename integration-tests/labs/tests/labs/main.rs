@@ -107,6 +107,7 @@ mod quirks;
 mod readme;
 mod recovery;
 mod refusals;
+mod repair;
 mod replaced;
 mod restartability;
 mod restarts;

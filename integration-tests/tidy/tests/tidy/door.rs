@@ -23,7 +23,7 @@ const BEHIND_THE_DOOR: [&str; 14] = [
 ];
 
 /// Functions there that touch no such directory, and why.
-const NO_DOOR: [(&str, &[&str], &str); 12] = [
+const NO_DOOR: [(&str, &[&str], &str); 13] = [
     ("checks/stop_script.rs", &["ps_line", "ps_lines"], "they read /proc"),
     (
         "host_sequence/staging.rs",
@@ -63,6 +63,7 @@ const NO_DOOR: [(&str, &[&str], &str); 12] = [
         &["create", "replace", "sync"],
         "the state folder is the host agent's own",
     ),
+    ("steps/inheritance.rs", &["load"], "the state folder is the host agent's own"),
     ("steps/starting/attempts.rs", &["conflicting_sockets"], "it reads /proc"),
     ("steps/starting/mod.rs", &["load_environment"], NOTES),
     ("steps/start_logs.rs", &["last_command", "log_excerpt", "record_start"], NOTES),
