@@ -499,8 +499,12 @@ impl Context {
     pub fn report_start_failure(&self, alias: &NodeAlias, why: &str, left: Duration) {
         let left = format_duration(millis(left));
         let message = format!("`{alias}` does not start, and is retried for {left}: {why}");
-        let happened = ReportKind::Failed { code: Code::StartFailed, message };
-        self.reporting.send_transient(self.step, self.undo, happened);
+        self.report_problem(StepError::new(Code::StartFailed, message));
+    }
+
+    /// Reports what keeps the step waiting.
+    pub fn report_problem(&self, StepError { code, message }: StepError) {
+        self.reporting.send_transient(self.step, self.undo, ReportKind::Failed { code, message });
     }
 
     /// Reports that a volume blocks this call. For the runner.

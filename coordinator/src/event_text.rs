@@ -221,6 +221,7 @@ fn describe_report(report: &Report) -> String {
             format!("{host}: failed while {step}: {message} ({code}){seen}")
         }
         ReportKind::Node { alias, state } => format!("{host}: {alias} {state}{seen}"),
+        ReportKind::LeftDown { .. } => format!("{host}: has closed its lock{seen}"),
         ReportKind::State { state } => match state {
             SequenceState::Running { step } => {
                 format!("{host}: continues with {}", step.spec().wording)
@@ -242,7 +243,7 @@ fn describe_report(report: &Report) -> String {
                     step.spec().wording
                 )
             }
-            SequenceState::Closed => format!("{host}: has closed its lock"),
+            SequenceState::Closed => format!("{host}: has closed its lock{seen}"),
         },
     }
 }

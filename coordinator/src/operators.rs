@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use grayfin_coordinator_core::{
-    Cmd, Response as CmdResponse, State, lost_state,
+    Cmd, Response as CmdResponse, State, left_down, lost_state,
     state::{
         Rollout,
         commands::{Control, ControlAction},
@@ -165,6 +165,14 @@ impl OperatorService {
                 }
                 rollout_for_host(&state, host)
             }
+            ControlAction::AcknowledgeHost { host }
+                if let Some(refusal) = self
+                    .ctx
+                    .view
+                    .read(|view| left_down::review_acknowledgement(&state, view, host)) =>
+            {
+                return Ok(control_answer(refusal));
+            }
             ControlAction::Readmit { host, .. } | ControlAction::AcknowledgeHost { host } => {
                 rollout_for_host(&state, host)
             }
@@ -173,6 +181,7 @@ impl OperatorService {
             | ControlAction::Abort
             | ControlAction::Retry
             | ControlAction::Skip { .. }
+            | ControlAction::LeaveDown
             | ControlAction::RollbackHost
             | ControlAction::GiveBack
             | ControlAction::AwaitReboot { .. }
@@ -226,6 +235,13 @@ impl OperatorService {
         }
         if !message.overrides.is_empty() {
             return Err(bad_request("this action takes no overrides"));
+        }
+        if message.action() == v1::ControlAction::LeaveDown {
+            let rollout = find_named_rollout(state, &message.rollout)?;
+            let review = |view: &_| {
+                left_down::review(state, view, rollout, message.accept_disk_risk, monotonic_ms())
+            };
+            return Ok(self.ctx.view.read(review));
         }
         if message.action() != v1::ControlAction::Readmit {
             return parse_simple_action(message).map(Ok);
@@ -363,6 +379,7 @@ fn parse_simple_action(request: &ControlRequest) -> Result<ControlAction, Status
     let host = || HostId::new(request.host.clone()).map_err(|e| bad_request(&e.to_string()));
     Ok(match request.action() {
         v1::ControlAction::Unspecified
+        | v1::ControlAction::LeaveDown
         | v1::ControlAction::Readmit
         | v1::ControlAction::RetryVouching
         | v1::ControlAction::ResumeVouching => {

@@ -7,7 +7,7 @@ use grayfin_types::{
     ClusterId, Code, HostId, Incarnation, LedgerId, NodeAlias, OrderNumber, RolloutId, SCHEMA,
     Term, Token,
     host::Processes,
-    host_sequence::{Report, ReportKind, SequenceState, VerifiedBackup},
+    host_sequence::{LeftDown, Report, ReportKind, SequenceState, VerifiedBackup},
     lost_state::Readmit,
     plan::{CanaryOrder, Plan},
     step::Step,
@@ -30,8 +30,8 @@ pub const JOINED_PROCESSES: &str = "joined-processes";
 /// that can represent it ([`EntryBody::version`]).
 ///
 /// 6: undo of a start that changed nothing. 7: another tool takes the host's turn. 8: an operator vouches for a fact.
-/// 9: a rolling restart, or plugin archives.
-pub const VERSION: u8 = 9;
+/// 9: a rolling restart, or plugin archives. 10: a host is left down.
+pub const VERSION: u8 = 10;
 
 /// An entry of the write-ahead ledger. Positions count from 1.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -128,6 +128,12 @@ impl EntryBody {
             Self::Ordered { order, .. } if matches!(&order.task, Task::Stage { plan } | Task::Run { plan } if plan.schema() > SCHEMA) => {
                 9
             }
+            Self::Ordered { order, .. }
+                if matches!(order.task, Task::LeaveDown | Task::Acknowledge) =>
+            {
+                10
+            }
+            Self::Sequence { event: Event::LeftDown { .. }, .. } => 10,
             // The first entry of a start's undo.
             Self::Sequence { event: Event::UndoStarted { step: Step::Start, .. }, .. } => 6,
             Self::Temporary { .. } => 5,
@@ -203,6 +209,10 @@ pub enum Task {
     },
     /// Close the token (S3).
     Close,
+    /// Close the token of a failed sequence without bringing the host up.
+    LeaveDown,
+    /// An operator has acknowledged the host that was left down under the token: it promises again.
+    Acknowledge,
     /// Write the canary here.
     CanaryStart {
         /// What to write.
@@ -234,6 +244,8 @@ impl Task {
             | Self::Undo
             | Self::Abort
             | Self::Vouch { .. }
+            | Self::LeaveDown
+            | Self::Acknowledge
             | Self::Close => true,
             Self::Stage { .. }
             | Self::CanaryStart { .. }
@@ -348,6 +360,8 @@ pub enum Event {
         /// The new boot id.
         boot_id: String,
     },
+    /// The lock is closed, and the host promises nothing until it is repaired (S1).
+    LeftDown { mark: Box<LeftDown> },
     /// The sequence has ended. Only an order or a reboot resumes it.
     Ended {
         /// The final state: up, refused, undone or failed.
@@ -436,6 +450,16 @@ fn sequence_report(token: Token, event: &Event) -> Option<ReportContent> {
         Event::UndoFailed { step, code, message } => {
             let happened = ReportKind::Failed { code: *code, message: message.clone() };
             (token, *step, true, happened, nothing())
+        }
+        Event::LeftDown { mark } => {
+            let happened = ReportKind::LeftDown { mark: mark.clone() };
+            (
+                token,
+                reported_step(&mark.failure),
+                false,
+                happened,
+                "the host is left down".to_owned(),
+            )
         }
         Event::Ended { state } => (
             token,

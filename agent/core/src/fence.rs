@@ -166,6 +166,12 @@ pub fn check_promise(
         );
         return PromiseVerdict::Refuse(Refusal { code: Code::LockOpen, why });
     }
+    if let Some(mark) = state.left_down().next()
+        && !mutant_active("no-promise-while-left-down")
+    {
+        let why = format!("rollout {} has left this host down", mark.rollout);
+        return PromiseVerdict::Refuse(Refusal { code: Code::HostLeftDown, why });
+    }
     let told = held.is_none_or(|host| state.promised_for.get(host).is_some_and(|of| *of >= token));
     if token <= state.floor && standing == AuthorityRank::Known && told {
         return PromiseVerdict::Already;
@@ -261,6 +267,8 @@ fn evaluate(state: &State, order: &Order, boot_id: &str) -> OrderResponse {
         Task::Undo => with_open_lock(state, order, evaluate_undo),
         Task::Vouch { .. } => with_open_lock(state, order, |_| OrderResponse::accept(None)),
         Task::Abort => with_open_lock(state, order, |lock| accept_with(lock, HostLock::abort)),
+        Task::LeaveDown => with_open_lock(state, order, evaluate_leave_down),
+        Task::Acknowledge => OrderResponse::accept(None),
         Task::Close => evaluate_close(state, order, boot_id),
         Task::CanaryStart { canary }
         | Task::CanaryStop { canary }
@@ -349,10 +357,12 @@ fn evaluate_retry(lock: &HostLock) -> OrderResponse {
             Code::WrongState,
             format!("there is nothing to retry: {}", describe_state(state)),
         ),
-        Phase::Forward | Phase::Undoing | Phase::Stuck => OrderResponse::reject(
-            Code::WrongState,
-            format!("the sequence has not ended yet: {}", describe_state(&lock.state())),
-        ),
+        Phase::Forward | Phase::Undoing | Phase::Stuck | Phase::LeavingDown => {
+            OrderResponse::reject(
+                Code::WrongState,
+                format!("the sequence has not ended yet: {}", describe_state(&lock.state())),
+            )
+        }
     }
 }
 
@@ -362,6 +372,13 @@ fn evaluate_undo(lock: &HostLock) -> OrderResponse {
         return OrderResponse::reject(Code::UndoImpossible, why);
     }
     accept_with(lock, HostLock::undo)
+}
+
+fn evaluate_leave_down(lock: &HostLock) -> OrderResponse {
+    match lock.leave_down_obstacle() {
+        Some(why) => OrderResponse::reject(Code::LeaveDownRefused, why),
+        None => accept_with(lock, HostLock::leave_down),
+    }
 }
 
 /// Accepts the order, with the state that results from `change`.

@@ -3,6 +3,8 @@
 //! Another tool's turn has three of the steps: `guard`; `stop`, which the tool performs while the host is lent to it;
 //! and `join`, which waits for the nodes. A turn is never undone.
 
+mod leave_down;
+
 use std::{collections::BTreeMap, sync::Arc};
 
 use grayfin_types::{
@@ -25,6 +27,8 @@ pub struct HostLock {
     pub token: Token,
     pub rollout: RolloutId,
     pub plan: Arc<Plan>,
+    /// This host's nodes in the plan.
+    pub nodes: Vec<NodeAlias>,
     /// The last boot id that the sequence saw.
     pub boot_id: String,
     /// The machine rebooted, either at a point from which the sequence cannot resume, or after the host was rolled back
@@ -78,6 +82,8 @@ pub enum Phase {
     Undoing,
     /// Cannot continue: about to be recorded as failed.
     Stuck,
+    /// It has failed, and an operator wants the lock closed as the host is.
+    LeavingDown,
     /// Ended, until an order arrives.
     Ended(SequenceState),
 }
@@ -125,7 +131,7 @@ impl HostLock {
             Phase::Ended(SequenceState::Undone { .. }) => {
                 self.restarted && !mutant_active("up-since-restart")
             }
-            Phase::Ended(_) | Phase::Forward | Phase::Stuck => false,
+            Phase::Ended(_) | Phase::Forward | Phase::Stuck | Phase::LeavingDown => false,
         };
         (forgotten && self.is_disturbed() && !self.first_start).then_some(Step::Quiesce)
     }
@@ -197,7 +203,7 @@ impl HostLock {
             Phase::Forward => {
                 SequenceState::Running { step: self.current_step().unwrap_or(Step::Join) }
             }
-            Phase::Undoing | Phase::Stuck | Phase::Ended(_) => {
+            Phase::Undoing | Phase::Stuck | Phase::LeavingDown | Phase::Ended(_) => {
                 let failed = self.failure.as_ref().map(|failure| failure.step);
                 SequenceState::Running { step: failed.unwrap_or(Step::Guard) }
             }
@@ -235,7 +241,8 @@ impl HostLock {
             )
             | Phase::Forward
             | Phase::Undoing
-            | Phase::Stuck => false,
+            | Phase::Stuck
+            | Phase::LeavingDown => false,
         }
     }
 
@@ -283,7 +290,7 @@ impl HostLock {
             _ if self.is_turn() => self.abort(),
             Phase::Forward => self.wanted = OperatorRequest::Undo,
             Phase::Ended(SequenceState::Failed { .. }) => self.retry_undo(),
-            Phase::Undoing | Phase::Stuck | Phase::Ended(_) => {}
+            Phase::Undoing | Phase::Stuck | Phase::LeavingDown | Phase::Ended(_) => {}
         }
     }
 
@@ -294,7 +301,7 @@ impl HostLock {
                 self.retry();
             }
             Phase::Ended(SequenceState::Failed { .. }) => self.retry_undo(),
-            Phase::Undoing | Phase::Stuck | Phase::Ended(_) => {}
+            Phase::Undoing | Phase::Stuck | Phase::LeavingDown | Phase::Ended(_) => {}
         }
     }
 
@@ -410,6 +417,7 @@ impl HostLock {
             }
             Event::GoingDown { nodes, marks } => self.apply_going_down(nodes, marks)?,
             Event::HostRestarted { boot_id } => self.apply_host_restarted(boot_id),
+            Event::LeftDown { .. } => self.require_leaving_down()?,
             Event::Ended { state } => self.apply_ended(state)?,
         }
         Ok(())
@@ -542,7 +550,7 @@ impl HostLock {
                 }
             }
             Phase::Ended(SequenceState::Undone { .. }) => self.restarted = true,
-            Phase::Stuck | Phase::Ended(_) => {}
+            Phase::Stuck | Phase::LeavingDown | Phase::Ended(_) => {}
         }
     }
 
@@ -554,7 +562,7 @@ impl HostLock {
             }
             SequenceState::Refused { .. } => self.phase == Phase::Undoing && !self.is_disturbed(),
             SequenceState::Undone { .. } => self.phase == Phase::Undoing,
-            SequenceState::Failed { .. } => self.phase == Phase::Stuck,
+            SequenceState::Failed { .. } => matches!(self.phase, Phase::Stuck | Phase::LeavingDown),
             SequenceState::Running { .. } | SequenceState::Closed => false,
         };
         if !fits {
@@ -596,6 +604,8 @@ pub enum ActionOutcome {
     Ran(Step, Result<StepSuccess, StepFailure>),
     /// A step was undone, or that failed.
     Undid(Step, Result<StepSuccess, StepFailure>),
+    /// The host is ready to be left down, or why it is not.
+    Released(Result<(), String>),
 }
 
 /// The result of a step's precheck. A step that is already done is skipped, which makes steps idempotent.
@@ -623,6 +633,8 @@ pub enum NextAction {
     Idle,
     /// Record this event, then call again without an outcome.
     Write(Event),
+    /// Settle, check that the installation can be started, and undo what keeps its nodes from starting.
+    Release,
     /// Settle, then run the step's precheck.
     Check(Step),
     /// Record the intents, each durable before the next; then do the step unless it is `already`
@@ -654,6 +666,7 @@ pub fn next_action(lock: &HostLock, seen: &SequenceInput<'_>) -> NextAction {
     match &lock.phase {
         Phase::Forward => next_forward(lock, seen.outcome.as_ref()),
         Phase::Undoing => next_rollback(lock, seen.outcome.as_ref()),
+        Phase::LeavingDown => leave_down::next_action(lock, seen.outcome.as_ref()),
         Phase::Stuck if lock.needs_start_proof() => {
             undo_step(lock, Step::Start, false, seen.outcome.as_ref())
         }
@@ -682,7 +695,12 @@ fn next_forward(lock: &HostLock, outcome: Option<&ActionOutcome>) -> NextAction 
             return next_after_precheck(lock, step, found);
         }
         // An outcome for another step or action is ignored.
-        Some(ActionOutcome::Ran(..) | ActionOutcome::Checked(..) | ActionOutcome::Undid(..))
+        Some(
+            ActionOutcome::Ran(..)
+            | ActionOutcome::Checked(..)
+            | ActionOutcome::Undid(..)
+            | ActionOutcome::Released(_),
+        )
         | None => {}
     }
     if lock.must_roll_back() {

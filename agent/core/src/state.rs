@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use grayfin_types::{
     ClusterId, Code, HostId, Incarnation, LedgerId, OrderNumber, RolloutId, Token,
+    host_sequence::{LeftDown, SequenceState},
     lost_state::Readmit,
     plan::{CanaryOrder, Plan},
     rule::{check_rule, mutant_active},
@@ -72,6 +73,9 @@ pub struct Cluster {
     pub canary_owed: BTreeMap<OrderNumber, CanaryTask>,
     /// The temporary settings of this host's controller (S10).
     pub temporary: RecordedSettings,
+    /// Until a later rollout's lock closes with the host up, or an operator acknowledges the host.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub left_down: Option<LeftDown>,
 }
 
 /// A cluster's last order, with enough detail to distinguish a duplicate from another order with the same number.
@@ -159,6 +163,11 @@ impl State {
     /// Returns the recorded temporary settings of a cluster's local controller.
     pub fn recorded_settings(&self, cluster: &ClusterId) -> RecordedSettings {
         self.cluster(cluster).map(|c| c.temporary.clone()).unwrap_or_default()
+    }
+
+    /// The marks of all clusters: a machine that serves two counts for both (S1).
+    pub fn left_down(&self) -> impl Iterator<Item = &LeftDown> {
+        self.clusters.values().filter_map(|cluster| cluster.left_down.as_ref())
     }
 
     /// Returns the token of the open lock.
@@ -395,7 +404,9 @@ impl State {
             Task::Run { .. } if !check_rule("token-above-floor", order.token > self.floor) => {
                 Err(format!("token {} at floor {}", order.token, self.floor))
             }
-            Task::Retry | Task::Undo | Task::Abort | Task::Vouch { .. } if own.is_none() => {
+            Task::Retry | Task::Undo | Task::Abort | Task::LeaveDown | Task::Vouch { .. }
+                if own.is_none() =>
+            {
                 Err(format!("fencing token {} is not open", order.token))
             }
             Task::Undo
@@ -415,6 +426,8 @@ impl State {
             | Task::Vouch { .. }
             | Task::Abort
             | Task::Close
+            | Task::LeaveDown
+            | Task::Acknowledge
             | Task::Stage { .. }
             | Task::CanaryStart { .. }
             | Task::CanaryStop { .. }
@@ -427,11 +440,17 @@ impl State {
         match &order.task {
             Task::Run { plan } => {
                 self.own = self.own.max(order.token);
+                let own_plan = self.host.as_ref().and_then(|host| plan.host(host));
                 self.lock = Some(HostLock {
                     cluster: order.cluster.clone(),
                     token: order.token,
                     rollout: order.rollout.clone(),
                     plan: Arc::new(plan.as_ref().clone()),
+                    nodes: own_plan
+                        .iter()
+                        .flat_map(|it| &it.nodes)
+                        .map(|it| it.alias.clone())
+                        .collect(),
                     boot_id: boot_id.to_owned(),
                     restarted: false,
                     steps: BTreeMap::new(),
@@ -450,8 +469,16 @@ impl State {
             Task::Close => {
                 self.floor = self.floor.max(order.token);
                 self.own = self.own.max(order.token);
-                self.lock.take_if(|lock| lock.token == order.token);
+                let closed = self.lock.take_if(|lock| lock.token == order.token);
+                // A turn compares no identities, and judges no node.
+                if let Some(lock) =
+                    closed.filter(|it| !it.is_turn() && it.state() == SequenceState::Up)
+                {
+                    self.clear_left_down(&lock.cluster, lock.token);
+                }
             }
+            Task::LeaveDown => self.update_lock(HostLock::leave_down),
+            Task::Acknowledge => self.clear_left_down(&order.cluster, order.token),
             Task::Retry => self.update_lock(HostLock::retry),
             Task::Undo => self.update_lock(HostLock::undo),
             // Steps read it like any captured value, and it ends with the lock.
@@ -471,6 +498,12 @@ impl State {
                     cluster.temporary.changed.retain(|effect| !effect.is_same_setting(debt.effect));
                 }
             }
+        }
+    }
+
+    fn clear_left_down(&mut self, cluster: &ClusterId, token: Token) {
+        if let Some(cluster) = self.clusters.get_mut(cluster) {
+            cluster.left_down.take_if(|mark| mark.token <= token);
         }
     }
 
@@ -508,7 +541,13 @@ impl State {
 
     fn apply_sequence(&mut self, token: Token, event: &Event) -> Result<(), String> {
         let lock = self.lock.as_mut().filter(|lock| lock.token == token);
-        lock.ok_or_else(|| format!("fencing token {token} is not open"))?.apply(event)
+        lock.ok_or_else(|| format!("fencing token {token} is not open"))?.apply(event)?;
+        if let Event::LeftDown { mark } = event {
+            (self.lock, self.floor) = (None, self.floor.max(token));
+            self.clusters.entry(mark.cluster.clone()).or_default().left_down =
+                Some(mark.as_ref().clone());
+        }
+        Ok(())
     }
 }
 
@@ -537,6 +576,8 @@ impl Cluster {
             | Task::Vouch { .. }
             | Task::Abort
             | Task::Close
+            | Task::LeaveDown
+            | Task::Acknowledge
             | Task::Debt { .. } => {}
         }
     }

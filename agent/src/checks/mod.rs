@@ -97,6 +97,7 @@ pub fn find_blockers(
     let listeners = network::all_listeners(nodes);
     found.extend(network::check_peer_names(asked));
     for node in nodes {
+        let count = found.len();
         found.extend(files::check_replaced_dirs(node, parts));
         found.extend(files::check_permissions(installation, node, parts));
         found.extend(files::check_disk_space(node, parts));
@@ -110,7 +111,12 @@ pub fn find_blockers(
         let open = files::inspect_open_files(installation, node, parts);
         let is_said = |one: &Problem| found.iter().any(|other| other.subject == one.subject);
         found.extend(open.sure.into_iter().filter(|one| !is_said(one)).collect::<Vec<_>>());
-        perhaps.extend(open.perhaps);
+        // Everything looks missing for a process that has ended meanwhile, as in a crash loop.
+        if process::has_exited(&node.process) {
+            found.truncate(count);
+        } else {
+            perhaps.extend(open.perhaps);
+        }
     }
     StartFindings { sure: sort_and_dedup(found), perhaps: sort_and_dedup(perhaps) }
 }

@@ -180,6 +180,8 @@ fn parse_order(wire: &v1::Order) -> Result<Order, String> {
             vouch: documents::read("vouch", document).map_err(|e| describe_parse_error(&e))?,
         },
         v1::OrderKind::Abort => Task::Abort,
+        v1::OrderKind::LeaveDown => Task::LeaveDown,
+        v1::OrderKind::Acknowledge => Task::Acknowledge,
         v1::OrderKind::Close => Task::Close,
         v1::OrderKind::CanaryStart => Task::CanaryStart { canary: canary()? },
         v1::OrderKind::CanaryStop => Task::CanaryStop { canary: canary()? },

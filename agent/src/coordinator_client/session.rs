@@ -277,6 +277,7 @@ impl<'a, L: FactSource> Session<'a, L> {
             own_token: state.own.0,
             promised_for: state.promised_for.iter().map(promised_for).collect(),
             ledger_lost: lost,
+            left_down: state.left_down().map(documents::to_document).collect(),
         })
     }
 

@@ -294,6 +294,9 @@ impl<E: Executor> Runner<E> {
                 self.append_event(now, event)?;
                 None
             }
+            NextAction::Release => Some(ActionOutcome::Released(
+                self.release(now).await.map_err(|error| error.message),
+            )),
             NextAction::Check(step) => {
                 let checked = self.run_precheck(now, step).await;
                 Some(ActionOutcome::Checked(step, checked))
@@ -391,6 +394,15 @@ impl<E: Executor> Runner<E> {
         });
         let seen = undone.await.map_err(|e| step_failure(step, e))?;
         Ok(step_success(&[&seen.0], begun))
+    }
+
+    async fn release(&self, now: &Context) -> Result<(), StepError> {
+        let (ctx, stop) = step_context(now, Step::Start, false, 1);
+        self.settle_leftovers(&ctx, &stop).await?;
+        self.call_executor("release", &ctx, &stop, |executor, ctx| async move {
+            executor.release(&ctx).await
+        })
+        .await
     }
 
     async fn settle_leftovers(&self, ctx: &Context, stop: &Canceller) -> Result<(), StepError> {
@@ -611,6 +623,9 @@ fn log_event(token: Token, event: &Event) {
         }
         Event::Ended { state } => {
             tracing::info!(%token, state = fence::describe_state(state), "the sequence ended");
+        }
+        Event::LeftDown { .. } => {
+            tracing::warn!(%token, "the lock is closed, and the host is left down");
         }
         Event::Captured { .. } | Event::Journal { .. } | Event::GoingDown { .. } => {}
     }

@@ -44,6 +44,8 @@ const fn task_name(task: &Task) -> &'static str {
         Task::Undo => "undo",
         Task::Vouch { .. } => "vouch",
         Task::Abort => "abort",
+        Task::LeaveDown => "leave_down",
+        Task::Acknowledge => "acknowledge",
         Task::Close => "close",
         Task::CanaryStart { .. } => "canary_start",
         Task::CanaryStop { .. } => "canary_stop",
@@ -55,6 +57,7 @@ const fn task_name(task: &Task) -> &'static str {
 fn event_name(event: &Event) -> String {
     match event {
         Event::Started { step, .. } => format!("started.{step}"),
+        Event::LeftDown { .. } => "left_down".to_owned(),
         Event::FirstStart => "first_start".to_owned(),
         Event::Finished { step, .. } => format!("finished.{step}"),
         Event::Failed { step, .. } => format!("failed.{step}"),
@@ -97,10 +100,11 @@ pub fn fail_points() -> Vec<String> {
             ])
             .chain(["ordered.close", "ordered.canary_start", "ordered.canary_stop"])
             .chain(["ordered.canary_check", "ordered.vouch"])
+            .chain(["ordered.leave_down", "ordered.acknowledge", "left_down"])
             .chain(["ended.up", "ended.refused", "ended.undone", "ended.failed", "ended.lent"])
             .map(str::to_owned)
             .collect();
-    let mut acts = vec!["fetch_package".to_owned(), "tidy".to_owned()];
+    let mut acts = vec!["fetch_package".to_owned(), "tidy".to_owned(), "release.start".to_owned()];
     for step in Step::ALL {
         for kind in ["started", "finished", "failed", "journal"] {
             kinds.push(format!("{kind}.{step}"));

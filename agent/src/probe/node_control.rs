@@ -28,7 +28,9 @@ use crate::{
     ddb::{CallOptions, catalogue::count_own_chunks},
     host::{logs, state_dirs::NodeSource},
     packages::Inspection,
-    probe::{CommandError, Prober, Topology, cluster::LiveSettings, run_blocking},
+    probe::{
+        CommandError, Prober, Topology, cluster::LiveSettings, environment::file_id, run_blocking,
+    },
     step_context::{Boxed, Context, Poller, StepError, StepSummary},
 };
 
@@ -127,6 +129,11 @@ pub trait NodeControl: Send + Sync + 'static {
     /// Whether each of these controllers confirms that it does not restart stopped nodes automatically.
     fn is_auto_restart_off<'a>(&'a self, _controllers: &'a [NodeSpec]) -> Boxed<'a, bool> {
         Box::pin(std::future::ready(false))
+    }
+
+    /// Takes this for the version of the installed executable, until a node that runs it has answered.
+    fn assume_version<'a>(&'a self, _version: &'a DdbVersion) -> Boxed<'a, ()> {
+        Box::pin(std::future::ready(()))
     }
 
     /// A probe's cached inspection of this package and version, if it verified the package as intact. May block.
@@ -271,7 +278,7 @@ impl ProbedNodes {
         let licence = found.licence.into_iter().filter(|_| !plan.is_overridden(LICENCE_GATE));
         let mut all: Vec<Problem> = checks.chain(licence).collect();
         if plan.restart {
-            all.extend(self.0.restart_changes(&plan.target).await);
+            all.extend(self.0.restart_changes(&plan.target, &plan.failed_nodes).await);
         }
         all
     }
@@ -511,6 +518,21 @@ fn node_aliases(nodes: &[NodeSpec]) -> Vec<NodeAlias> {
 }
 
 impl NodeControl for ProbedNodes {
+    fn assume_version<'a>(&'a self, version: &'a DdbVersion) -> Boxed<'a, ()> {
+        let (inner, version) = (Arc::clone(&self.0.0), version.clone());
+        Box::pin(async move {
+            let local = inner.probe_local().await;
+            run_blocking(move || {
+                if inner.installed_version(&local, &[], &[]).known().is_none()
+                    && let Ok(id) = file_id(&inner.installation.executable_path())
+                {
+                    inner.store_version(id, version);
+                }
+            })
+            .await;
+        })
+    }
+
     fn cached_inspection(&self, package: &Path, version: &DdbVersion) -> Option<Inspection> {
         self.0.0.host_cache.packages.cached_inspection(package, version)
     }

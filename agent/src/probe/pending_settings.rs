@@ -1,9 +1,9 @@
 //! Finds out what the next start of this host's nodes would change.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use grayfin_types::{
-    Code, DdbVersion,
+    Code, DdbVersion, NodeAlias,
     host::{KEEP_IDENTITY, PendingSetting, Problem},
     ids::NodeRole,
     reason::Observed,
@@ -49,9 +49,15 @@ impl Prober {
 
     /// What would make a restart more than that: another identity of a node, or an executable of another version than
     /// `version`.
-    pub(super) async fn restart_changes(&self, version: &DdbVersion) -> Vec<Problem> {
+    pub(super) async fn restart_changes(
+        &self,
+        version: &DdbVersion,
+        failed: &BTreeSet<NodeAlias>,
+    ) -> Vec<Problem> {
         let local = self.0.probe_local().await;
-        let settings = self.probe_settings(&local, &self.topology(&local).await).await;
+        let mut settings = self.probe_settings(&local, &self.topology(&local).await).await;
+        // A failed node that does not answer counts as down.
+        settings.retain(|node| node.running || !failed.contains(&node.source.spec.alias));
         let host = self.0.host.to_string();
         let mut found = match self.pending_settings(&local, &settings).await {
             Observed::Known(all) => {

@@ -394,6 +394,11 @@ pub fn is_alive(seen: &ProcessIdentity) -> Result<bool, Error> {
         .is_some_and(|now| now.start_ticks == seen.start_ticks && !now.is_dead()))
 }
 
+/// Whether a process is known to have exited, or is exiting: `/proc` then shows only a part of it.
+pub fn has_exited(seen: &ProcessIdentity) -> bool {
+    identify(seen.pid).is_ok_and(|now| now.is_none_or(|now| now.start_ticks != seen.start_ticks))
+}
+
 fn stat_or_error(pid: u32) -> Result<Option<Stat>, Error> {
     read_stat(pid).map_err(Error::io("read", proc_path(pid, "stat")))
 }

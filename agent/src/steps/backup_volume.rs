@@ -2,16 +2,19 @@
 
 use std::time::Duration;
 
-use grayfin_types::{Code, host::BackupClass};
+use grayfin_types::{Code, NodeAlias, host::BackupClass};
 
 use crate::{
     backup::create_backup_dir,
-    files::is_responsive,
+    files::{PathExt, is_responsive},
     host::state_dirs::{BackupSource, InstallationSource, find_parts},
     step_context::{Boxed, Context, StepError, process_error},
     steps::{
         common::{backup_error, installation_systemctl},
+        failed_nodes::down_failed_nodes,
         host::HostSteps,
+        inheritance,
+        records::BACKUP_SOURCES,
     },
 };
 
@@ -47,7 +50,29 @@ pub(super) async fn all_parts(
         apart: vec![installation.package_dir.clone(), installation.backup_dir.clone()],
         unit_files,
     };
-    ctx.run_blocking(move |_| Ok(find_parts(&source, &sources))).await
+    let down =
+        if ctx.has_first_start() { Vec::new() } else { down_failed_nodes(host, ctx).await? };
+    ctx.run_blocking(move |ctx| inherit_parts(ctx, find_parts(&source, &sources), &down)).await
+}
+
+/// The directories of a node that does not answer are a guess. Those in which it last had its state take their place.
+fn inherit_parts(
+    ctx: &Context,
+    mut parts: Vec<BackupSource>,
+    down: &[NodeAlias],
+) -> Result<Vec<BackupSource>, StepError> {
+    if down.is_empty() {
+        return Ok(parts);
+    }
+    let mut inherited = inheritance::load(ctx, &BACKUP_SOURCES)?;
+    inherited.retain(|part| {
+        part.required
+            && down.iter().any(|node| node.as_str() == part.node)
+            && part.path().entry_exists()
+    });
+    parts.retain(|part| inherited.iter().all(|it| it.id != part.id && it.path() != part.path()));
+    parts.extend(inherited);
+    Ok(parts)
 }
 
 pub(super) fn prepare_backup_dir(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {

@@ -7,6 +7,7 @@ use crate::{
     steps::{
         common::installation_processes,
         copying::ensure_backup_exists,
+        failed_nodes::confirm_down_nodes,
         host::{HostStep, HostSteps, Precheck},
         interlock::{InterlockState, installation_interlock},
         node_identity::{ensure_inherited_data, wait_for_volumes},
@@ -53,6 +54,7 @@ impl HostStep for GuardStep {
     }
 
     async fn execute(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
+        confirm_down_nodes(host, ctx).await?;
         check_host(host, ctx).await?;
         ensure_inherited_data(host, ctx).await?;
         // Requests a permit this early so that a rollout that may not continue fails before anything is prepared.

@@ -2,13 +2,13 @@
 //!
 //! It is stored outside the ledger, in files that only the host agent's account reads: an environment may hold secrets.
 
-use std::{fs, io, path::PathBuf};
+use std::{collections::BTreeSet, fs, io, path::PathBuf};
 
-use grayfin_types::Code;
-use serde::{Serialize, de::DeserializeOwned};
+use grayfin_types::{Code, host::MemoryObject};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::{
-    files::{create_dirs_durably, write_durably},
+    files::{PathExt, create_dirs_durably, remove_tree, write_durably},
     step_context::{Context, Key, StepError},
     steps::{common::file_error, host::HostSteps},
 };
@@ -16,8 +16,34 @@ use crate::{
 /// Below the state directory.
 pub(crate) const DIR: &str = "nodes";
 
+/// A host that was left down counts until it has joined, also after an operator has acknowledged it.
 pub(super) fn is_failed_host(ctx: &Context) -> bool {
     ctx.plan().failed_hosts.contains(&ctx.input().host)
+        || path(ctx, &UNFINISHED_JOIN).entry_exists()
+}
+
+pub(super) const UNFINISHED_JOIN: Key<UnfinishedJoin> = Key::new("unfinished-join");
+
+/// What a lock that was left down has stopped, and the next `join` must bring back.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct UnfinishedJoin {
+    pub(super) units: BTreeSet<String>,
+    /// What the startup scripts create (S13).
+    pub(super) memory: Vec<MemoryObject>,
+}
+
+pub(super) fn unfinished_join(ctx: &Context) -> Result<UnfinishedJoin, StepError> {
+    load(ctx, &UNFINISHED_JOIN)
+}
+
+/// A failure here is no reason to fail a host that is up.
+pub(super) fn clear_unfinished_join(host: &HostSteps, ctx: &Context) {
+    let path = path(ctx, &UNFINISHED_JOIN);
+    if path.entry_exists()
+        && let Err(error) = remove_tree(&*host.disk, &path)
+    {
+        tracing::warn!(%error, "cannot tidy up");
+    }
 }
 
 fn path<T>(ctx: &Context, key: &Key<T>) -> PathBuf {

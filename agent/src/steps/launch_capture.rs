@@ -7,15 +7,17 @@ use serde::{Deserialize, Serialize};
 use crate::{
     checks::account::{check_no_su, check_root_command},
     files::write_durably,
+    probe::node_control::LocalNode,
     process::{self, LaunchSpec, Owner, boot_id},
     step_context::{Context, Key, StepError, process_error},
     steps::{
         account::{choose_account, reject_guessed_root},
         common::{file_error, installation_systemctl, is_control_role, is_worker_role},
+        failed_nodes::has_failed,
         host::HostSteps,
         inheritance,
         records::LAUNCH_SPECS,
-        starting::{environment_file, start_command},
+        starting::{environment_file, load_environment, start_command},
     },
 };
 
@@ -33,28 +35,27 @@ pub(super) async fn capture_launch_specs(host: &HostSteps, ctx: &Context) -> Res
     if ctx.captured(&LAUNCH_SPECS)?.is_some() {
         return Ok(());
     }
-    let failed = |error| inspect_error(&error);
     let boot = boot_id().map_err(|e| {
         StepError::new(Code::FactUnknown, format!("read the machine's boot id: {e}"))
     })?;
     let (mut launches, mut unknown) = (Vec::new(), Vec::new());
     for (at, node) in host.local_nodes(ctx, |_| true).await?.into_iter().enumerate() {
         let configured = ctx.installation().units.unit_for(&node.spec).map(str::to_owned);
-        let Some(process) = &node.process else {
-            match inherit_launch(ctx, &node.spec).await? {
-                Some(launch) => launches.push(launch),
-                None => unknown.push((at, node.spec, configured.unwrap_or_default())),
+        let launch = match inspect_launch(ctx, &node, &boot).await {
+            // The process of a crash loop may end while it is read, and show an empty environment.
+            _ if has_failed(ctx, &node.spec.alias)
+                && node.process.as_ref().is_none_or(process::has_exited) =>
+            {
+                None
             }
-            continue;
+            result => result?,
         };
-        let unit = match configured {
-            Some(unit) => Some(unit),
-            None if is_worker_role(node.spec.role) => None,
-            None => installation_systemctl(ctx).find_unit(process).await.map_err(failed)?,
-        };
-        let spec = LaunchSpec::from_process(&node.spec, process, &unit.unwrap_or_default(), &boot)
-            .map_err(failed)?;
-        launches.push(Launch { environment: spec.environment(), spec });
+        let launch =
+            if launch.is_some() { launch } else { inherit_launch(ctx, &node.spec).await? };
+        match launch {
+            Some(launch) => launches.push(launch),
+            None => unknown.push((at, node.spec, configured.unwrap_or_default())),
+        }
     }
     let mut specs: Vec<LaunchSpec> = launches.iter().map(|it| it.spec.clone()).collect();
     for (at, spec, unit) in unknown {
@@ -77,6 +78,35 @@ pub(super) async fn capture_launch_specs(host: &HostSteps, ctx: &Context) -> Res
     }
     inheritance::save(host, ctx, &LAST_LAUNCHES, &launches)?;
     ctx.capture(&LAUNCH_SPECS, &specs).map(drop)
+}
+
+async fn inspect_launch(
+    ctx: &Context,
+    node: &LocalNode,
+    boot: &str,
+) -> Result<Option<Launch>, StepError> {
+    let failed = |error| inspect_error(&error);
+    let Some(process) = &node.process else { return Ok(None) };
+    let unit = match ctx.installation().units.unit_for(&node.spec) {
+        Some(unit) => Some(unit.to_owned()),
+        None if is_worker_role(node.spec.role) => None,
+        None => installation_systemctl(ctx).find_unit(process).await.map_err(failed)?,
+    };
+    let spec = LaunchSpec::from_process(&node.spec, process, &unit.unwrap_or_default(), boot)
+        .map_err(failed)?;
+    Ok(Some(Launch { environment: spec.environment(), spec }))
+}
+
+/// Saves what this lock has captured, before its work directory is removed.
+pub(super) fn save_captured_launches(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
+    let mut launches = inheritance::load(ctx, &LAST_LAUNCHES)?;
+    for spec in
+        ctx.captured(&LAUNCH_SPECS)?.into_iter().flatten().filter(|it| it.identity.is_some())
+    {
+        launches.retain(|it| it.spec.spec.alias != spec.spec.alias);
+        launches.push(Launch { environment: load_environment(ctx, &spec), spec });
+    }
+    inheritance::save(host, ctx, &LAST_LAUNCHES, &launches)
 }
 
 fn inspect_error(error: &process::Error) -> StepError {

@@ -17,7 +17,9 @@ use crate::{
     step_context::{Context, Key, Poller, StepError},
     steps::{
         common::{is_worker_role, join_summaries, with_remedy},
+        failed_nodes::confirm_down_nodes,
         host::HostSteps,
+        inheritance::unfinished_join,
         records::{DOWN, is_signalled},
     },
 };
@@ -46,8 +48,10 @@ pub(super) async fn memory_objects(
     loop {
         let (why, partial) = match ctx.with_deadline(host.nodes(ctx).memory_objects(ctx)).await? {
             Ok(inventory) => match inventory.why_incomplete() {
-                Some(why) => (why.to_owned(), Some(inventory)),
-                None => return Ok(Some(inventory)),
+                Some(why) if !are_gaps_excused(host, ctx, &inventory).await? => {
+                    (why.to_owned(), Some(inventory))
+                }
+                Some(_) | None => return Ok(Some(inventory)),
             },
             Err(unknown) if unknown.code == Code::FactUnknown => (unknown.message, None),
             Err(error) => return Err(error),
@@ -63,6 +67,19 @@ pub(super) async fn memory_objects(
         }
         poller.pause(ctx).await?;
     }
+}
+
+/// A failed node that is not up has nothing to lose.
+async fn are_gaps_excused(
+    host: &HostSteps,
+    ctx: &Context,
+    inventory: &MemoryInventory,
+) -> Result<bool, StepError> {
+    if ctx.has_first_start() {
+        return Ok(false);
+    }
+    let down = confirm_down_nodes(host, ctx).await?;
+    Ok(inventory.gaps.iter().all(|gap| down.contains(&gap.node)))
 }
 
 /// The objects that are known to be there now.
@@ -142,10 +159,14 @@ pub(super) fn describe_losses(ctx: &Context) -> Result<String, StepError> {
 
 /// What must be there again after the start. Batch jobs were awaited or named.
 pub(super) fn expected_objects(ctx: &Context) -> Result<Vec<MemoryObject>, StepError> {
-    match recorded_list(ctx)? {
-        Some(objects) => Ok(objects.into_iter().filter(|it| !it.is_batch_job()).collect()),
-        None => Ok(ctx.captured(&MEMORY)?.unwrap_or_default()),
-    }
+    let mut objects: Vec<MemoryObject> = match recorded_list(ctx)? {
+        Some(objects) => objects.into_iter().filter(|it| !it.is_batch_job()).collect(),
+        None => ctx.captured(&MEMORY)?.unwrap_or_default(),
+    };
+    let mut inherited = unfinished_join(ctx)?.memory;
+    inherited.retain(|it| !objects.contains(it));
+    objects.extend(inherited);
+    Ok(objects)
 }
 
 fn recorded_list(ctx: &Context) -> Result<Option<Vec<MemoryObject>>, StepError> {

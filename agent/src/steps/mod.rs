@@ -45,6 +45,7 @@ mod backup_volume;
 mod common;
 mod config_drift;
 mod copying;
+mod failed_nodes;
 mod guard;
 mod hooks;
 mod host;
@@ -57,6 +58,7 @@ mod node_identity;
 mod permit;
 mod quiesce;
 mod records;
+mod release;
 mod replacement;
 mod site_paths;
 mod software;
@@ -144,6 +146,9 @@ pub trait Executor: Send + Sync + 'static {
         ctx: &Context,
     ) -> impl Future<Output = Result<StepSummary, StepError>> + Send;
 
+    /// Prepares a failed host for the close of its lock, or refuses that. It starts nothing, and may be repeated.
+    fn release(&self, ctx: &Context) -> impl Future<Output = Result<(), StepError>> + Send;
+
     /// Cleans up after the lock was closed, or after a rollout's staging is not needed any more:
     /// retention of backups, unpacked packages. The summary names each removed backup. Failures are only logged.
     fn clean_up(
@@ -193,7 +198,14 @@ impl Executor for HostSteps {
         dispatch!(step, undo(&self.for_call(ctx), ctx))
     }
 
+    async fn release(&self, ctx: &Context) -> Result<(), StepError> {
+        release::release_host(&self.for_call(ctx), ctx).await
+    }
+
     async fn clean_up(&self, ctx: &Context) -> Result<StepSummary, StepError> {
+        if ctx.has_first_start() {
+            inheritance::clear_unfinished_join(&self.for_call(ctx), ctx);
+        }
         stage::clean_up(&self.for_call(ctx), ctx).await
     }
 }

@@ -25,6 +25,7 @@ use crate::{
     step_context::{Context, Key, Poller, StepError},
     steps::{
         backup_volume::select_parts,
+        failed_nodes::down_failed_nodes,
         host::HostSteps,
         inheritance,
         records::{backup_sources, is_backed_up},
@@ -118,12 +119,14 @@ async fn inherit_identities(
         return Ok(Vec::new());
     }
     let last = inheritance::load(ctx, &LAST_IDENTITIES)?;
+    let down = down_failed_nodes(host, ctx).await?;
     let inherits_all = is_failed && !last.verified;
     let inherit = |identity: NodeIdentity| {
         let node = nodes.iter().find(|node| node.spec.alias == identity.alias)?;
         // The plan has its address.
         let site = format!("{}:{}", node.spec.address, node.spec.port);
-        (inherits_all || node.process.is_none()).then_some(NodeIdentity { site, ..identity })
+        (inherits_all || node.process.is_none() || down.contains(&identity.alias))
+            .then_some(NodeIdentity { site, ..identity })
     };
     Ok(last.nodes.into_iter().filter_map(inherit).collect())
 }
@@ -197,6 +200,11 @@ pub(super) async fn capture_identities(host: &HostSteps, ctx: &Context) -> Resul
         ctx.capture(&IDENTITIES, &IdentitySnapshot { nodes, groups, chunks, notes_start: true })?;
     }
     Ok(())
+}
+
+pub(super) fn save_captured_identities(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
+    let Some(IdentitySnapshot { nodes, .. }) = ctx.captured(&IDENTITIES)? else { return Ok(()) };
+    inheritance::save(host, ctx, &LAST_IDENTITIES, &LastIdentities { nodes, verified: false })
 }
 
 /// Whether this lock records when data and compute nodes are told to start.

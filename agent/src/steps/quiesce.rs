@@ -23,8 +23,10 @@ use crate::{
             fail_point, format_aliases, installation_systemctl, is_worker_role, join_summaries,
         },
         copying::{precopy, remove_precopy},
+        failed_nodes::{has_failed, record_down_nodes, skipped_by_undo},
         hooks::{is_out_of_service, return_to_service, take_out_of_service},
         host::{HostStep, HostSteps, Precheck},
+        inheritance,
         launch_capture::capture_launch_specs,
         memory::{describe_losses, is_before_first_stop, wait_for_jobs},
         node_identity::capture_identities,
@@ -127,7 +129,17 @@ impl HostStep for QuiesceStep {
         remove_precopy(host, ctx).await;
         let scopes = move_into_scopes(host, ctx).await;
         let seen = join_summaries([seen.0, scopes, start_dependent_units(ctx).await?]);
-        return_to_service(host, ctx, seen).await
+        let down = format_aliases(&skipped_by_undo(ctx)?);
+        if down.is_empty() {
+            return return_to_service(host, ctx, seen).await;
+        }
+        if let Some(version) = &ctx.host_plan().from {
+            ctx.with_deadline(host.nodes(ctx).assume_version(version)).await?;
+        }
+        Ok(join_summaries([
+            seen.0,
+            format!("down as before, so the host is not put into service: {down}"),
+        ]))
     }
 }
 
@@ -307,10 +319,13 @@ async fn restart_nodes(host: &HostSteps, ctx: &Context) -> Result<StepSummary, S
 
 /// Captures everything that cannot be determined once the nodes are down (S10).
 async fn capture_all(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
+    record_down_nodes(host, ctx).await?;
     capture_launch_specs(host, ctx).await?;
     if ctx.captured(&BACKUP_SOURCES)?.is_none() {
         capture_site_paths(host, ctx).await?;
-        ctx.capture(&BACKUP_SOURCES, &select_parts(host, ctx).await?)?;
+        let sources = select_parts(host, ctx).await?;
+        inheritance::save(host, ctx, &BACKUP_SOURCES, &sources)?;
+        ctx.capture(&BACKUP_SOURCES, &sources)?;
     }
     capture_identities(host, ctx).await?;
     if is_before_first_stop(host, ctx).await? {
@@ -325,7 +340,8 @@ async fn wait_until_ready(host: &HostSteps, ctx: &Context) -> Result<(), StepErr
     let (begun, mut poller) = (ctx.now(), Poller::default());
     loop {
         let mut loading = Vec::new();
-        for node in host.running_nodes(ctx, is_worker_role).await? {
+        let running = host.running_nodes(ctx, is_worker_role).await?.into_iter();
+        for node in running.filter(|node| !has_failed(ctx, &node.spec.alias)) {
             match ctx
                 .with_deadline(host.nodes(ctx).probe_node(ctx, &node, &Value::Null))
                 .await?

@@ -174,7 +174,9 @@ fn recorded_start_failure(ctx: &Context) -> Option<StepError> {
 pub(super) fn add_accepted_down_hint(ctx: &Context, mut error: StepError) -> StepError {
     let accepted = ctx.plan().down.as_deref().unwrap_or_default();
     let nodes = ctx.host_plan().nodes.iter().map(|node| &node.alias);
-    let own = format_aliases(nodes.filter(|alias| accepted.contains(alias)));
+    let own = format_aliases(
+        nodes.filter(|alias| accepted.contains(alias) && !ctx.plan().failed_nodes.contains(*alias)),
+    );
     if !own.is_empty() && matches!(error.code, Code::StartFailed | Code::JoinFailed) {
         error.message.push_str(&format!(
             "; this host is finished only when all its nodes run, also those that were accepted as down ({own}): \

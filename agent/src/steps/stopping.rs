@@ -370,6 +370,7 @@ mod tests {
                 | ReportKind::Progress { .. }
                 | ReportKind::Finished { .. }
                 | ReportKind::Failed { .. }
+                | ReportKind::LeftDown { .. }
                 | ReportKind::State { .. } => None,
             })
             .collect();

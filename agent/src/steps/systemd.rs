@@ -14,6 +14,7 @@ use crate::{
     steps::{
         common::installation_systemctl,
         host::HostSteps,
+        inheritance::unfinished_join,
         records::{captured_units, launch_specs},
     },
 };
@@ -37,7 +38,7 @@ pub(super) fn node_units(how: &[LaunchSpec]) -> Vec<String> {
 }
 
 /// The units that were running and that systemd stops together with a node.
-const DEPENDENT_UNITS: Key<Vec<String>> = Key::new("tied-units");
+pub(super) const DEPENDENT_UNITS: Key<Vec<String>> = Key::new("tied-units");
 
 const FAILED_UNITS: Key<Vec<String>> = Key::new(UNITS_DOWN);
 
@@ -60,7 +61,15 @@ pub(super) async fn capture_dependent_units(ctx: &Context) -> Result<(), StepErr
 
 /// Restarts the dependent units, once the nodes are ready.
 pub(super) async fn start_dependent_units(ctx: &Context) -> Result<String, StepError> {
-    let Some(tied) = ctx.captured(&DEPENDENT_UNITS)? else { return Ok(String::new()) };
+    let mut tied = ctx.captured(&DEPENDENT_UNITS)?.unwrap_or_default();
+    if !ctx.is_undo() {
+        let mut inherited = unfinished_join(ctx)?.units;
+        inherited.retain(|unit| !tied.contains(unit));
+        tied.extend(inherited);
+    }
+    if tied.is_empty() {
+        return Ok(String::new());
+    }
     let systemctl = installation_systemctl(ctx);
     let starting = async {
         for unit in &tied {

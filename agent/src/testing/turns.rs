@@ -60,7 +60,7 @@ pub fn take_turn(ledger: &Ledger, plan: &Plan) -> Result<(), Error> {
                 let success = StepSuccess { seen: "as it should be".to_owned(), took_ms: 1 };
                 outcome = Some(ActionOutcome::Ran(step, Ok(success)));
             }
-            NextAction::Undo { .. } => unreachable!("nothing fails"),
+            NextAction::Undo { .. } | NextAction::Release => unreachable!("nothing fails"),
         }
     }
     Ok(())

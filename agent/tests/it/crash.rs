@@ -22,7 +22,7 @@ use crate::double::{
 use grayfin_agent::{config::AgentConfig, ledger};
 use grayfin_proto::{failpoint, v1::OrderKind};
 use grayfin_types::{
-    host_sequence::SequenceState,
+    host_sequence::{ReportKind, SequenceState},
     plan::{MaintenanceTurn, Plan},
     step::Step,
     vouch::{Vouch, VouchedFact},
@@ -127,6 +127,7 @@ fn scenarios() -> Vec<Scenario> {
         scenario("stage fails", &[("held.stage", 1)], &[OrderKind::Retry], NEW),
         scenario("guard refuses", &[("check.guard", 1)], &[OrderKind::Undo, OrderKind::Abort], OLD),
         scenario("join fails often", &[("execute.join", 2)], &[OrderKind::Retry], NEW),
+        scenario("it is left down", &[("execute.join", 9)], &[OrderKind::LeaveDown], NEW),
         scenario("nothing starts", &[("begin.start", 2)], &[OrderKind::Undo], OLD),
         scenario(
             "nothing starts, and that cannot be proven",
@@ -312,6 +313,10 @@ async fn play(coordinator: &Coordinator, scenario: Scenario, exact: bool) -> &'s
     assert!(coordinator.answer(run).await.accepted);
     let mut end = coordinator.ended(5).await;
     assert_eq!(end == SequenceState::Lent, scenario.is_turn, "{end:?} in {}", scenario.name);
+    if scenario.then == [OrderKind::LeaveDown] {
+        leave_down(coordinator).await;
+        return scenario.version;
+    }
     for kind in scenario.then {
         let order = coordinator.order(*kind, 5, NOTHING);
         let answer = coordinator.answer(order).await;
@@ -503,4 +508,20 @@ async fn a_link_that_is_cut_at_any_place_changes_nothing() {
     }
     println!("{} places, no session at {left:?}", places.len());
     assert!(left.len() * 3 < places.len(), "no session to cut at {left:?}");
+}
+
+async fn leave_down(coordinator: &Coordinator) {
+    assert!(coordinator.answer(coordinator.order(OrderKind::LeaveDown, 5, NOTHING)).await.accepted);
+    let is_closed = |world: &mut World| {
+        world
+            .reports
+            .values()
+            .any(|it| matches!(it.happened, ReportKind::LeftDown { .. }))
+            .then_some(())
+    };
+    coordinator.until("left down", is_closed).await;
+    assert!(
+        coordinator.answer(coordinator.order(OrderKind::Acknowledge, 5, NOTHING)).await.accepted
+    );
+    promised(coordinator, 6).await;
 }

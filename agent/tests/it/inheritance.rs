@@ -1,8 +1,12 @@
 //! A node that is down when a lock begins is started as the node that the lock before has seen.
 
-use std::{fs, os::unix::fs::PermissionsExt, sync::Arc};
+use std::{fs, os::unix::fs::PermissionsExt, sync::Arc, time::Duration};
 
-use grayfin_agent::testing::FakeEnvironment;
+use grayfin_agent::{
+    step_context::{Canceller, StepError},
+    steps::Executor,
+    testing::FakeEnvironment,
+};
 use grayfin_types::{Code, Token, step::Step};
 
 use crate::common::Host;
@@ -99,4 +103,53 @@ async fn a_damaged_record_is_named_and_can_be_removed() {
     ensure_refused(&host, Code::FactUnknown, "identities-trade.json").await;
     fs::remove_file(record).unwrap();
     host.run_to(Step::Join).await;
+}
+
+async fn release(host: &Host) -> Result<(), StepError> {
+    host.steps.release(&host.context(Step::Start)).await
+}
+
+#[tokio::test]
+async fn a_held_executable_or_an_interrupted_restore_keeps_the_lock() {
+    let host = Host::up().await;
+    host.run_to(Step::Upgrade).await;
+    assert_eq!(release(&host).await.unwrap_err().code, Code::LeaveDownRefused);
+    let marker = host.installation.server_dir.join(".grayfin-held/RESTORE.json");
+    fs::write(marker, r#"{"backup":"b","parts":[],"held_before":true}"#).unwrap();
+    assert_eq!(release(&host).await.unwrap_err().code, Code::RestoreUnfinished);
+}
+
+#[tokio::test]
+async fn what_an_older_host_agent_has_captured_is_saved_when_its_lock_is_closed() {
+    let mut host = Host::up().await;
+    fs::create_dir_all(host.work_file(CHUNKS).join("db")).unwrap();
+    host.run_to(Step::Start).await;
+    fs::remove_dir_all(host.path("state/nodes")).unwrap();
+    release(&host).await.unwrap();
+    let launches = fs::read_to_string(host.path("state/nodes/launches-trade.json")).unwrap();
+    assert!(launches.contains(r#"["SITE","kept"]"#));
+    next_lock(&mut host);
+    fs::rename(host.work_file(CHUNKS), host.path("unmounted")).unwrap();
+    let error = host.steps.execute(Step::Guard, &host.context(Step::Guard)).await.unwrap_err();
+    assert!(error.message.contains("Is its volume mounted?"), "{error}");
+}
+
+#[tokio::test]
+async fn the_undo_of_a_repair_starts_only_what_ran_and_runs_no_after_join() {
+    let mut host = Host::up().await;
+    host.installation.hooks.after_join = vec!["false".to_owned()];
+    (host.is_failed, host.failed_nodes) = (true, vec!["ctl43", "agent43", "node43"]);
+    let node = host.running("node43").await;
+    grayfin_agent::process::send_signal(&node, grayfin_agent::process::StopSignal::Kill).unwrap();
+    grayfin_agent::process::wait_until_gone(&node).await.unwrap();
+    let running = host.count();
+    host.run_to(Step::Stop).await;
+    let mut summary = String::new();
+    for step in [Step::Stop, Step::Quiesce] {
+        let ctx =
+            host.context(step).for_step(step, true, Duration::from_secs(120), Canceller::default());
+        summary = host.steps.undo(step, &ctx).await.unwrap().0;
+    }
+    assert_eq!(host.count(), running);
+    assert!(summary.contains("down as before") && summary.contains("node43"), "{summary}");
 }

@@ -129,8 +129,8 @@ impl Applier<'_> {
             }
             Cmd::CloseBroken { token } => self.close_broken(*token),
             Cmd::SkipDone { rollout, host, reason } => self.skip_done(rollout, host, reason),
-            Cmd::SetBaseline { rollout, chunks, lists } => {
-                self.set_baseline(rollout, chunks, lists)
+            Cmd::SetBaseline { rollout, chunks, lists, lists_of } => {
+                self.set_baseline(rollout, chunks, lists, lists_of.as_ref())
             }
             Cmd::CanaryStart { rollout, host, idle } => self.canary_start(rollout, host, *idle),
             Cmd::CanaryStop { rollout, end } => self.canary_stop(rollout, *end),

@@ -32,12 +32,16 @@ impl Applier<'_> {
             return self.readmit(control, host, ledger, *floor, *closes);
         }
         let id = &control.rollout;
-        let Some(entry) = self.state.rollouts.get(id) else {
-            return no_such_rollout(id);
-        };
-        if control.action == ControlAction::AcknowledgeLoss {
+        if control.action == ControlAction::AcknowledgeLoss && self.state.rollouts.contains_key(id)
+        {
             return self.acknowledge_loss(control);
         }
+        if control.action == ControlAction::LeaveDown
+            && let Some(response) = self.leave_down(control)
+        {
+            return response;
+        }
+        let Some(entry) = self.state.rollouts.get(id) else { return no_such_rollout(id) };
         let is_turn = entry.plan.turn.is_some();
         let ends_turn =
             matches!(control.action, ControlAction::GiveBack | ControlAction::AwaitReboot { .. });
@@ -69,7 +73,7 @@ impl Applier<'_> {
         let answer = match &control.action {
             ControlAction::Pause => self.pause(id),
             ControlAction::Resume => self.resume(id),
-            ControlAction::Abort => self.abort(id),
+            ControlAction::Abort | ControlAction::LeaveDown => self.abort(id),
             ControlAction::Retry => self.retry(id),
             ControlAction::GiveBack => self.give_back(id),
             ControlAction::AwaitReboot { boot_id } => self.await_reboot(id, boot_id),
@@ -93,7 +97,7 @@ impl Applier<'_> {
         answer
     }
 
-    fn emit_control_event(&mut self, control: &Control) {
+    pub(crate) fn emit_control_event(&mut self, control: &Control) {
         let action = control.action.label().to_owned();
         let body = EventBody::Operator { action, reason: control.reason.clone() };
         self.emit_action(&control.rollout, &control.by, body);
@@ -439,7 +443,7 @@ fn refuse_up(id: &RolloutId, host: &HostId) -> Response {
     ))
 }
 
-fn refuse_busy(host: &HostId) -> Response {
+pub(crate) fn refuse_busy(host: &HostId) -> Response {
     wrong_state(format!(
         "the host agent still works on `{host}`: wait until it has finished or failed"
     ))
@@ -452,7 +456,7 @@ fn state_label(state: Option<RolloutState>) -> String {
 /// The order that brings up a host whose rollout is ending or has ended. An abort rolls back if the new version was not
 /// started, even after an operator has made rollback possible again. Only a retry continues without a rollback.
 pub(crate) fn bring_up_order(run: &HostRun, action: &ControlAction) -> (OrderKind, OrderBody) {
-    if matches!(action, ControlAction::Retry) && operator_actions::is_left_down(run) {
+    if matches!(action, ControlAction::Retry) && operator_actions::has_failed_before_start(run) {
         (OrderKind::Retry, OrderBody::Plan)
     } else {
         (OrderKind::Abort, OrderBody::Nothing)

@@ -10,6 +10,7 @@ use grayfin_types::{
     host_sequence::SequenceState,
     reason::Reason,
     rollout::{LossAcknowledgement, RolloutState},
+    step::Step,
     text::truncate_foreign,
 };
 
@@ -17,11 +18,14 @@ use crate::{
     apply::Applier,
     operator_actions::{describe_fix, upgrade_request},
     state::{
-        ClusterFailures, FailedHost, Failure, HostRun, Rollout, State,
+        ClusterFailures, FailedHost, Failure, HostRun, OrderBody, OrderKind, Rollout, State,
         commands::{Control, Response, wrong_state},
     },
     view::View,
 };
+
+/// Far more than a cluster ever sees; it bounds what a host agent's reports can add.
+const VERSIONS_MAX: usize = 100;
 
 /// Describes a failed host, and the ways to clear it.
 pub fn host_reason(state: &State, cluster: &ClusterId, failure: &Failure) -> Reason {
@@ -31,6 +35,7 @@ pub fn host_reason(state: &State, cluster: &ClusterId, failure: &Failure) -> Rea
             let remedy = format!("`grayfin explain {id}` says what it waits for");
             return Reason::new(Code::HostFailed, host.as_str(), failure.describe(), remedy);
         }
+        _ if state.is_left_down(cluster, host) => return left_down_reason(cluster, failure),
         _ if state.failed_version(cluster, &failure.version).is_some() => {
             "upgrade to a version with the fix"
         }
@@ -39,6 +44,24 @@ pub fn host_reason(state: &State, cluster: &ClusterId, failure: &Failure) -> Rea
     let remedy =
         format!("{mend}. Only if it is healthy: `grayfin host acknowledge {host} --reason REASON`");
     Reason::new(Code::HostFailed, host.as_str(), failure.describe(), remedy)
+}
+
+pub(crate) fn left_down_reason(cluster: &ClusterId, failure: &Failure) -> Reason {
+    let host = &failure.host;
+    let evidence = format!("it is left down, so no other host is stopped; {}", failure.describe());
+    let remedy = format!(
+        "upgrade {cluster} to a version with the fix; or repair the host, then `grayfin rollout restart {cluster} --host {host}`. Only if another host must go first: `grayfin host acknowledge {host} --reason REASON`"
+    );
+    Reason::new(Code::HostLeftDown, host.as_str(), evidence, remedy)
+}
+
+/// A hook, a reboot or a full disk does not count.
+pub(crate) fn is_failed_start(step: Step, code: Code) -> bool {
+    step.is_past_first_start()
+        && matches!(
+            code,
+            Code::StartFailed | Code::JoinFailed | Code::VersionNotReached | Code::StepTimeout
+        )
 }
 
 /// The hosts that have failed in a rollout, and are not cleared yet.
@@ -127,7 +150,10 @@ impl Applier<'_> {
     /// Records what has halted a rollout. Other nodes that fail their probes are among its waits.
     pub(crate) fn record_halt_failures(&mut self, id: &RolloutId, why: &Reason) {
         if let Some(rollout) = self.state.rollouts.get_mut(id).filter(|it| it.keeps_verdicts()) {
-            let slow = rollout.waiting.iter().filter(|wait| wait.code == Code::NodeSlow);
+            let slow = rollout
+                .waiting
+                .iter()
+                .filter(|wait| matches!(wait.code, Code::NodeSlow | Code::NodeHung));
             rollout.slow_at_halt = slow.cloned().collect();
         }
         if matches!(why.code, Code::NotServing | Code::WritesRefused | Code::SiteCheckFailed) {
@@ -142,7 +168,10 @@ impl Applier<'_> {
         let slow = rollout.map(|it| std::mem::take(&mut it.slow_at_halt)).unwrap_or_default();
         if matches!(to, RolloutState::Aborting | RolloutState::Failed) {
             slow.iter().for_each(|why| self.record_verdict(id, why));
-            self.record_waits(id, &[Code::NotServing, Code::WritesRefused, Code::NodeSlow]);
+            self.record_waits(
+                id,
+                &[Code::NotServing, Code::WritesRefused, Code::NodeSlow, Code::NodeHung],
+            );
         }
         let upgrade = self.state.rollouts.get(id).filter(|it| it.plan.is_upgrade());
         if let Some(rollout) = upgrade.filter(|_| to == RolloutState::Succeeded)
@@ -167,7 +196,7 @@ impl Applier<'_> {
         }
     }
 
-    /// A start counts even if it was undone. A hook, a reboot or a full disk does not.
+    /// A start counts even if it was undone.
     pub(crate) fn record_failed_start(
         &mut self,
         id: &RolloutId,
@@ -176,11 +205,7 @@ impl Applier<'_> {
     ) {
         if let SequenceState::Failed { step, code, message, .. }
         | SequenceState::Undone { step, code, message, .. } = sequence
-            && step.is_past_first_start()
-            && matches!(
-                code,
-                Code::StartFailed | Code::JoinFailed | Code::VersionNotReached | Code::StepTimeout
-            )
+            && is_failed_start(*step, *code)
         {
             self.record_failure(id, host.clone(), None, &Reason::new(*code, "", message, ""));
         }
@@ -202,39 +227,71 @@ impl Applier<'_> {
         let failure = Failure {
             rollout: id.clone(),
             host: host.clone(),
-            version: rollout.plan.target.clone(),
+            version: rollout.plan.target_of(&host).clone(),
             at_ms: self.at_ms,
             code: why.code,
             node: node.clone(),
             evidence: truncate_foreign(&why.evidence).into_owned(),
         };
-        let ClusterFailures { hosts, versions } =
-            self.state.failures.entry(rollout.cluster.clone()).or_default();
         let is_blamed = rollout.plan.is_upgrade() && !spares_version(rollout, why);
-        if is_blamed && versions.iter().all(|known| known.rollout != *id) {
+        // The nodes that come after the one that did not start were never tried.
+        let unstarted = rollout
+            .plan
+            .host(&host)
+            .filter(|_| node.is_none() && why.code != Code::SiteCheckFailed);
+        let nodes: Vec<NodeAlias> = unstarted
+            .iter()
+            .flat_map(|it| &it.nodes)
+            .map(|it| it.alias.clone())
+            .chain(node)
+            .collect();
+        self.insert_failure(&rollout.cluster.clone(), failure, is_blamed).nodes.extend(nodes);
+    }
+
+    pub(crate) fn insert_failure(
+        &mut self,
+        cluster: &ClusterId,
+        failure: Failure,
+        blames_version: bool,
+    ) -> &mut FailedHost {
+        let ClusterFailures { hosts, versions } =
+            self.state.failures.entry(cluster.clone()).or_default();
+        if blames_version && versions.iter().all(|known| known.rollout != failure.rollout) {
             versions.retain(|known| !known.is_of(&failure.version));
             versions.push(failure.clone());
+            versions.drain(..versions.len().saturating_sub(VERSIONS_MAX));
         }
-        let record = hosts.entry(host).or_insert_with(|| FailedHost {
+        let record = hosts.entry(failure.host.clone()).or_insert_with(|| FailedHost {
             failure: failure.clone(),
             nodes: BTreeSet::new(),
             codes: BTreeSet::new(),
+            left_down: None,
         });
-        record.nodes.extend(node);
-        record.codes.insert(why.code);
-        if record.failure.rollout != *id {
+        record.codes.insert(failure.code);
+        if record.failure.rollout != failure.rollout {
             record.failure = failure;
         }
+        record
     }
 
     pub(crate) fn clear_recovered_host(&mut self, id: &RolloutId, host: &HostId) -> Response {
-        let rollout = self.state.rollouts.get(id);
-        let failures = rollout.and_then(|it| self.state.failures.get_mut(&it.cluster));
-        if failures.and_then(|it| it.hosts.remove(host)).is_none() {
+        let rollout = self
+            .state
+            .rollouts
+            .get(id)
+            .filter(|it| self.state.failed_host(&it.cluster, host).is_some());
+        let Some(cluster) = rollout.map(|it| it.cluster.clone()) else {
             return Response::ignored(not_failed(host));
+        };
+        self.remove_failed_host(&cluster, host);
+        Response::Done
+    }
+
+    pub(crate) fn remove_failed_host(&mut self, cluster: &ClusterId, host: &HostId) {
+        if let Some(failures) = self.state.failures.get_mut(cluster) {
+            failures.hosts.remove(host);
         }
         self.drop_empty_failures();
-        Response::Done
     }
 
     pub(crate) fn acknowledge_host(&mut self, control: &Control, host: &HostId) -> Response {
@@ -261,7 +318,22 @@ impl Applier<'_> {
                 run.acknowledged.clone_from(&acknowledged);
             }
         }
-        self.clear_failed_host(host);
+        for (cluster, failures) in &mut self.state.failures {
+            let left_down =
+                failures.hosts.get(host).and_then(|it| Some((it.left_down?, &it.failure.rollout)));
+            if let Some(((token, id), enrolment)) = left_down.zip(self.state.hosts.get_mut(host)) {
+                enrolment.push_order(
+                    cluster,
+                    token,
+                    OrderKind::Acknowledge,
+                    id,
+                    OrderBody::Nothing,
+                );
+            } else {
+                failures.hosts.remove(host);
+            }
+        }
+        self.drop_empty_failures();
         Response::Done
     }
 

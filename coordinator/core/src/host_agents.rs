@@ -108,6 +108,7 @@ impl Applier<'_> {
             committed_position: entry.committed_position,
             readmit: entry.readmission.as_ref().filter(of_this).map(|r| r.readmit.clone()),
         };
+        self.adopt_left_down(hello);
         self.refresh_promises();
         answer
     }
@@ -323,6 +324,8 @@ impl Applier<'_> {
             OrderKind::Run | OrderKind::Retry | OrderKind::Undo | OrderKind::Abort => {
                 self.work_answered(&order, answer);
             }
+            OrderKind::LeaveDown => self.leave_down_answered(&order, answer),
+            OrderKind::Acknowledge => self.acknowledgement_answered(answer),
             OrderKind::Close => self.close_answered(&order, answer),
             OrderKind::CanaryStart | OrderKind::CanaryStop | OrderKind::CanaryCheck => {
                 self.canary_answered(&order, answer);
@@ -331,7 +334,7 @@ impl Applier<'_> {
         Response::Done
     }
 
-    fn work_answered(&mut self, order: &OrderEntry, answer: &OrderAnswered) {
+    pub(crate) fn work_answered(&mut self, order: &OrderEntry, answer: &OrderAnswered) {
         if !self.is_lock_in_force(&order.rollout, &answer.host, order.token) {
             if !answer.accepted && answer.code == Some(Code::TokenStale) {
                 self.settle_unopened(order.token);
@@ -396,6 +399,12 @@ impl Applier<'_> {
     fn close_answered(&mut self, order: &OrderEntry, answer: &OrderAnswered) {
         let closed = answer.accepted && matches!(answer.state, None | Some(SequenceState::Closed));
         if closed {
+            self.update_left_down(
+                &order.rollout,
+                &answer.host,
+                order.token,
+                &SequenceState::Closed,
+            );
             self.release_lock(&order.rollout, &answer.host, order.token);
             return;
         }
@@ -459,6 +468,8 @@ impl Applier<'_> {
             | OrderKind::Undo
             | OrderKind::Vouch
             | OrderKind::Abort
+            | OrderKind::LeaveDown
+            | OrderKind::Acknowledge
             | OrderKind::Close => {}
         }
     }
@@ -489,13 +500,22 @@ impl Applier<'_> {
         let cluster = entry.map(|r| &r.cluster);
         let read_only =
             cluster.and_then(|c| operator_actions::read_only_reason(self.state, c, host, true));
-        let remedy = match read_only {
+        let offers_leave_down = read_only.is_none()
+            && entry.is_some_and(|it| it.keeps_verdicts())
+            && operator_actions::can_leave_down(sequence);
+        let mut remedy = match read_only {
             Some(why) => why.remedy,
             None if entry.is_some_and(|it| it.plan.restart) => {
                 operator_actions::next_restart_action(rollout, sequence)
             }
             None => operator_actions::next_action(rollout, sequence),
         };
+        if offers_leave_down {
+            let command = operator_actions::RolloutAction::LeaveDown.command(rollout);
+            remedy = format!(
+                "{remedy}. If the host cannot come up, `{command}` ends the rollout, so that another one can repair it"
+            );
+        }
         Reason::new(code, host.to_string(), message, remedy)
     }
 }

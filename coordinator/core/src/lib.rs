@@ -33,6 +33,7 @@ mod forecast;
 pub mod gates;
 mod host_agents;
 mod joining;
+pub mod left_down;
 pub mod locks;
 pub mod lost_state;
 pub mod notices;

@@ -65,6 +65,12 @@ pub fn conflicting_lock<'a>(
         .find(|lock| !lock.covers.is_disjoint(covers))
 }
 
+/// Its agent refuses to promise too, unless its ledger was lost.
+fn is_other_left_down(state: &State, host: &HostId, covers: &BTreeSet<ClusterId>) -> bool {
+    !mutant_active("left-down-host-first")
+        && state.left_down_hosts(covers).any(|(_, it)| it.failure.host != *host)
+}
+
 /// Returns the hosts whose promises are missing, including hosts that enrolled after the promises were requested.
 pub fn missing_promises(state: &State, lock: &HostLock) -> Vec<(HostId, ClusterId)> {
     if mutant_active("every-promise-needed") {
@@ -137,6 +143,9 @@ impl Applier<'_> {
         let covers = covered_clusters(self.state, host, &cluster);
         if let Some(other) = conflicting_lock(self.state, &cluster, &covers) {
             return Response::ignored(format!("a lock on `{}` covers the machine", other.host));
+        }
+        if is_other_left_down(self.state, host, &covers) {
+            return Response::ignored(Code::HostLeftDown.title());
         }
         let token = self.state.last_token.next();
         self.state.last_token = token;
@@ -262,7 +271,9 @@ impl Applier<'_> {
         if !fits || !missing_promises(self.state, held).is_empty() {
             return Response::ignored("the lock changed, or promises are missing");
         }
-        if conflicting_lock(self.state, &cluster, &held.covers).is_some() {
+        if conflicting_lock(self.state, &cluster, &held.covers).is_some()
+            || is_other_left_down(self.state, host, &held.covers)
+        {
             return Response::ignored("another lock covers the machine");
         }
         let Some(enrolment) = self.state.hosts.get_mut(host).filter(|e| e.stale_ledger.is_none())

@@ -359,7 +359,10 @@ impl Applier<'_> {
             // The operator's latest command wins.
             enrolment.drop_orders(&broken.cluster, |order| {
                 order.token == broken.token
-                    && matches!(order.kind, OrderKind::Abort | OrderKind::Retry)
+                    && matches!(
+                        order.kind,
+                        OrderKind::Abort | OrderKind::Retry | OrderKind::LeaveDown
+                    )
             });
             enrolment.push_order(&broken.cluster, broken.token, kind, id, body);
         }
@@ -467,7 +470,7 @@ impl Applier<'_> {
 }
 
 /// Refuses an operator action that comes without a reason.
-fn refuse_without_reason(control: &Control) -> Option<Response> {
+pub(crate) fn refuse_without_reason(control: &Control) -> Option<Response> {
     let lacks = control.reason.trim().is_empty();
     lacks.then(|| Response::refused(Code::BadRequest, "this needs a reason: `--reason TEXT`"))
 }

@@ -271,6 +271,15 @@ fn notice_text(rollout: &Rollout, event: NoticeKind, reason: Option<&Reason>) ->
             RolloutState::Succeeded if rollout.plan.turn.is_some() => {
                 format!("{what} is over: every node is up")
             }
+            RolloutState::Succeeded
+                if rollout.plan.restart
+                    && let Some(host) =
+                        rollout.plan.failed_hosts.iter().find(|host| {
+                            rollout.upgraded_hosts().all(|run| run.host != **host)
+                        }) =>
+            {
+                format!("{what} is done, but the failed host {host} is not repaired yet{units}")
+            }
             RolloutState::Succeeded if rollout.plan.restart => {
                 format!("{what} is done: every node is up{units}")
             }
@@ -282,6 +291,14 @@ fn notice_text(rollout: &Rollout, event: NoticeKind, reason: Option<&Reason>) ->
             }
             RolloutState::Aborted if reason.is_some() => {
                 format!("{what} was aborted after rows were lost{because}{units}")
+            }
+            RolloutState::Aborted
+                if let Some(run) = rollout.hosts.iter().find(|run| run.is_left_down()) =>
+            {
+                format!(
+                    "{what} was aborted, and {} is left down until a rollout repairs it (GF0610){units}",
+                    run.host
+                )
             }
             RolloutState::Aborted => format!("{what} was aborted; no host is locked{units}"),
             RolloutState::Failed

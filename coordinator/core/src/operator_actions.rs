@@ -125,6 +125,8 @@ pub enum RolloutAction {
     RollbackHost,
     /// `grayfin rollout abort`.
     Abort,
+    /// `grayfin rollout abort --leave-down`.
+    LeaveDown,
 }
 
 impl RolloutAction {
@@ -137,13 +139,47 @@ impl RolloutAction {
             Self::Retry => "retry",
             Self::Skip => "skip",
             Self::RollbackHost => "rollback-host",
-            Self::Abort => "abort",
+            Self::Abort | Self::LeaveDown => "abort",
         }
+    }
+
+    pub fn command(self, rollout: &RolloutId) -> String {
+        let options = if self == Self::LeaveDown { " --leave-down --reason REASON" } else { "" };
+        format!("grayfin rollout {} {rollout}{options}", self.subcommand())
     }
 }
 
 /// Returns the actions that are accepted now, the most likely first.
 pub fn possible_actions(state: &State, rollout: &Rollout) -> Vec<RolloutAction> {
+    let mut actions = actions_by_state(state, rollout);
+    if rollout.current_host().is_some_and(|run| state.is_left_down(&rollout.cluster, &run.host)) {
+        // No other host could follow.
+        actions.retain(|action| *action != RolloutAction::Skip);
+    }
+    let is_stuck = |run: &HostRun| {
+        can_leave_down(run.sequence())
+            && !is_busy(run)
+            && read_only_reason(state, &rollout.cluster, &run.host, true).is_none()
+    };
+    if rollout.plan.turn.is_none() && locked_host(state, rollout).is_some_and(is_stuck) {
+        actions.push(RolloutAction::LeaveDown);
+    }
+    actions
+}
+
+/// The host on which a lock of this rollout is open, even a broken one.
+pub(crate) fn locked_host<'a>(state: &State, rollout: &'a Rollout) -> Option<&'a HostRun> {
+    rollout
+        .current_host()
+        .filter(|run| run.token.is_some_and(|token| state.knows_lock(&run.host, token)))
+}
+
+/// Whether a host has a complete installation whose nodes do not come up: the new one, or the old one after an undo.
+pub(crate) const fn can_leave_down(sequence: Option<&SequenceState>) -> bool {
+    matches!(sequence, Some(SequenceState::Failed { step, first_start, .. }) if *first_start || step.takes_nodes_down())
+}
+
+fn actions_by_state(state: &State, rollout: &Rollout) -> Vec<RolloutAction> {
     match rollout.state {
         RolloutState::Staging | RolloutState::Running => {
             vec![RolloutAction::Watch, RolloutAction::Pause, RolloutAction::Abort]
@@ -161,7 +197,7 @@ pub fn possible_actions(state: &State, rollout: &Rollout) -> Vec<RolloutAction> 
                 Some(run) if run.is_some_and(is_undo_impossible) => {
                     vec![RolloutAction::Retry, RolloutAction::Abort]
                 }
-                Some(run) if run.is_some_and(is_left_down) => {
+                Some(run) if run.is_some_and(has_failed_before_start) => {
                     vec![RolloutAction::Abort, RolloutAction::Retry]
                 }
                 Some(_) => vec![RolloutAction::Abort],
@@ -231,7 +267,7 @@ pub(crate) const fn is_undo_impossible(run: &HostRun) -> bool {
 
 /// Returns whether a host failed before its first start and could not be rolled back. An operator may retry the
 /// rollback, or have the upgrade finished.
-pub(crate) const fn is_left_down(run: &HostRun) -> bool {
+pub(crate) const fn has_failed_before_start(run: &HostRun) -> bool {
     matches!(run.sequence(), Some(SequenceState::Failed { first_start: false, .. }))
 }
 
@@ -247,10 +283,7 @@ pub fn suggested_commands(state: &State, rollout: &Rollout) -> Vec<String> {
     }
     let verbs = possible_actions(state, rollout);
     if !verbs.is_empty() {
-        return verbs
-            .iter()
-            .map(|verb| format!("grayfin rollout {} {id}", verb.subcommand()))
-            .collect();
+        return verbs.iter().map(|verb| verb.command(id)).collect();
     }
     if rollout.has_open_loss() {
         return vec![data_loss::acknowledge_command(id)];

@@ -38,7 +38,7 @@ pub fn offers_for(state: &State, view: &View, host: &HostId) -> Vec<PackageOffer
     let mut all = Vec::new();
     for cluster in clusters.into_iter().flatten() {
         for (file, package) in &state.packages {
-            let needed = is_needed(view, host, cluster, file).unwrap_or(false);
+            let needed = is_needed(state, view, host, cluster, file).unwrap_or(false);
             let (cluster, file) = (cluster.clone(), file.clone());
             all.push(PackageOffer { cluster, file, package: package.clone(), needed });
         }
@@ -56,7 +56,7 @@ pub fn package_lines(state: &State, view: &View) -> Vec<PackageLine> {
                 host: enrolment.host.clone(),
                 cluster: cluster.clone(),
                 connected: view.is_connected(&enrolment.host),
-                arrival: transfer_state(view, &enrolment.host, cluster, file),
+                arrival: transfer_state(state, view, &enrolment.host, cluster, file),
             })
         });
         Some(PackageLine {
@@ -78,7 +78,8 @@ pub(crate) fn incoming_package(input: &GateInput<'_>) -> Option<Package> {
     let fits = |file: &str| {
         let mut hosts = input.hosts.iter();
         hosts.any(|host| {
-            transfer_state(input.view, host, input.cluster, file) != TransferState::OtherPlatform
+            transfer_state(input.state, input.view, host, input.cluster, file)
+                != TransferState::OtherPlatform
         })
     };
     let (file, added) = added_packages(input.state, input.target).find(|(file, _)| fits(file))?;

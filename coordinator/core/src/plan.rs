@@ -122,10 +122,10 @@ pub fn resolve_target(
         (Some(MaintenanceTurn { host, .. }), None) => {
             let seen =
                 view.facts(host, &request.cluster).ok_or_else(|| restart::unknown_host(host));
-            host_version(host, &seen?.value)
+            host_version(state, host, &seen?.value)
         }
-        (None, Some(_)) if request.target.is_empty() => {
-            restart::running_version(state, view, &request.cluster)
+        (None, Some(named)) if request.target.is_empty() => {
+            restart::running_version(state, view, &request.cluster, named)
         }
         (None | Some(_), Some(_)) => {
             let (evidence, remedy) = ("a restart has no `target` and no `turn`", "leave them out");
@@ -258,6 +258,8 @@ fn partition_hosts(
     let done = |host: &HostId| match (&request.turn, &request.restart) {
         (Some(turn), _) => turn.host != *host,
         (None, Some(named)) => !named.is_empty() && !named.contains(host),
+        // It has never finished its `join`, whatever runs there now.
+        (None, None) if state.is_left_down(&request.cluster, host) => false,
         (None, None) => {
             view.facts(host, &request.cluster).is_some_and(|seen| is_done(&seen.value, target))
         }
@@ -288,12 +290,14 @@ fn assemble_plan(
     let mut todo: Vec<&HostId> = input.hosts.iter().collect();
     let failing = serving::failing_old_nodes(input);
     let fails = |host: &HostId| serving::has_any(input, host, &failing);
+    let first = gates::repair::most_urgent(input, input.hosts);
     todo.sort_by_cached_key(|host| {
         let (is_up, is_chosen) = (
             input.accepted_exited_nodes(host).is_empty(),
             input.schedule.first.as_ref() == Some(host),
         );
         (
+            first != Some(host),
             is_up,
             !input.is_failed_host(host),
             !is_chosen,
@@ -307,6 +311,7 @@ fn assemble_plan(
     let alive = input.live_nodes().unwrap_or_default();
     let kept =
         input.chunks().map(|chunks| chunks.min_surviving_replicas(|n| alive.contains(n), &nodes));
+    let has_failed_replicas = input.has_failed_replicas();
     let mut kept = kept.unwrap_or_default().into_iter();
     let mut hosts = Vec::new();
     for host in ordered {
@@ -320,6 +325,12 @@ fn assemble_plan(
         }
         let is_own = request.mode_of_hosts && !input.restart;
         let mode = host.mode.filter(|mode| is_own && *mode != request.mode);
+        // The replicas of a failed node cannot be counted before its repair.
+        let replicas = replicas.filter(|_| {
+            input.is_repair(&host.host)
+                || input.has_exited_data_nodes(&host.host)
+                || !has_failed_replicas
+        });
         let stays = RemainingCapacity { replicas_min: replicas, ..host.stays };
         hosts.push(HostPlan { stays, mode, ..host });
     }
@@ -358,6 +369,7 @@ fn assemble_plan(
             .failed_hosts(input.cluster)
             .map(|it| it.failure.host.clone())
             .collect(),
+        failed_nodes: input.failed_nodes(),
         failed_versions: input
             .state
             .failed_versions(input.cluster)
@@ -479,7 +491,7 @@ fn host_plan(
     Some(HostPlan {
         host: host.clone(),
         reason,
-        from: host_version(host, facts).ok(),
+        from: host_version(input.state, host, facts).ok(),
         already_done,
         nodes: facts.nodes.iter().map(|n| n.spec.clone()).collect(),
         has_leader,
@@ -499,16 +511,24 @@ fn host_plan(
 /// Explains why a host that is upgraded as it is comes first, and what is at stake there.
 fn goes_first_reason(input: &GateInput<'_>, host: &HostId) -> String {
     if input.has_exited_data_nodes(host) && gates::has_unavailable_chunks(input) {
-        format!("{}. {}", next_host::DOWN, gates::last_copy_warning(input, host))
+        format!(
+            "{}. {}",
+            next_host::urgent_reason(input, host),
+            gates::last_copy_warning(input, host)
+        )
     } else {
-        next_host::DOWN.to_owned()
+        next_host::urgent_reason(input, host).to_owned()
     }
 }
 
 /// Counts what stays up while a host is down; 0 where that is unknown.
 fn remaining_capacity(input: &GateInput<'_>, host: &HostId) -> RemainingCapacity {
     let nodes = input.nodes().unwrap_or_default();
-    let alive = input.live_nodes().unwrap_or_default();
+    let mut alive = input.live_nodes().unwrap_or_default();
+    if !input.is_repair(host) {
+        // They are up again before this host is stopped.
+        alive.extend(input.failed_nodes());
+    }
     let own = input.nodes_of(host).unwrap_or_default();
     let stays = |alias: &NodeAlias| alive.contains(alias) && !own.contains(alias);
     let number = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);

@@ -39,7 +39,7 @@ impl Applier<'_> {
         }
         let busy = |partner: &&ClusterId| {
             self.state.active_rollout(partner).is_some()
-                || self.state.unsettled_broken_lock(partner).is_some()
+                || self.state.is_partner_down(cluster, partner)
         };
         let partner = self.state.fleet.partners(cluster).find(busy);
         if let Some(partner) = partner {
@@ -101,6 +101,7 @@ impl Applier<'_> {
             hosts,
             baseline: None,
             lists: BTreeMap::new(),
+            lists_of: None,
             watched: None,
             canary: CanaryRun::new(start.plan.canary == CanarySpec::Off),
             loss: None,
@@ -187,6 +188,7 @@ impl Applier<'_> {
         id: &RolloutId,
         chunks: &[UnsettledChunk],
         lists: &BTreeMap<HostId, BaselineRef>,
+        lists_of: Option<&RolloutId>,
     ) -> Response {
         let Some(entry) = self.state.rollouts.get_mut(id).filter(|r| !r.state.is_final()) else {
             return Response::ignored("there is no such unfinished rollout");
@@ -197,6 +199,7 @@ impl Applier<'_> {
         }
         entry.baseline = Some(chunks.to_vec());
         entry.lists.clone_from(lists);
+        entry.lists_of = lists_of.cloned();
         let kept = lists.values().map(|list| list.chunks).max().unwrap_or_default();
         self.emit(id, "coordinator", EventBody::Baseline { chunks: chunks.to_vec(), kept });
         Response::Done
@@ -382,12 +385,20 @@ impl Applier<'_> {
             enrolment.record_ledger_position(report.position, &report.chain);
         }
         let position = enrolment.committed_position;
+        if let ReportKind::LeftDown { mark } = &report.happened
+            && mark.token == report.token
+            && mark.token <= self.state.last_token
+        {
+            self.record_left_down(&report.host, mark);
+        }
         if let Some(rollout) = self.rollout_for_report(report) {
             let by = format!("host {}", report.host);
             let mut kept = report.clone();
             if let ReportKind::Finished { processes, .. } = &mut kept.happened {
                 // Older clients would drop them, and then find the event's hash wrong.
                 *processes = None;
+            } else if let ReportKind::LeftDown { .. } = kept.happened {
+                kept.happened = ReportKind::State { state: SequenceState::Closed };
             }
             if self.run_mut(&rollout, &report.host).is_some_and(|run| run.charge_report(&mut kept))
             {
@@ -427,6 +438,7 @@ impl Applier<'_> {
         }
         match &report.happened {
             ReportKind::State { state } => self.apply_sequence_state(rollout, host, token, state),
+            ReportKind::LeftDown { mark } => self.release_left_down(rollout, host, token, mark),
             ReportKind::Started if self.is_lock_in_force(rollout, host, token) => {
                 if let Some(run) = self.run_mut(rollout, host) {
                     run.on_step_began(report.step, report.undo);
@@ -475,6 +487,7 @@ impl Applier<'_> {
         if self.handle_turn_report(rollout, token, state) {
             return;
         }
+        self.update_left_down(rollout, host, token, state);
         self.settle_broken(token, state);
         if !self.is_lock_in_force(rollout, host, token) {
             return;

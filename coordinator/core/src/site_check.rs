@@ -31,6 +31,7 @@ pub struct CheckInput {
     pub target: String,
     /// The nodes that are upgraded, or restarted.
     pub new_nodes: Vec<NodeSpec>,
+    /// The others, without those of failed hosts.
     pub old_nodes: Vec<NodeSpec>,
     #[serde(skip)]
     pub moment: CheckMoment,
@@ -53,13 +54,19 @@ fn due_for(rollout: &Rollout) -> Option<CheckInput> {
         return None;
     }
     let new_nodes: Vec<NodeSpec> = rollout.upgraded_nodes().cloned().collect();
-    let all = rollout.plan.hosts.iter().flat_map(|host| &host.nodes);
+    let healthy =
+        rollout.plan.hosts.iter().filter(|it| !rollout.plan.failed_hosts.contains(&it.host));
+    let all = healthy.flat_map(|host| &host.nodes);
     Some(CheckInput {
         cluster: rollout.cluster.clone(),
         rollout: rollout.id.clone(),
         phase: if is_soaking { "after_host" } else { "before_host" },
         host: moment.host.clone(),
-        target: rollout.plan.target.to_string(),
+        target: moment
+            .host
+            .as_ref()
+            .map_or(&rollout.plan.target, |host| rollout.plan.target_of(host))
+            .to_string(),
         old_nodes: all.filter(|node| !new_nodes.contains(node)).cloned().collect(),
         new_nodes,
         moment,

@@ -1,8 +1,10 @@
 //! Staging hosts: orders, reports, and the halt when staging disturbs nodes (S15).
 
+use std::collections::BTreeMap;
+
 use grayfin_types::{
     Code, HostId, NodeAlias, RolloutId, Token,
-    host::ProcessState,
+    host::{HostFacts, ProcessState},
     host_sequence::{Report, ReportKind, SequenceState},
     reason::Reason,
     rollout::RolloutState,
@@ -116,6 +118,7 @@ impl Applier<'_> {
             ReportKind::Started
             | ReportKind::Finished { .. }
             | ReportKind::Node { .. }
+            | ReportKind::LeftDown { .. }
             | ReportKind::State {
                 state: SequenceState::Running { .. } | SequenceState::Lent | SequenceState::Closed,
             } => {}
@@ -207,7 +210,7 @@ impl RolloutDecider<'_> {
                 let host = first.host.clone();
                 let watched = StagingWatch {
                     host: host.clone(),
-                    processes: facts.running_processes().nodes,
+                    processes: self.watched_processes(facts),
                     restarted,
                 };
                 let (hosts, watched) = (vec![host], Some(watched));
@@ -235,7 +238,14 @@ impl RolloutDecider<'_> {
     /// Returns whether no node of a host is observed running: then a disturbance could not be detected.
     fn has_no_running_nodes(&self, host: &HostId) -> bool {
         let facts = self.gate_input(GatePhase::Grant, None).host_facts(host);
-        facts.is_ok_and(|facts| facts.running_processes().nodes.is_empty())
+        facts.is_ok_and(|facts| self.watched_processes(facts).is_empty())
+    }
+
+    /// A failed node may be in a crash loop, so its exit shows nothing.
+    fn watched_processes(&self, facts: &HostFacts) -> BTreeMap<NodeAlias, String> {
+        let mut processes = facts.running_processes().nodes;
+        processes.retain(|alias, _| !self.rollout.plan.failed_nodes.contains(alias));
+        processes
     }
 
     fn is_staged(&self, host: &HostId) -> bool {
@@ -334,7 +344,11 @@ impl RolloutDecider<'_> {
                 "find out what ended it, and keep it from doing so; then `grayfin rollout resume {id}` prepares the other hosts one at a time, or `grayfin rollout abort {id}` ends"
             ),
         );
-        let watched = StagingWatch { host: host.clone(), processes: now, restarted: true };
+        let watched = StagingWatch {
+            host: host.clone(),
+            processes: self.watched_processes(facts),
+            restarted: true,
+        };
         self.commands.push(Cmd::StagingDisturbed { rollout: id.clone(), watched, reason: why });
         true
     }

@@ -155,7 +155,7 @@ fn unconfirmed_reason(
         (said.version, said.lock) == (asked.version, asked.lock) && said.since_ms.is_some()
     };
     let stays_down =
-        asked.lock.is_some() && fresh.is_some_and(|seen| is_controller_down(&seen.value));
+        asked.lock.is_some() && fresh.is_some_and(|seen| is_controller_down(state, &seen.value));
     let planned = state.temporary.get(cluster).and_then(|it| it.rollout.as_ref());
     let planned = planned.and_then(|id| state.rollouts.get(id)?.plan.host(host));
     let seen_nodes = seen.into_iter().flat_map(|seen| &seen.value.nodes);
@@ -198,10 +198,17 @@ fn describe_changes(changes: &[TemporarySetting]) -> String {
     words.join(", ")
 }
 
-fn is_controller_down(facts: &HostFacts) -> bool {
+/// A failed controller that does not answer counts as down.
+fn is_controller_down(state: &State, facts: &HostFacts) -> bool {
+    let record = state.failed_host(&facts.cluster, &facts.host);
+    let is_silent = |node: &NodeFacts| {
+        node.version.known().is_none()
+            && node.ready.known().is_none()
+            && record.is_some_and(|it| it.nodes.contains(&node.spec.alias))
+    };
     let own = facts.nodes.iter().filter(|node| node.spec.role == NodeRole::Controller);
     let mut own = own.peekable();
-    own.peek().is_some() && own.all(|node| node.process == ProcessState::Absent)
+    own.peek().is_some() && own.all(|node| node.process == ProcessState::Absent || is_silent(node))
 }
 
 /// Returns whether every node of a host runs, according to its agent's fresh facts.

@@ -255,6 +255,7 @@ fn step_change(report: &Report) -> Option<v1::StepChange> {
         ReportKind::Failed { code: Code::VolumeSilent, .. }
         | ReportKind::Progress { .. }
         | ReportKind::Node { .. }
+        | ReportKind::LeftDown { .. }
         | ReportKind::State { .. } => return None,
         ReportKind::Failed { code, message } => {
             (v1::StepState::Failed, Some(failure(*code, report.host.as_str(), message)))

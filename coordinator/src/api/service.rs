@@ -238,6 +238,17 @@ impl RolloutService for ApiService {
         self.control(request).await
     }
 
+    async fn leave_host_down(
+        &self,
+        request: Request<v1::LeaveHostDownRequest>,
+    ) -> Reply<v1::LeaveHostDownResponse> {
+        let request = request.map(|it| ControlRequest {
+            accept_disk_risk: it.accept_disk_risk,
+            ..control_request(ControlAction::LeaveDown, it.rollout_id, it.reason, it.request_id)
+        });
+        self.control(request).await
+    }
+
     async fn retry_rollout(
         &self,
         request: Request<v1::RetryRolloutRequest>,

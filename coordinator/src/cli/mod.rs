@@ -8,6 +8,7 @@ mod fleet;
 mod fleet_view;
 mod help;
 mod joining;
+mod leave_down;
 mod lost_state;
 mod names;
 mod notices;

@@ -10,6 +10,7 @@ use serde_json::json;
 
 use crate::cli::{
     client::{Client, new_request_id, operator_client},
+    leave_down,
     output::{Error, Exit, Output, Override, ensure_accepted},
     plan::{self, PlanArgs, RestartArgs, StartArgs},
     show, watch, web,
@@ -71,8 +72,8 @@ pub(crate) enum RolloutCommand {
     Pause(RolloutActionArgs),
     /// Continue after a pause, or after a halt when the cause is fixed
     Resume(ResumeArgs),
-    /// End the rollout; a host that is down comes up first
-    Abort(RolloutActionArgs),
+    /// End the rollout; a host that is down comes up first, unless you leave it down
+    Abort(AbortArgs),
     /// Try the failed step again
     Retry(ResumeArgs),
     /// Leave a host as it is, and continue with the others
@@ -105,6 +106,25 @@ pub(crate) struct ResumeArgs {
     /// The host that you vouch for; if not given, the locked one
     #[arg(long, requires = "overrides")]
     host: Option<HostId>,
+}
+
+#[derive(Debug, Clone, Args)]
+pub(crate) struct AbortArgs {
+    #[command(flatten)]
+    act: RolloutActionArgs,
+    /// Leave a failed host as it is, so that another rollout can repair it. Recovery and automatic restarts resume
+    #[arg(long, requires = "reason")]
+    leave_down: bool,
+    /// Even if recovery could fill the disks of the other hosts
+    #[arg(long, requires = "leave_down")]
+    accept_disk_risk: bool,
+}
+
+impl AbortArgs {
+    fn to_request(&self) -> ControlRequest {
+        let action = if self.leave_down { ControlAction::LeaveDown } else { ControlAction::Abort };
+        ControlRequest { accept_disk_risk: self.accept_disk_risk, ..control_request(action, None) }
+    }
 }
 
 impl ResumeArgs {
@@ -160,8 +180,8 @@ pub(crate) async fn run(
             let request = go_on.to_request(ControlAction::Resume, ControlAction::ResumeVouching);
             control_rollout(client, request, &go_on.act, output).await
         }
-        RolloutCommand::Abort(act) => {
-            control_rollout(client, control_request(ControlAction::Abort, None), act, output).await
+        RolloutCommand::Abort(args) => {
+            control_rollout(client, args.to_request(), &args.act, output).await
         }
         RolloutCommand::Retry(go_on) => {
             let request = go_on.to_request(ControlAction::Retry, ControlAction::RetryVouching);
@@ -216,7 +236,7 @@ async fn control_rollout(
             // An abort cannot be undone. Scripts are not prompted.
             let asks = output.terminal && output.is_interactive();
             let question = format!("Abort the rollout of {cluster}, which {by} has started?");
-            if action == ControlAction::Abort
+            if matches!(action, ControlAction::Abort | ControlAction::LeaveDown)
                 && asks
                 && !client.is_named(by)
                 && !output.confirm(&question)?
@@ -272,7 +292,9 @@ pub(crate) async fn send_control(
     let id = &request.rollout;
     let (word, recorded) = action_names(request.action());
     let answer = client
-        .call(CONTROL_MAX, async |channel| operator_client(channel).control(request.clone()).await)
+        .call(CONTROL_MAX, async |channel| {
+            operator_client(channel).control(request.clone()).await.map_err(explain_unknown_action)
+        })
         .await?;
     let (about, hint) = if id.is_empty() {
         let hint = "`grayfin hosts` and `grayfin lock show` show the present state".to_owned();
@@ -283,6 +305,9 @@ pub(crate) async fn send_control(
     ensure_accepted(answer, format!("{about}: `{word}` was refused"))
         .map_err(|error| error.hint(hint))?;
     let mut document = json!({ "id": id, "action": recorded, "accepted": true });
+    if let (ControlAction::LeaveDown, Ok(id)) = (request.action(), id.parse()) {
+        return leave_down::report_outcome(client, &id, &document, output).await;
+    }
     if !request.host.is_empty()
         && let Some(fields) = document.as_object_mut()
     {
@@ -290,6 +315,15 @@ pub(crate) async fn send_control(
     }
     output.print_json_or_text(&document, || describe_outcome(&request) + "\n")?;
     Ok(Exit::Done)
+}
+
+/// Released coordinators tell that they lack an action only in words.
+fn explain_unknown_action(status: tonic::Status) -> tonic::Status {
+    if !status.message().contains("the action is missing or unknown") {
+        return status;
+    }
+    let why = "nothing was changed: the coordinators are too old for this. Upgrade them: `grayfin help migration`";
+    crate::auth::status_with(Code::BadRequest, tonic::Code::InvalidArgument, why)
 }
 
 /// Describes the effect of an accepted request.
@@ -301,7 +335,7 @@ fn describe_outcome(request: &ControlRequest) -> String {
             format!("Rollout {id} pauses. The present host is finished first.")
         }
         ControlAction::Resume => format!("Rollout {id} continues."),
-        ControlAction::Abort => {
+        ControlAction::Abort | ControlAction::LeaveDown => {
             format!("Rollout {id} ends. If a host is down, it comes up first.")
         }
         ControlAction::Retry => format!("Rollout {id} retries."),
@@ -344,6 +378,7 @@ const fn action_names(action: ControlAction) -> (&'static str, &'static str) {
         ControlAction::Retry | ControlAction::RetryVouching => "retry",
         ControlAction::AcknowledgeLoss => "acknowledge-loss",
         ControlAction::AcknowledgeHost => "host acknowledge",
+        ControlAction::LeaveDown => "abort --leave-down",
         ControlAction::Skip => "skip",
         ControlAction::RollbackHost => "rollback-host",
         ControlAction::GiveBack | ControlAction::AwaitReboot => "turn --end",

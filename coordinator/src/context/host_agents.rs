@@ -557,7 +557,7 @@ fn build_order(wanted: &PendingOrder, state: &State, authority: &Authority) -> O
     let document = match &order.body {
         OrderBody::Nothing => None,
         OrderBody::Plan => Some(documents::plan_document(&plan_for_agent(
-            &state.rollouts.get(&order.rollout)?.plan,
+            state.rollouts.get(&order.rollout)?.plan.for_host(&wanted.host),
         ))),
         OrderBody::Canary(canary) => Some(documents::to_document(canary)),
         OrderBody::Vouch(vouch) => Some(documents::to_document(vouch)),
@@ -576,8 +576,7 @@ fn build_order(wanted: &PendingOrder, state: &State, authority: &Authority) -> O
 }
 
 /// The plan as sent to host agents. An older agent rejects an unknown policy limit, and agents do not need these.
-fn plan_for_agent(plan: &Plan) -> Plan {
-    let mut plan = plan.clone();
+fn plan_for_agent(mut plan: Plan) -> Plan {
     plan.policy.stage_watch_ms = Policy::default().stage_watch_ms;
     plan.policy.slow_factor = Policy::default().slow_factor;
     plan
@@ -591,6 +590,8 @@ const fn proto_order_kind(kind: OrderKind) -> v1::OrderKind {
         OrderKind::Undo => v1::OrderKind::Undo,
         OrderKind::Vouch => v1::OrderKind::Vouch,
         OrderKind::Abort => v1::OrderKind::Abort,
+        OrderKind::LeaveDown => v1::OrderKind::LeaveDown,
+        OrderKind::Acknowledge => v1::OrderKind::Acknowledge,
         OrderKind::Close => v1::OrderKind::Close,
         OrderKind::CanaryStart => v1::OrderKind::CanaryStart,
         OrderKind::CanaryStop => v1::OrderKind::CanaryStop,

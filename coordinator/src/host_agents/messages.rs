@@ -19,7 +19,7 @@ use grayfin_types::{
     ClusterId, Code, Generation, HostId, LedgerId, OrderNumber, RolloutId, Token,
     cluster::ClusterFacts,
     host::HostFacts,
-    host_sequence::{Report, SequenceState},
+    host_sequence::{LeftDown, Report, ReportKind, SequenceState},
     lost_state::LedgerMark,
     reason::Reason,
     rollout::CanaryStatus,
@@ -130,6 +130,17 @@ impl Peer {
         Ok(Self { host, generation, clusters })
     }
 
+    fn parse_left_down(&self, hello: &Hello) -> Result<Vec<LeftDown>, Error> {
+        let marks = hello.left_down.iter().take(self.clusters.len());
+        let parse = |document| {
+            let mut mark: LeftDown =
+                documents::read("LeftDown", Some(document)).map_err(malformed)?;
+            limit_mark(&mut mark, Token(hello.own_token));
+            Ok(mark)
+        };
+        marks.map(parse).collect()
+    }
+
     /// Builds the enrolment command from a hello.
     pub(crate) fn build_enrolment(
         &self,
@@ -145,6 +156,7 @@ impl Peer {
             readmitted: Some(truncate_to(&hello.readmitted, 128)).filter(|act| !act.is_empty()),
             own: Token(hello.own_token),
             promised_for: parse_promised_tokens(hello)?,
+            left_down: self.parse_left_down(hello)?,
             lost: Some(truncate_to(&hello.ledger_lost, WHY_MAX)).filter(|why| !why.is_empty()),
         };
         Ok(Enrol {
@@ -218,6 +230,9 @@ impl Peer {
         let mut report: Report = documents::read("Report", Some(report)).map_err(malformed)?;
         self.check_host(&report.host)?;
         report.texts_mut().into_iter().for_each(truncate_in_place);
+        if let ReportKind::LeftDown { mark } = &mut report.happened {
+            limit_mark(mark, report.token);
+        }
         Ok(report)
     }
 
@@ -570,6 +585,15 @@ pub(super) fn reject_duplicate_host(ctx: &CoordinatorContext, hello: &Enrol) -> 
         hello.host, known.ledger_id
     );
     Err(auth::status_with(Code::BadIdentity, tonic::Code::PermissionDenied, &why))
+}
+
+/// More than any machine runs.
+const MARKED_NODES_MAX: usize = 256;
+
+fn limit_mark(mark: &mut LeftDown, token: Token) {
+    mark.token = mark.token.min(token);
+    mark.nodes.truncate(MARKED_NODES_MAX);
+    mark.failure.message_mut().into_iter().for_each(truncate_in_place);
 }
 
 /// Refuses an implausibly large fencing token, since other agents would be told to refuse all tokens up to it. No host

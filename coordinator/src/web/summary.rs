@@ -286,6 +286,7 @@ impl Summary {
         let from: Vec<String> = self.from.iter().map(ToString::to_string).collect();
         html! {
             @if self.kind == Kind::Upgrade { (from.join(", ")) " → " b { (self.to) } }
+            @else if self.from.len() > 1 { (self.render_host_versions()) }
             @else { (self.to) " " span.faint { "(" (translate("not changed")) ")" } }
         }
     }

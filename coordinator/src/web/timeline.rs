@@ -129,6 +129,7 @@ impl Lane {
             | ReportKind::Finished { .. }
             | ReportKind::Failed { .. }
             | ReportKind::Node { .. }
+            | ReportKind::LeftDown { .. }
             | ReportKind::State { .. } => {}
         }
     }

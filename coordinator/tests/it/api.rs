@@ -190,6 +190,7 @@ fn a_restart_is_paused_and_aborted_but_not_by_a_viewer() {
             vera.pause_rollout(request!(PauseRolloutRequest, id)).await.map(drop),
             vera.resume_rollout(request!(ResumeRolloutRequest, id)).await.map(drop),
             vera.abort_rollout(request!(AbortRolloutRequest, id)).await.map(drop),
+            vera.leave_host_down(request!(LeaveHostDownRequest, id)).await.map(drop),
             vera.retry_rollout(request!(RetryRolloutRequest, id)).await.map(drop),
             vera.skip_host(request!(SkipHostRequest, id)).await.map(drop),
             vera.rollback_host(request!(RollbackHostRequest, id)).await.map(drop),

@@ -181,6 +181,7 @@ fn apply_report(
         ReportKind::Progress { .. }
         | ReportKind::Failed { .. }
         | ReportKind::Node { .. }
+        | ReportKind::LeftDown { .. }
         | ReportKind::State { .. } => {}
     }
 }

@@ -112,6 +112,7 @@ impl AgentCore {
             match host_sequence::next_action(self.state.lock.as_ref()?, &now) {
                 NextAction::Idle => return None,
                 NextAction::Write(event) => assert!(self.write(event), "the core has asked for it"),
+                NextAction::Release => self.outcome = Some(ActionOutcome::Released(Ok(()))),
                 NextAction::Check(step) => {
                     self.outcome = Some(ActionOutcome::Checked(step, PrecheckResult::Ready));
                 }

@@ -2,7 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{ClusterId, Code, HostId, NodeAlias, Token, host::Processes, step::Step};
+use crate::{
+    ClusterId, Code, DdbVersion, HostId, NodeAlias, RolloutId, Token, host::Processes, step::Step,
+};
 
 /// The state of a host agent's sequence.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -58,6 +60,28 @@ impl SequenceState {
     }
 }
 
+/// A failed lock that was closed although nodes may be down. Its host stays disturbed (S1).
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LeftDown {
+    pub cluster: ClusterId,
+    pub token: Token,
+    pub rollout: RolloutId,
+    pub target: DdbVersion,
+    pub restart: bool,
+    pub nodes: Vec<NodeAlias>,
+    /// How the sequence has failed.
+    pub failure: SequenceState,
+}
+
+/// What has become of an operator's request to leave a host down.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", tag = "state")]
+pub enum LeaveDownStatus {
+    Ordered,
+    Refused { message: String },
+    Done,
+}
+
 /// What a host agent reports: a step's start, progress or end, or a change of a node or of the sequence.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "what")]
@@ -100,6 +124,8 @@ pub enum ReportKind {
         /// One of [`node_state`], or a description of what is taking long.
         state: String,
     },
+    /// The lock is closed, and the host is left down. Events have it as [`SequenceState::Closed`], for older clients.
+    LeftDown { mark: Box<LeftDown> },
     /// The sequence's state changed.
     State {
         /// The new state.
@@ -129,7 +155,7 @@ impl ReportKind {
         if let Self::Node { state, .. } = self {
             return matches!(state.as_str(), STOPPED | STARTED | READY);
         }
-        matches!(self, Self::State { .. })
+        matches!(self, Self::State { .. } | Self::LeftDown { .. })
     }
 
     /// A finished step with nothing to report but its duration.
@@ -176,6 +202,7 @@ impl Report {
                 texts.extend(backup.iter_mut().map(|taken| &mut taken.name).chain(units_down));
             }
             ReportKind::State { state } => texts.extend(state.message_mut()),
+            ReportKind::LeftDown { mark } => texts.extend(mark.failure.message_mut()),
             ReportKind::Started => {}
         }
         texts

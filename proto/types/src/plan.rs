@@ -409,7 +409,8 @@ pub struct Plan {
     /// Set if the plan is a maintenance turn, not an upgrade; `target` is then the version that the host runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub turn: Option<MaintenanceTurn>,
-    /// A rolling restart: there is no package and no step `upgrade`, and `target` is the running version.
+    /// A rolling restart: there is no package and no step `upgrade`, and `target` is the newest version that the
+    /// restarted hosts run.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub restart: bool,
     #[serde(default, skip_serializing_if = "Schedule::is_empty")]
@@ -429,6 +430,9 @@ pub struct Plan {
     /// The cluster's failed hosts at planning time.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub failed_hosts: Vec<HostId>,
+    /// Their recorded nodes, which may be down until their host's turn.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub failed_nodes: BTreeSet<NodeAlias>,
     /// The cluster's failed versions at planning time. Their backups displace none of a good version.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub failed_versions: Vec<DdbVersion>,
@@ -478,6 +482,7 @@ impl Plan {
             accepted_failure: None,
             soak_first: Vec::new(),
             failed_hosts: Vec::new(),
+            failed_nodes: BTreeSet::new(),
             failed_versions: Vec::new(),
             overridden_nodes: BTreeMap::new(),
             site_check: false,
@@ -499,10 +504,36 @@ impl Plan {
             accepted_failure: None,
             soak_first: Vec::new(),
             failed_hosts: Vec::new(),
+            failed_nodes: BTreeSet::new(),
             failed_versions: Vec::new(),
             overridden_nodes: BTreeMap::new(),
             ..self.clone()
         }
+    }
+
+    /// The plan as a host's agent gets it: with that host's target, and its failed nodes accepted as down. So older host
+    /// agents carry it out too.
+    #[must_use]
+    pub fn for_host(&self, host: &HostId) -> Self {
+        let mut plan = Self { target: self.target_of(host).clone(), ..self.clone() };
+        if !self.failed_nodes.is_empty() {
+            plan.down.get_or_insert_default().extend(self.failed_nodes.iter().cloned());
+        }
+        plan
+    }
+
+    /// The version that a host runs afterwards. In a restart each keeps its own.
+    pub fn target_of(&self, host: &HostId) -> &DdbVersion {
+        let own = self.restart.then(|| self.host(host)?.from.as_ref());
+        own.flatten().unwrap_or(&self.target)
+    }
+
+    /// Whether it is a restart in a cluster whose hosts run different versions.
+    pub fn is_mixed_restart(&self) -> bool {
+        let mut versions = self.hosts.iter().filter_map(|host| host.from.as_ref());
+        self.restart
+            && versions
+                .any(|it| !it.has_same_numbers(&self.target) || !it.has_same_variant(&self.target))
     }
 
     /// Whether it is neither a restart nor a turn.

@@ -195,6 +195,7 @@ codes! {
     ClientsAffected = "GF0436", DatabaseAdmin, "clients keep using a node that fails";
     HostFailed = "GF0437", You, "a host has failed in a rollout, and has passed no soak since";
     OldNodeFails = "GF0438", You, "an old node fails queries beside upgraded ones";
+    NodeHung = "GF0439", You, "a node has a process, and does not answer";
     StepTimeout = "GF0501", You, "a step took longer than its limit";
     StopFailed = "GF0502", You, "a process did not end";
     ProcessAppeared = "GF0503", You, "a DolphinDB process appeared while none may run";
@@ -220,6 +221,8 @@ codes! {
     PoweredOff = "GF0607", You, "an operator declared the host dead";
     TurnTaken = "GF0608", Automatic, "another tool has the turn of a host";
     StateDiverged = "GF0609", You, "a coordinator lacks the state that was restored";
+    HostLeftDown = "GF0610", You, "a host was left down, so no other one is stopped";
+    LeaveDownRefused = "GF0611", You, "the host cannot be left down";
     NotLeader = "GF0701", Automatic, "this coordinator does not lead";
     NoQuorum = "GF0702", Automatic, "the coordinators have no majority: the outcome is unknown";
     BadRequest = "GF0703", You, "the request is not valid";

@@ -107,6 +107,9 @@ pub struct HostStatus {
     /// Facts that Grayfin could not read there, and that an operator vouched for.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub vouches: Vec<Vouch>,
+    /// Set by `rollout abort --leave-down`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub leave_down: Option<crate::host_sequence::LeaveDownStatus>,
 }
 
 /// Rows of the canary that DolphinDB acknowledged, and that could not be read back (S11).

@@ -165,7 +165,11 @@ impl Plan {
     /// [`PlanRequest::restart`] for some of this plan's hosts.
     pub fn restart_of<'a>(&self, hosts: impl Iterator<Item = &'a HostId>) -> Option<Vec<HostId>> {
         let hosts: Vec<HostId> = self.restart.then_some(hosts)?.cloned().collect();
-        Some(if hosts.len() < self.hosts.len() { hosts } else { Vec::new() })
+        Some(if hosts.len() < self.hosts.len() || self.is_mixed_restart() {
+            hosts
+        } else {
+            Vec::new()
+        })
     }
 
     /// What the plan of an older coordinator tells of its request. `allow` does not tell whether anybody chose it.

@@ -27,6 +27,7 @@ use crate::{
     step_context::{Context, Key, Poller, StepError, StepSummary, process_error},
     steps::{
         common::{format_aliases, installation_processes, installation_systemctl, is_worker_role},
+        failed_nodes::skipped_by_undo,
         host::HostSteps,
         interlock::installation_interlock,
         node_identity::wait_for_volumes,
@@ -80,13 +81,19 @@ pub(super) fn runs_installed_executable(ctx: &Context, node: &LocalNode) -> bool
     })
 }
 
+fn specs_to_start(ctx: &Context) -> Result<Vec<LaunchSpec>, StepError> {
+    let (mut specs, skipped) = (launch_specs(ctx)?, skipped_by_undo(ctx)?);
+    specs.retain(|it| !skipped.contains(&it.spec.alias));
+    Ok(specs)
+}
+
 /// Starts the controllers, waiting for each to respond, then the DolphinDB agent.
 pub(super) async fn start_controlling_nodes(
     host: &HostSteps,
     ctx: &Context,
 ) -> Result<(), StepError> {
     wait_for_volumes(ctx).await?;
-    let how = launch_specs(ctx)?;
+    let how = specs_to_start(ctx)?;
     let marks = log_marks(ctx)?;
     let wave = |role| how.iter().filter(move |one| one.spec.role == role);
     for one in wave(NodeRole::Controller) {
@@ -164,7 +171,7 @@ async fn launch_node(
 /// appear.
 pub(super) async fn start_worker_nodes(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
     record_start_intent(ctx).await?;
-    let how = launch_specs(ctx)?;
+    let how = specs_to_start(ctx)?;
     let working = how.iter().filter(|one| is_worker_role(one.spec.role));
     let (by_unit, by_leader): (Vec<&LaunchSpec>, Vec<&LaunchSpec>) =
         working.partition(|one| !one.unit.is_empty());
@@ -329,7 +336,8 @@ pub(super) async fn wait_for_old_version(
     let mut still = StartProgress::new(ctx, ctx.remaining());
     loop {
         let mut waiting = Vec::new();
-        let here = host.local_nodes(ctx, |_| true).await?;
+        let (mut here, skipped) = (host.local_nodes(ctx, |_| true).await?, skipped_by_undo(ctx)?);
+        here.retain(|node| !skipped.contains(&node.spec.alias));
         if here.iter().any(|node| node.process.is_none() && is_worker_role(node.spec.role)) {
             // A node may still have been shutting down when it was counted as up.
             start_worker_nodes(host, ctx).await?;
@@ -359,7 +367,12 @@ pub(super) async fn wait_for_old_version(
             }
         }
         if waiting.is_empty() {
-            return Ok("every node of this host answers with its old version".into());
+            return Ok(if skipped.is_empty() {
+                "every node of this host answers with its old version"
+            } else {
+                "the nodes that were up answer again"
+            }
+            .into());
         }
         still.report_if_due(ctx, waiting.iter().map(|(node, why)| (node, why.as_str())));
         if ctx.check_cancelled().is_err() {
@@ -393,7 +406,7 @@ fn live_process(node: &LocalNode) -> Result<Option<ProcessIdentity>, StepError> 
 
 /// Loads the environment variables that a node ran with; empty if it did not run. The node starts even if they cannot
 /// be read.
-fn load_environment(ctx: &Context, spec: &LaunchSpec) -> Vec<(String, String)> {
+pub(super) fn load_environment(ctx: &Context, spec: &LaunchSpec) -> Vec<(String, String)> {
     if spec.identity.is_none() {
         return Vec::new();
     }

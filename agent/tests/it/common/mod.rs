@@ -143,6 +143,7 @@ pub(crate) struct Host {
     pub(crate) plugins: Vec<Package>,
     pub(crate) overrides: Vec<Override>,
     pub(crate) is_failed: bool,
+    pub(crate) failed_nodes: Vec<&'static str>,
     /// The lock's.
     pub(crate) token: Token,
     pub(crate) double: Arc<FakeEnvironment>,
@@ -246,6 +247,7 @@ impl Host {
             plugins: Vec::new(),
             overrides: Vec::new(),
             is_failed: false,
+            failed_nodes: Vec::new(),
             token: Token(7),
             double: Arc::new(FakeEnvironment::default()),
             fake,
@@ -324,6 +326,7 @@ impl Host {
             plugins: self.plugins.clone(),
             overrides: self.overrides.clone(),
             down,
+            failed_nodes: self.failed_nodes.iter().map(|it| it.parse().unwrap()).collect(),
             failed_hosts: Vec::from_iter(self.is_failed.then(|| host_plan.host.clone())),
             package: Package {
                 file: format!("DolphinDB_Linux64_V{NEW}.zip"),
@@ -340,7 +343,7 @@ impl Host {
             beside: Vec::new(),
             rollout: "r1".parse().unwrap(),
             token,
-            plan: Arc::new(plan),
+            plan: Arc::new(plan.for_host(&host_plan.host)),
             host_plan,
             state_dir: self.path("state"),
             work_dir: self.path("state/work"),

@@ -215,6 +215,10 @@ impl Host {
 }
 
 impl Executor for Host {
+    async fn release(&self, _: &Context) -> Result<(), StepError> {
+        self.failing("release")
+    }
+
     async fn settle(&self, _: &Path, _: &Installation) -> Result<(), StepError> {
         Ok(())
     }

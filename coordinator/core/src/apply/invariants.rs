@@ -117,6 +117,7 @@ fn check_outboxes(state: &State, checker: &mut InvariantChecker) {
                         | OrderKind::Retry
                         | OrderKind::Undo
                         | OrderKind::Abort
+                        | OrderKind::LeaveDown
                         | OrderKind::Vouch
                 );
                 let in_force = state.locks.get(cluster).is_some_and(|held| {
@@ -127,7 +128,10 @@ fn check_outboxes(state: &State, checker: &mut InvariantChecker) {
                 let broken = state.broken.iter().any(|b| {
                     b.token == order.token
                         && b.host == enrolment.host
-                        && matches!(order.kind, OrderKind::Abort | OrderKind::Retry)
+                        && matches!(
+                            order.kind,
+                            OrderKind::Abort | OrderKind::Retry | OrderKind::LeaveDown
+                        )
                 });
                 checker.expect("I8", !works || in_force || broken, || {
                     format!("order {} to `{}` has no lock in force", order.number, enrolment.host)
@@ -137,7 +141,10 @@ fn check_outboxes(state: &State, checker: &mut InvariantChecker) {
                     && state.rollouts.get(&order.rollout).is_some_and(Rollout::has_unverified_rows);
                 let may_stay = broken
                     || reads_back
-                    || matches!(order.kind, OrderKind::Close | OrderKind::CanaryStop);
+                    || matches!(
+                        order.kind,
+                        OrderKind::Close | OrderKind::CanaryStop | OrderKind::Acknowledge
+                    );
                 checker.expect("I4", !over || may_stay, || {
                     format!("order {} to `{}` outlived its rollout", order.number, enrolment.host)
                 });

@@ -52,6 +52,8 @@ impl RolloutDecider<'_> {
                 } else if let Some((code, why)) = self.view.problem_of(run, self.now_ms) {
                     let remedy = if code == Code::VolumeSilent {
                         "see whether its server runs: the host agent continues automatically as soon as it answers"
+                    } else if code == Code::NodeHung {
+                        "it continues automatically when the process answers or has ended"
                     } else {
                         "correct what it names: the host agent continues automatically as soon as the node starts"
                     };
@@ -244,6 +246,10 @@ impl RolloutDecider<'_> {
             None,
             self.now_ms,
         ));
+        if !self.waiting.is_empty() {
+            self.waiting
+                .extend(gates::repair::hung_failed_nodes(&self.gate_input(GatePhase::Grant, None)));
+        }
         let restored = self.state.requested_settings(cluster).changes.is_empty();
         if self.end_canary() && self.read_back_for_abort() && restored {
             self.commands.push(Cmd::FinishAbort { rollout: self.rollout.id.clone() });

@@ -103,13 +103,18 @@ impl RolloutDecider<'_> {
         let findings = gates::evaluate_gates(Gate::PROBES, &input);
         let reasons = gates::failures(&findings).into_iter();
         self.waiting.extend(reasons.filter(|why| why.code.is_version_fault()));
+        self.waiting.extend(gates::repair::hung_upgraded_nodes(&input));
     }
 
     /// Called when a soak has passed. It has judged every upgraded host; that of a turn judges none.
     pub(super) fn clear_recovered_hosts(&mut self, findings: &[Finding]) {
         let rollout = self.rollout;
         for run in rollout.upgraded_hosts().filter(|_| rollout.keeps_verdicts()) {
-            let record = self.state.failed_host(&rollout.cluster, &run.host);
+            // Only a lock ends the mark of a host that is left down.
+            let record = self
+                .state
+                .failed_host(&rollout.cluster, &run.host)
+                .filter(|it| it.left_down.is_none() || it.left_down < run.token);
             if record
                 .is_some_and(|record| gates::failures::has_recovered(rollout, record, findings))
             {

@@ -105,6 +105,10 @@ impl RolloutDecider<'_> {
     /// Taken before anything is written, so that it shows the cluster without Grayfin's influence.
     pub(crate) fn take_baseline(&mut self) {
         let input = self.gate_input(GatePhase::Grant, None);
+        if input.has_failed_replicas() {
+            self.inherit_baseline();
+            return;
+        }
         let against = gates::failures(&gates::evaluate_gates([Gate::ReplicasWhole], &input));
         if !against.is_empty() {
             self.waiting.extend(against);
@@ -141,10 +145,34 @@ impl RolloutDecider<'_> {
                 }
                 let rollout = self.rollout.id.clone();
                 let chunks = short.into_iter().cloned().collect();
-                self.commands.push(Cmd::SetBaseline { rollout, chunks, lists });
+                self.commands.push(Cmd::SetBaseline { rollout, chunks, lists, lists_of: None });
             }
             (Err(why), _) | (_, Err(why)) => self.wait(why),
         }
+    }
+
+    /// A failed data node hides which chunks lacked replicas before. Without an earlier baseline, each needs all.
+    fn inherit_baseline(&mut self) {
+        let (state, cluster) = (self.state, &self.rollout.cluster);
+        let failed =
+            state.failed_hosts(cluster).filter_map(|it| state.rollouts.get(&it.failure.rollout));
+        let since_ms = failed.map(|it| it.started_ms).min().unwrap_or(u64::MAX);
+        let earlier = state
+            .rollouts
+            .values()
+            .filter(|it| it.cluster == *cluster && it.started_ms >= since_ms);
+        // Host agents keep only the newest lists.
+        let source = earlier
+            .filter(|it| {
+                !it.lists.is_empty() || it.baseline.iter().any(|chunks| !chunks.is_empty())
+            })
+            .max_by_key(|it| it.started_ms);
+        self.commands.push(Cmd::SetBaseline {
+            rollout: self.rollout.id.clone(),
+            chunks: source.and_then(|it| it.baseline.clone()).unwrap_or_default(),
+            lists: source.map(|it| it.lists.clone()).unwrap_or_default(),
+            lists_of: source.map(|it| it.lists_id().clone()),
+        });
     }
 
     /// With a fencing token allocated: waits for promises, runs the checks again, and grants the lock.
@@ -256,7 +284,7 @@ impl RolloutDecider<'_> {
 // else goes wrong.
 
 /// Why a host comes before all others.
-pub(crate) const DOWN: &str =
+const DOWN: &str =
     "some of its nodes are down, and an operator accepted that with `--override nodes-up`";
 
 /// The same for a host with a node that fails.
@@ -272,6 +300,10 @@ pub(crate) fn not_serving_reason(
 
 /// The same for a failed host.
 pub(crate) const FAILED: &str = "first, because it has failed in an earlier rollout";
+
+pub(crate) fn urgent_reason(input: &GateInput<'_>, host: &HostId) -> &'static str {
+    if input.is_repair(host) || input.is_failed_host(host) { FAILED } else { DOWN }
+}
 
 /// The same for the host of `--first`.
 pub(crate) const CHOSEN: &str = "first, as the operator chose";
@@ -305,18 +337,11 @@ pub fn choose_next_host(
     let leader = input.leader().map_err(|reason| vec![reason])?;
     let topology = Topology::from_view(state, view, &rollout.cluster);
     let leads = topology.host_of(leader);
-    if let Some(host) = left.iter().find(|host| !input.accepted_exited_nodes(host).is_empty()) {
-        return Ok(Some(HostChoice { host: (*host).clone(), reason: DOWN.to_owned() }));
-    }
-    let has_last_serving_node = |host: &HostId| {
-        let decision = Gate::ServingElsewhere
-            .evaluate(&GateInput { hosts: std::slice::from_ref(host), ..input });
-        decision.reasons().iter().any(|why| why.code == Code::LastServing)
-    };
-    if let Some(host) =
-        left.iter().find(|host| input.is_failed_host(host) && !has_last_serving_node(host))
-    {
-        return Ok(Some(HostChoice { host: (*host).clone(), reason: FAILED.to_owned() }));
+    if let Some(host) = gates::repair::most_urgent(&input, left.iter().copied()) {
+        return Ok(Some(HostChoice {
+            host: host.clone(),
+            reason: urgent_reason(&input, host).to_owned(),
+        }));
     }
     // Even if it has become the leader since: the operator wants no other host to be the first.
     if let Some(host) = rollout.plan.schedule.first.as_ref().filter(|host| left.contains(host)) {

@@ -125,7 +125,7 @@ impl<'a> FleetRolloutView<'a> {
     /// Returns the partner that is being upgraded, or was left with a host that may be down.
     fn busy_partner(&self, cluster: &ClusterId) -> Option<&'a ClusterId> {
         let mut partners = self.state.fleet.partners(cluster);
-        partners.find(|it| self.busy.contains(it) || self.state.unsettled_broken_lock(it).is_some())
+        partners.find(|it| self.busy.contains(it) || self.state.is_partner_down(cluster, it))
     }
 
     /// How many more clusters of a wave may begin now.

@@ -62,6 +62,16 @@ pub(super) fn controllers_caught_up(input: &GateInput<'_>) -> GateResult {
     let empty = BTreeMap::new();
     let votes = input.view.clusters.get(input.cluster).map_or(&empty, |c| &c.votes);
     let mut gone = input.state.dead_nodes(input.cluster);
+    // A controller that runs counts for the quorum, so it must have caught up, unless its own host is next.
+    let (alive, own) = (
+        input.live_nodes()?,
+        input.host().map(|host| input.nodes_of(host)).transpose()?.unwrap_or_default(),
+    );
+    gone.extend(
+        input.unstable_nodes().into_iter().filter(|it| {
+            input.moment == GatePhase::After || own.contains(it) || !alive.contains(it)
+        }),
+    );
     if let Some(host) = input.host().filter(|_| input.moment == GatePhase::Grant) {
         gone.extend(input.accepted_exited_nodes(host).into_keys());
     }
@@ -114,6 +124,9 @@ pub(super) fn controllers_caught_up(input: &GateInput<'_>) -> GateResult {
 /// one counts only if the same chunk and version are seen in two scans far enough apart. If there are very many, only
 /// some are inspected.
 pub(super) fn chunks_settled(input: &GateInput<'_>) -> GateResult {
+    if input.has_failed_replicas() {
+        return Ok(GateVerdict::excused());
+    }
     let chunks = input.chunks()?;
     let mut verdict = GateVerdict::default();
     let wait = "it ends automatically; getRecoveryTaskStatus() on the leading DolphinDB controller shows how far it is";
@@ -160,6 +173,9 @@ pub(super) fn chunks_settled(input: &GateInput<'_>) -> GateResult {
 }
 
 pub(super) fn recovery_idle(input: &GateInput<'_>) -> GateResult {
+    if input.has_failed_replicas() {
+        return Ok(GateVerdict::excused());
+    }
     let facts = input.cluster_facts()?;
     let tasks = *input.require_known(&facts.recovery_tasks, "the number of recovery tasks")?;
     if tasks == 0 {
@@ -190,7 +206,7 @@ fn check_host_versions(
     facts: &HostFacts,
     verdict: &mut GateVerdict,
 ) -> Result<(), Reason> {
-    let target = input.target;
+    let target = &input.target_of(host);
     let not = |alias: &NodeAlias, evidence: String| {
         Reason::new(
             Code::VersionNotReached,
@@ -202,7 +218,9 @@ fn check_host_versions(
     // A host that joined late would need a rollout of its own.
     let late = input.rollout.is_some_and(|rollout| rollout.host(host).is_none());
     let joined = if late { ", and its host joined after the rollout began" } else { "" };
-    for alias in input.nodes_of(host)? {
+    // A restart may leave another failed host for later.
+    let failed = input.failed_nodes();
+    for alias in input.nodes_of(host)?.into_iter().filter(|it| !failed.contains(it)) {
         let Some(node) = facts.nodes.iter().find(|n| n.spec.alias == alias) else {
             verdict
                 .wait(not(&alias, format!("the host agent of `{host}` does not see it any more")));

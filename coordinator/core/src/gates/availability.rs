@@ -98,6 +98,9 @@ pub(super) fn groups_caught_up(input: &GateInput<'_>) -> GateResult {
     let facts = input.cluster_facts()?;
     let groups = input.require_known(&facts.raft_groups, "the list of Raft groups")?;
     let alive = input.live_nodes()?;
+    // The failed members of the next host go down with it anyway.
+    let own = input.host().map(|host| input.nodes_of(host)).transpose()?.unwrap_or_default();
+    let leaving = &input.unstable_nodes() & &own;
     let mut verdict = GateVerdict::default();
     for one in facts.group_progress.iter().flatten() {
         let group = groups.iter().find(|group| (&group.kind, &group.id) == (&one.kind, &one.id));
@@ -115,10 +118,14 @@ pub(super) fn groups_caught_up(input: &GateInput<'_>) -> GateResult {
             wait("it has no leader now".to_owned());
             continue;
         }
-        for member in one.apart.iter().filter(|member| alive.contains(*member)) {
+        for member in
+            one.apart.iter().filter(|member| alive.contains(*member) && !leaving.contains(*member))
+        {
             wait(format!("`{member}` runs, and does not say that it follows the group's leader"));
         }
-        for LaggingMember { node, table, has, needs } in one.behind.known().into_iter().flatten() {
+        for LaggingMember { node, table, has, needs } in
+            one.behind.known().into_iter().flatten().filter(|it| !leaving.contains(&it.node))
+        {
             wait(match has {
                 Some(has) => format!(
                     "`{node}` has the group's log up to {has} in table `{table}`; the leader had {needs} when it was asked"
@@ -142,16 +149,26 @@ pub(super) fn replica_elsewhere(input: &GateInput<'_>) -> GateResult {
         ));
     }
     let mut verdict = GateVerdict::default();
+    // A failure record excuses no last copy.
+    let needs_consent =
+        |host: &HostId| input.is_repair(host) && !input.is_overridden(Gate::NodesUp.name());
     let runs = |(host, own): &(&HostId, BTreeSet<NodeAlias>)| {
         let ended = input.exited_nodes(host);
-        own.is_empty() || own.iter().any(|node| !ended.contains_key(node))
+        own.is_empty() || needs_consent(host) || own.iter().any(|node| !ended.contains_key(node))
     };
     let (hosts, nodes): (Vec<&HostId>, Vec<BTreeSet<NodeAlias>>) =
         outage_hosts(input, &mut verdict).into_iter().filter(runs).unzip();
     for (host, loss) in hosts.into_iter().zip(chunks.replica_losses(|n| alive.contains(n), &nodes))
     {
         let mut remedy = "copy a replica to another host (`copyReplicas`), or start the data nodes that are down; this has no override".to_owned();
-        if can_stop_remaining(input, host, &alive, &loss) {
+        let can_stop = can_stop_remaining(input, host, &alive, &loss);
+        if can_stop && needs_consent(host) {
+            let (commands, warning) =
+                (input.override_commands(Gate::NodesUp), last_copy_warning(input, host));
+            remedy = format!(
+                "start the data nodes that are down. If only this rollout can start those of `{host}`, end all its nodes, then {commands}. {warning}"
+            );
+        } else if can_stop {
             remedy.push_str(&format!(
                 ". If those of `{host}` cannot start before it is upgraded, end its other nodes too: then this check passes for it, and `{}` says how it is upgraded next",
                 Gate::NodesUp.name()

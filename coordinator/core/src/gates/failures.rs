@@ -79,7 +79,7 @@ pub(crate) fn has_recovered(rollout: &Rollout, record: &FailedHost, findings: &[
     let is_left_out = |gate: Gate| {
         plan.is_overridden(gate.name()) || gate != Gate::SiteCheck && plan.canary == CanarySpec::Off
     };
-    let is_unjudged = record.failure.is_of(&plan.target)
+    let is_unjudged = record.failure.is_of(plan.target_of(&record.failure.host))
         && checks.into_iter().any(|(code, gate)| record.codes.contains(&code) && is_left_out(gate));
     let mut reasons = findings.iter().flat_map(|finding| finding.decision.reasons());
     !is_unjudged && !reasons.any(|why| record.nodes.iter().any(|node| why.is_about(node)))

@@ -130,6 +130,17 @@ pub(super) fn locks_closed(input: &GateInput<'_>) -> GateResult {
             }
         }
     }
+    for (cluster, record) in input.state.left_down_hosts(&covers) {
+        let is_next = input.hosts.contains(&record.failure.host)
+            && (cluster == input.cluster || input.hosts.len() == 1);
+        if !is_next && !mutant_active("left-down-host-first") {
+            let mut why = crate::failures::left_down_reason(cluster, &record.failure);
+            if let Some(rollout) = input.rollout.filter(|it| it.cluster == *cluster) {
+                why.remedy = format!("`grayfin rollout abort {}`; {}", rollout.id, why.remedy);
+            }
+            verdict.block_at_start(input, why);
+        }
+    }
     if let Some(other) = locks::conflicting_lock(input.state, input.cluster, &covers)
         && input.moment != GatePhase::Start
     {
@@ -218,7 +229,9 @@ pub(super) fn nodes_claimed(input: &GateInput<'_>) -> GateResult {
     // dead.
     let gone = input.state.dead_nodes(input.cluster);
     topology.configured.retain(|alias, _| !gone.contains(alias));
-    let unclaimed = topology.ownership_problems(&live);
+    // The process of a crash loop may be gone by the time its host agent looks.
+    let unclaimed =
+        topology.ownership_problems(&live.difference(&input.failed_nodes()).cloned().collect());
     // Do not advise joining a server again if its host agent is merely disconnected.
     if let Some(away) = topology.unheard.first().filter(|_| !unclaimed.is_empty()) {
         input.host_facts(away)?;
@@ -416,6 +429,13 @@ pub(super) fn nodes_up(input: &GateInput<'_>) -> GateResult {
     // Lazy, because it scans all chunk placements.
     let copies_down = LazyCell::new(|| has_unavailable_chunks(input));
     let mut verdict = GateVerdict::default();
+    let failed: Vec<String> = input.failed_nodes().iter().map(ToString::to_string).collect();
+    if !failed.is_empty() {
+        verdict.set_note(format!(
+            "`{}` may be down until the failed host is repaired",
+            failed.join(", ")
+        ));
+    }
     for DownNode { alias, role, evidence, apart } in down {
         if without.contains(&alias) {
             continue;

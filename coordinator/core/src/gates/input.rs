@@ -168,6 +168,15 @@ impl<'a> GateInput<'a> {
         if self.rollout.is_some() { self.hosts.first() } else { None }
     }
 
+    /// The version that a host is to run. In a restart each keeps its own.
+    pub(crate) fn target_of(&self, host: &HostId) -> DdbVersion {
+        if let Some(rollout) = self.rollout {
+            return rollout.plan.target_of(host).clone();
+        }
+        let own = self.restart.then(|| host_version(self.state, host, self.host_facts(host)?));
+        own.and_then(Result::ok).unwrap_or_else(|| self.target.clone())
+    }
+
     /// Returns the facts of a host, or why they do not count.
     pub fn host_facts(&self, host: &HostId) -> Result<&'a HostFacts, Reason> {
         if !self.view.is_connected(host) {
@@ -307,9 +316,9 @@ impl<'a> GateInput<'a> {
     }
 
     /// Returns the nodes that were down when the rollout was planned, and that an operator accepted as
-    /// down. Once their host is done, they must be up like any other node.
+    /// down, and the failed nodes. Once their host is done, they must be up like any other node.
     pub fn accepted_down(&self) -> BTreeSet<NodeAlias> {
-        let Some(rollout) = self.own_rollout() else { return BTreeSet::new() };
+        let Some(rollout) = self.own_rollout() else { return self.failed_nodes() };
         let mut down: BTreeSet<NodeAlias> = rollout.plan.down.iter().flatten().cloned().collect();
         if !down.is_empty() {
             let done = rollout.hosts.iter().filter(|run| run.phase() == HostPhase::Done);
@@ -319,6 +328,7 @@ impl<'a> GateInput<'a> {
                 down.remove(&node.alias);
             }
         }
+        down.extend(self.failed_nodes());
         down
     }
 
@@ -350,6 +360,12 @@ impl<'a> GateInput<'a> {
     /// The hosts that the cluster must be able to do without. Before a start these are all hosts. If one is down
     /// already, it is only that one: the others are checked when it is up again.
     pub fn hosts_going_down(&self) -> Vec<&'a HostId> {
+        if self.hosts.len() > 1
+            && !self.unstable_nodes().is_empty()
+            && let Some(first) = super::repair::most_urgent(self, self.hosts)
+        {
+            return vec![first];
+        }
         let down: Vec<&HostId> =
             self.hosts.iter().filter(|host| !self.accepted_exited_nodes(host).is_empty()).collect();
         if self.moment == GatePhase::Start && !down.is_empty() {
@@ -449,12 +465,20 @@ impl<'a> GateInput<'a> {
 }
 
 /// The version that a host runs: as reported by its nodes, which must agree, or else that of the installed file.
-pub(crate) fn host_version(host: &HostId, facts: &HostFacts) -> Result<DdbVersion, Reason> {
+pub(crate) fn host_version(
+    state: &State,
+    host: &HostId,
+    facts: &HostFacts,
+) -> Result<DdbVersion, Reason> {
+    let has_failed = |node: &NodeAlias| {
+        state.failed_host(&facts.cluster, host).is_some_and(|it| it.nodes.contains(node))
+    };
     let mut found: Option<DdbVersion> = None;
     for node in &facts.nodes {
         match (&node.version, &found) {
-            // For a node that does not run, the installed file's version counts.
-            (Observed::Unknown(_), _) if node.process == ProcessState::Absent => {}
+            // For a node that does not run, or has failed, the installed file's version counts.
+            (Observed::Unknown(_), _)
+                if node.process == ProcessState::Absent || has_failed(&node.spec.alias) => {}
             (Observed::Unknown(why), _) => {
                 let what = format!("the version of `{}`", node.spec.alias);
                 return Err(GateInput::unknown_host_fact(host, &what, why));

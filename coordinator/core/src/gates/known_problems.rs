@@ -487,7 +487,7 @@ pub(crate) fn hosts_by_version(
     let mut versions: BTreeMap<DdbVersion, Vec<HostId>> = BTreeMap::new();
     let mut unknown = Vec::new();
     for host in input.hosts {
-        match input.host_facts(host).and_then(|facts| host_version(host, facts)) {
+        match input.host_facts(host).and_then(|facts| host_version(input.state, host, facts)) {
             Ok(version) => versions.entry(version).or_default().push(host.clone()),
             Err(why) => unknown.push(Evidence {
                 host: Some(host.clone()),

@@ -13,6 +13,7 @@ pub mod latency;
 pub(crate) mod old_nodes;
 pub(crate) mod plugins;
 pub mod proofs;
+pub(crate) mod repair;
 mod replicas;
 pub(crate) mod restart;
 mod schedule;
@@ -274,6 +275,14 @@ pub(crate) struct GateVerdict {
 }
 
 impl GateVerdict {
+    /// The verdict of a check that cannot pass before a failed host is up again.
+    fn excused() -> Self {
+        Self {
+            note: Some("not judged until the failed host is repaired".to_owned()),
+            ..Self::default()
+        }
+    }
+
     /// Adds a reason that may clear automatically.
     pub(crate) fn wait(&mut self, reason: Reason) {
         self.waits.push(reason);

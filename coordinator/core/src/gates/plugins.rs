@@ -55,7 +55,7 @@ pub(super) fn check_arrival(input: &GateInput<'_>, verdict: &mut GateVerdict) {
     for (_, Package { file, .. }) in archives(input) {
         for host in input.hosts {
             let subject = format!("{host}: {file}");
-            match transfer_state(input.view, host, input.cluster, &file) {
+            match transfer_state(input.state, input.view, host, input.cluster, &file) {
                 // Other checks say why a host cannot be upgraded.
                 TransferState::Present
                 | TransferState::NotNeeded
@@ -95,8 +95,13 @@ fn is_of_release(version: &str, release: [u16; 3]) -> bool {
 }
 
 /// Tells whether it is known that no node of a host has loaded a plugin.
-fn is_unused(host: &HostId, facts: &HostFacts, name: &str, version: &str) -> bool {
-    let Ok(from) = host_version(host, facts) else { return false };
+fn is_unused(
+    from: Option<&grayfin_types::DdbVersion>,
+    facts: &HostFacts,
+    name: &str,
+    version: &str,
+) -> bool {
+    let Some(from) = from else { return false };
     let is_loaded = |it: &MemoryObject| it.kind == "plugin" && it.name.eq_ignore_ascii_case(name);
     let cannot_be_loaded = !version.is_empty() && !is_of_release(version, from.release());
     match facts.memory.known() {
@@ -115,12 +120,15 @@ pub(crate) fn mismatched_plugins<'a>(
 ) -> impl Iterator<Item = (&'a str, &'a str)> + use<'a> {
     let (target, archives) = (input.target, archives(input));
     let wanted = target.release();
+    let from = host_version(input.state, host, facts).ok();
     let bundled = package_of(facts, target).map_or(&[][..], |package| &package.plugins);
     let stays = move |(name, version): &&(String, String)| {
         let mut bundled = bundled.iter().filter(|(other, _)| other == name);
         // Up to 2.00.8 a package's plugins name no version.
         let will_do = |(_, new): &(String, String)| {
-            new.is_empty() || is_of_release(new, wanted) || is_unused(host, facts, name, version)
+            new.is_empty()
+                || is_of_release(new, wanted)
+                || is_unused(from.as_ref(), facts, name, version)
         };
         let is_added = archives.iter().any(|(it, _)| it.plugin.eq_ignore_ascii_case(name));
         !is_of_release(version, wanted) && !is_added && !bundled.any(will_do)

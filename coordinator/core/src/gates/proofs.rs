@@ -98,7 +98,7 @@ pub(crate) fn path_evidence<'a>(input: &GateInput<'a>, from: &DdbVersion) -> Pat
 pub(crate) fn worst_compatibility(input: &GateInput<'_>) -> Compatibility {
     let versions = input.hosts.iter().filter_map(|host| {
         let facts = &input.view.facts(host, input.cluster)?.value;
-        host_version(host, facts).ok()
+        host_version(input.state, host, facts).ok()
     });
     versions
         .map(|from| path_evidence(input, &from).compatibility)
@@ -124,7 +124,7 @@ pub fn find_unaccepted_proof<'a>(
     clusters.flat_map(|cluster| state.hosts_of(cluster).map(move |it| (cluster, it))).find_map(
         |(cluster, host)| {
             let facts = &view.facts(&host.host, cluster)?.value;
-            let from = host_version(&host.host, facts).ok()?;
+            let from = host_version(state, &host.host, facts).ok()?;
             open.iter().copied().find(|it| it.pair.from == from && &it.cluster != cluster)
         },
     )

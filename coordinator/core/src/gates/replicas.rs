@@ -24,6 +24,9 @@ const REMEDY: &str = "recovery brings them back automatically; if this stays, ha
 
 /// Every chunk has its replicas on live nodes, or as many as before the rollout.
 pub(super) fn replicas_complete(input: &GateInput<'_>) -> GateResult {
+    if input.has_failed_replicas() {
+        return Ok(GateVerdict::excused());
+    }
     if input.moment == GatePhase::Grant && input.has_accepted_down_replicas() {
         // Another check ensures that each chunk has a replica elsewhere.
         return Ok(GateVerdict::default());
@@ -145,7 +148,7 @@ fn baseline_comparison<'a>(
     let what = "how many replicas the chunks had before the rollout";
     let told = chunks.short.as_ref().and_then(|short| short.list.as_ref());
     let is_known = |it: &BaselineComparison| {
-        it.rollout == rollout.id && rollout.lists.values().any(|list| *list == it.list)
+        it.rollout == *rollout.lists_id() && rollout.lists.values().any(|list| *list == it.list)
     };
     match told {
         Some(Observed::Known(it)) if check_rule("list-from-before", is_known(it)) => return Ok(it),

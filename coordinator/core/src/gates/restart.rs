@@ -1,4 +1,4 @@
-//! What only a rolling restart needs: one version on every host, and nodes that stay the same (S14).
+//! What only a rolling restart needs: a version for every host, and nodes that stay the same (S14).
 
 use std::collections::BTreeMap;
 
@@ -16,26 +16,32 @@ use crate::{
     view::View,
 };
 
-/// Returns the version that every host of the cluster runs.
+/// Returns the newest version of the named hosts. If none is named, all hosts must run the same.
 pub(crate) fn running_version(
     state: &State,
     view: &View,
     cluster: &ClusterId,
+    named: &[HostId],
 ) -> Result<DdbVersion, Reason> {
     let mut found: BTreeMap<DdbVersion, Vec<&str>> = BTreeMap::new();
     for host in state.hosts_of(cluster).map(|it| &it.host) {
         let seen = view.facts(host, cluster).ok_or_else(|| unknown_host(host))?;
-        let version = host_version(host, &seen.value)?;
+        let version = host_version(state, host, &seen.value)?;
         let same = found.keys().find(|it| is_target(it, &version)).cloned();
         found.entry(same.unwrap_or(version)).or_default().push(host.as_str());
     }
+    found
+        .retain(|_, hosts| named.is_empty() || named.iter().any(|it| hosts.contains(&it.as_str())));
     let each = found.iter().map(|(version, hosts)| format!("{version} ({})", hosts.join(", ")));
     let each = each.collect::<Vec<_>>().join("; ");
-    match (found.pop_last(), found.is_empty()) {
+    match (found.pop_last(), found.is_empty() || !named.is_empty()) {
         (Some((version, _)), true) => Ok(version),
         (Some((newest, _)), false) => {
             let evidence = format!("its hosts run different versions: {each}");
-            let remedy = finish_upgrade_remedy(state, cluster, &newest);
+            let finish = finish_upgrade_remedy(state, cluster, &newest);
+            let remedy = format!(
+                "{finish}. To restart hosts in the versions that they have, name each with `--host`"
+            );
             Err(Reason::new(Code::VersionsMixed, cluster.as_str(), evidence, remedy))
         }
         (None, _) => {
@@ -63,14 +69,19 @@ pub(super) fn same_nodes(input: &GateInput<'_>) -> GateResult {
             verdict.block(Reason::new(Code::BadRequest, host.as_str(), evidence, remedy));
             return Ok(());
         };
-        if !facts.installed.known().is_some_and(|it| is_target(it, input.target)) {
-            let evidence = format!("its executable is not known to be that of {}", input.target);
+        let version = input.target_of(host);
+        if !facts.installed.known().is_some_and(|it| is_target(it, &version)) {
+            let evidence = format!("its executable is not known to be that of {version}");
             let remedy =
                 "if somebody has replaced it, put the running one back: a restart must not upgrade";
             verdict.block(Reason::new(Code::VersionsMixed, host.as_str(), evidence, remedy));
         }
         let pending = match pending {
             Observed::Known(pending) => pending,
+            // The host agent compares the nodes that answer.
+            Observed::Unknown(_) if !input.unstable_nodes().is_disjoint(&input.nodes_of(host)?) => {
+                return Ok(());
+            }
             Observed::Unknown(why) => {
                 let what = "what a restart would change";
                 return Err(GateInput::unknown_host_fact(host, what, why));

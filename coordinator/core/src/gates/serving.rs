@@ -110,8 +110,9 @@ pub(crate) fn probed_nodes<'a>(input: &GateInput<'a>) -> Result<Vec<ProbedNode<'
     let probed = |node: &'a ClusterNode| {
         let (alias, role) = (&node.spec.alias, node.spec.role);
         let (now, upgraded) = (reads.nodes.get(alias)?, upgraded.contains(alias));
-        let is_outdated =
-            upgraded && node.version.known().is_some_and(|it| !is_target(it, input.target));
+        let is_outdated = upgraded
+            && !input.restart
+            && node.version.known().is_some_and(|it| !is_target(it, input.target));
         let before = input.rollout.and_then(|rollout| rollout.probes_before.get(alias));
         Some(ProbedNode {
             alias,
@@ -322,6 +323,9 @@ pub(crate) fn baseline_probes(
         input.state.failed_hosts(input.cluster).filter(|it| it.codes.contains(&Code::NodeSlow));
     let healthy = slow_hosts
         .find_map(|it| Some(&input.state.rollouts.get(&it.failure.rollout)?.probes_before));
+    let unstable = input.unstable_nodes();
+    let lacking = lacking
+        .filter(|node| !unstable.contains(node.alias) || node.now.successes >= BASELINE_PROBES);
     let baseline = lacking.map(|node| {
         if node.now.successes >= BASELINE_PROBES || node.now.failing().is_some() {
             let earlier = healthy

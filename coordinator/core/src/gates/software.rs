@@ -24,6 +24,7 @@ use crate::{
 
 /// Whether an installation could be upgraded to a package; `None` before any facts about it have arrived.
 pub(crate) fn is_needed(
+    state: &State,
     view: &View,
     host: &HostId,
     cluster: &ClusterId,
@@ -32,7 +33,7 @@ pub(crate) fn is_needed(
     let (platform, target) = parse_added_name(file)?;
     let facts = &view.facts(host, cluster)?.value;
     // A surplus package does no harm; a missing one does.
-    let Ok(from) = host_version(host, facts) else { return Some(true) };
+    let Ok(from) = host_version(state, host, facts) else { return Some(true) };
     // A plugin archive serves every patch of its release.
     let is_for_patch = parse_name(file).is_none() && from.release() == target.release();
     Some(
@@ -44,6 +45,7 @@ pub(crate) fn is_needed(
 
 /// The state of a package's transfer to an installation.
 pub(crate) fn transfer_state(
+    state: &State,
     view: &View,
     host: &HostId,
     cluster: &ClusterId,
@@ -54,7 +56,7 @@ pub(crate) fn transfer_state(
         .transfer_state(host, cluster, file)
         .cloned()
         .unwrap_or(TransferState::Unknown);
-    let past = is_needed(view, host, cluster, file) == Some(false);
+    let past = is_needed(state, view, host, cluster, file) == Some(false);
     if said == TransferState::Unknown && past { TransferState::NotNeeded } else { said }
 }
 
@@ -72,7 +74,7 @@ const SPARE_BYTES: u64 = 64 << 20;
 
 pub(super) fn compat(input: &GateInput<'_>) -> GateResult {
     Ok(check_each_host(input, |host, facts, verdict| {
-        let from = host_version(host, facts)?;
+        let from = host_version(input.state, host, facts)?;
         if is_target(&from, input.target) {
             return Ok(());
         }
@@ -136,7 +138,9 @@ pub(super) fn compat(input: &GateInput<'_>) -> GateResult {
 
 pub(super) fn downgrade(input: &GateInput<'_>) -> GateResult {
     Ok(check_each_host(input, |host, facts, verdict| {
-        if let Some(why) = downgrade_reason(input, host, facts, &host_version(host, facts)?) {
+        if let Some(why) =
+            downgrade_reason(input, host, facts, &host_version(input.state, host, facts)?)
+        {
             verdict.block(why);
         }
         Ok(())
@@ -175,7 +179,7 @@ const SHARK: &str = "SHARK";
 
 pub(super) fn variant(input: &GateInput<'_>) -> GateResult {
     Ok(check_each_host(input, |host, facts, verdict| {
-        let from = host_version(host, facts)?;
+        let from = host_version(input.state, host, facts)?;
         if facts.licence.known().is_some_and(|it| it.product == SHARK) {
             verdict.block(Reason::new(
                 Code::VariantMismatch,
@@ -432,7 +436,13 @@ pub(super) fn licence(input: &GateInput<'_>) -> GateResult {
         let licence = match &facts.licence {
             Observed::Known(licence) => licence,
             // No node runs there that could report the licence, or that could fail to restart.
-            Observed::Unknown(_) if !input.accepted_exited_nodes(host).is_empty() => return Ok(()),
+            Observed::Unknown(_)
+                if !input.accepted_exited_nodes(host).is_empty()
+                    || input.is_repair(host)
+                        && !super::repair::hung_nodes(input, host).is_empty() =>
+            {
+                return Ok(());
+            }
             Observed::Unknown(why) => {
                 return Err(GateInput::unknown_host_fact(host, "the licence", why));
             }
@@ -454,12 +464,15 @@ pub(super) fn licence(input: &GateInput<'_>) -> GateResult {
         }
         match &licence.version_cap {
             Observed::Known(None) => {}
-            Observed::Known(Some(cap)) => match input.target.is_covered_by(cap) {
+            Observed::Known(Some(cap)) => match input.target_of(host).is_covered_by(cap) {
                 Some(true) => {}
                 Some(false) => verdict.block(Reason::new(
                     Code::LicenceCap,
                     host.to_string(),
-                    format!("it covers versions up to {cap}, the target is {}", input.target),
+                    format!(
+                        "it covers versions up to {cap}, the target is {}",
+                        input.target_of(host)
+                    ),
                     "ask the vendor for a licence that covers the target",
                 )),
                 None => {
@@ -511,7 +524,7 @@ fn report_missing_package(
     there: &[PackageFacts],
     verdict: &mut GateVerdict,
 ) {
-    let arrival = |file: &str| transfer_state(input.view, host, input.cluster, file);
+    let arrival = |file: &str| transfer_state(input.state, input.view, host, input.cluster, file);
     let mut found: Vec<(&String, &PackageRecord, TransferState)> =
         added_packages(input.state, input.target)
             .map(|(file, added)| (file, added, arrival(file)))

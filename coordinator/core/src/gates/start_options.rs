@@ -34,8 +34,17 @@ pub(super) fn memory_loss(input: &GateInput<'_>) -> GateResult {
         } else {
             check_memory_at_risk(input, facts.known_memory(), verdict);
         }
+        // The host agent judges it again before the stop.
+        let is_excused = || {
+            facts.partial_memory.as_ref().is_some_and(|it| {
+                let unstable = input.unstable_nodes();
+                it.gaps.iter().all(|gap| unstable.contains(&gap.node))
+            })
+        };
         match &facts.memory {
-            Observed::Unknown(why) if !input.is_vouched(host, VouchedFact::Memory) => {
+            Observed::Unknown(why)
+                if !is_excused() && !input.is_vouched(host, VouchedFact::Memory) =>
+            {
                 let unknown = GateInput::unknown_host_fact(host, "what lives only in memory", why);
                 Err(input.offer_vouch(host, VouchedFact::Memory, unknown))
             }
@@ -407,7 +416,7 @@ pub(super) fn partners(input: &GateInput<'_>) -> GateResult {
         // failed: if it were turned back again, the two would deadlock.
         let is_finished_first = is_begun && !is_locked;
         let goes_first = !is_finished_first && active.is_some_and(first);
-        if goes_first || state.unsettled_broken_lock(partner).is_some() {
+        if goes_first || state.is_partner_down(cluster, partner) {
             return Err(partner_busy_reason(state, cluster, partner));
         }
     }
@@ -432,7 +441,7 @@ fn partner_lock_conflict(
     };
     for served in locks::covered_clusters(state, host, cluster) {
         for partner in state.fleet.partners(&served) {
-            if state.unsettled_broken_lock(partner).is_some() {
+            if state.is_partner_down(&served, partner) {
                 return Some(partner_busy_reason(state, &served, partner));
             }
             let mut locks = state.locks.values();

@@ -37,6 +37,7 @@ pub(super) fn stays_up(input: &GateInput<'_>) -> GateResult {
         changes.exits.into_values().for_each(|why| verdict.block(why));
         changes.unknown.into_iter().for_each(|why| verdict.wait(why));
     }
+    super::repair::hung_upgraded_nodes(input).into_iter().for_each(|why| verdict.wait(why));
     replaced_executables(input).for_each(|why| verdict.block(why));
     Ok(verdict)
 }
@@ -49,7 +50,7 @@ pub(crate) fn replaced_executables(input: &GateInput<'_>) -> impl Iterator<Item 
         .flat_map(|it| it.upgraded_hosts().map(move |run| (it, &run.host)));
     let is_replaced = |host| input.host_facts(host).is_ok_and(HostFacts::has_replaced_executable);
     runs.filter(move |(_, host)| is_replaced(host)).map(|(rollout, host)| {
-        let target = rollout.plan.target.to_string();
+        let target = rollout.plan.target_of(host).to_string();
         let upgrade = PlanRequest { target, restart: None, ..rollout.repeat_request() };
         let again = upgrade.replace_commands(&rollout.id);
         let remedy = format!(

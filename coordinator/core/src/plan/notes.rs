@@ -9,7 +9,7 @@ use grayfin_types::{
 };
 
 use crate::{
-    gates::{GateInput, serving},
+    gates::{GateInput, repair, serving},
     plan::overrides,
 };
 
@@ -28,6 +28,9 @@ const SETTINGS_MAX: usize = 30;
 pub(super) fn describe(input: &GateInput<'_>, plan: Option<&Plan>) -> Vec<String> {
     let failed_hosts = input.state.failed_hosts(input.cluster);
     let mut notes: Vec<String> = failed_hosts.map(|it| it.failure.describe()).collect();
+    let hung = repair::hung_failed_nodes(input).into_iter();
+    notes.extend(hung.map(|why| format!("{}: {}; {}", why.subject, why.evidence, why.remedy)));
+    notes.extend(plan.and_then(mixed_note));
     notes.extend(plan.and_then(soak_note));
     notes.extend(serving::failing_before_note(input));
     notes.extend(plan.into_iter().flat_map(overrides::coverage_notes));
@@ -41,6 +44,18 @@ pub(super) fn describe(input: &GateInput<'_>, plan: Option<&Plan>) -> Vec<String
     notes.extend(compute_group_notes(input));
     notes.extend(raft_progress_notes(facts));
     notes
+}
+
+fn mixed_note(plan: &Plan) -> Option<String> {
+    plan.is_mixed_restart().then(|| {
+        let named = plan.hosts.iter().filter(|it| !it.already_done);
+        let versions: Vec<String> =
+            named.map(|it| format!("{} ({})", it.host, plan.target_of(&it.host))).collect();
+        format!(
+            "the cluster runs different versions, and each host keeps its own: {}",
+            versions.join(", ")
+        )
+    })
 }
 
 fn soak_note(plan: &Plan) -> Option<String> {

@@ -195,6 +195,9 @@ pub enum Cmd {
         /// The hosts whose agents store the list, if it is too long.
         #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
         lists: BTreeMap<HostId, BaselineRef>,
+        /// The earlier rollout that made the lists.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        lists_of: Option<RolloutId>,
     },
     /// The canary's writer is to start on this host, or to change its rate there.
     CanaryStart {
@@ -359,6 +362,8 @@ pub enum ControlAction {
     Resume,
     /// End the rollout; the locked host is brought up.
     Abort,
+    /// End the rollout; the failed host stays as it is.
+    LeaveDown,
     /// Retry what failed.
     Retry,
     /// Skip a host that was not disturbed; by default the one that is locked or failed.
@@ -420,6 +425,7 @@ impl ControlAction {
             Self::Abort => "abort",
             Self::Retry => "retry",
             Self::Skip { .. } => "skip",
+            Self::LeaveDown => "abort --leave-down",
             Self::RollbackHost => "rollback-host",
             Self::Vouch { .. } => "override",
             Self::AcknowledgeLoss => "acknowledge-loss",
@@ -615,6 +621,8 @@ pub struct LedgerClaims {
     /// Why the ledger cannot be the newest one, if the host agent itself knows that.
     #[serde(default)]
     pub lost: Option<String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub left_down: Vec<grayfin_types::host_sequence::LeftDown>,
 }
 
 /// A host agent's response to a promise request.

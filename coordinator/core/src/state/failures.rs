@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use grayfin_types::{ClusterId, Code, DdbVersion, HostId, NodeAlias, RolloutId};
+use grayfin_types::{ClusterId, Code, DdbVersion, HostId, NodeAlias, RolloutId, Token};
 use serde::{Deserialize, Serialize};
 
 use crate::state::State;
@@ -32,10 +32,13 @@ pub struct Failure {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FailedHost {
     pub failure: Failure,
-    /// Every node that has failed since the host was last healthy.
+    /// Every node that has failed since the host was last healthy. After a failed start, all its nodes.
     pub nodes: BTreeSet<NodeAlias>,
     /// Every way in which it has failed since then.
     pub codes: BTreeSet<Code>,
+    /// The lock that was closed without bringing it up. It is disturbed until it is up again (S1).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub left_down: Option<Token>,
 }
 
 impl Failure {
@@ -60,6 +63,48 @@ impl State {
 
     pub fn failed_host(&self, cluster: &ClusterId, host: &HostId) -> Option<&FailedHost> {
         self.failures.get(cluster)?.hosts.get(host)
+    }
+
+    pub fn is_left_down(&self, cluster: &ClusterId, host: &HostId) -> bool {
+        self.failed_host(cluster, host).is_some_and(|record| record.left_down.is_some())
+    }
+
+    /// The left-down machines that serve one of these clusters, each with the cluster in which it has failed.
+    pub(crate) fn left_down_hosts(
+        &self,
+        covers: &BTreeSet<ClusterId>,
+    ) -> impl Iterator<Item = (&ClusterId, &FailedHost)> {
+        let records = self
+            .failures
+            .iter()
+            .flat_map(|(cluster, it)| it.hosts.values().map(move |record| (cluster, record)));
+        records.filter(|(_, record)| {
+            record.left_down.is_some()
+                && self
+                    .hosts
+                    .get(&record.failure.host)
+                    .is_some_and(|it| !it.clusters.is_disjoint(covers))
+        })
+    }
+
+    /// A partner's left-down host that holds a cluster back. None does while the cluster has one of its own to repair.
+    pub(crate) fn partner_left_down(
+        &self,
+        cluster: &ClusterId,
+        partner: &ClusterId,
+    ) -> Option<(ClusterId, Failure)> {
+        let find = |served: &ClusterId| {
+            self.left_down_hosts(&BTreeSet::from([served.clone()]))
+                .next()
+                .map(|(cluster, it)| (cluster.clone(), it.failure.clone()))
+        };
+        find(partner).filter(|_| find(cluster).is_none())
+    }
+
+    /// Whether an ended rollout may have left a host of a cluster's partner down.
+    pub(crate) fn is_partner_down(&self, cluster: &ClusterId, partner: &ClusterId) -> bool {
+        self.unsettled_broken_lock(partner).is_some()
+            || self.partner_left_down(cluster, partner).is_some()
     }
 
     pub fn failed_versions(&self, cluster: &ClusterId) -> &[Failure] {

@@ -134,6 +134,10 @@ pub enum OrderKind {
     Vouch,
     /// Close the token durably.
     Close,
+    /// Close the token of a failed host, which stays down.
+    LeaveDown,
+    /// An operator has acknowledged the host that was left down under the token.
+    Acknowledge,
     /// Start the canary's writer.
     CanaryStart,
     CanaryStop,

@@ -11,6 +11,7 @@
 //!                                                                     failed ──close_ordered──► closing
 //!
 //!  closing ──released──► done, skipped, or staged: its turn comes again
+//!  working ──left_down──► failed, and its lock is closed
 //!  closing ──close_refused──► working, recovering or failed
 //!  waiting, staged ──left_out──► skipped              any with a lock ──lock_broken──► failed
 //! ```
@@ -21,7 +22,7 @@
 use grayfin_types::{
     Code, HostId, Token,
     host::Processes,
-    host_sequence::{Report, SequenceState},
+    host_sequence::{LeaveDownStatus, Report, SequenceState},
     rollout::{HostPhase, LossAcknowledgement},
     rule::mutant_active,
     step::Step,
@@ -147,6 +148,8 @@ pub struct HostRun {
     /// Who has acknowledged that it failed in this rollout.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub acknowledged: Option<LossAcknowledgement>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub leave_down: Option<LeaveDownStatus>,
     /// Its processes since its upgrade. Dropped when the rollout ends.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub watched: Option<WatchedProcesses>,
@@ -201,6 +204,7 @@ impl HostRun {
             check_failed: false,
             soaked: false,
             acknowledged: None,
+            leave_down: None,
             watched: None,
             exits: 0,
             progress_ms: 0,
@@ -426,6 +430,20 @@ impl HostRun {
         None
     }
 
+    /// Its lock is closed, and it stays as it has failed.
+    pub fn on_left_down(&mut self, failure: &SequenceState, at_ms: u64) {
+        self.on_reported(failure);
+        (self.disturbed, self.ended_ms) = (false, Some(at_ms));
+        self.leave_down = Some(LeaveDownStatus::Done);
+    }
+
+    /// Does nothing unless it was to be left down.
+    pub fn on_leave_down_refused(&mut self, message: &str) {
+        if self.leave_down == Some(LeaveDownStatus::Ordered) {
+            self.leave_down = Some(LeaveDownStatus::Refused { message: message.to_owned() });
+        }
+    }
+
     /// An operator has broken its lock.
     pub const fn on_lock_broken(&mut self) {
         self.phase = HostPhase::Failed;
@@ -459,6 +477,10 @@ impl HostRun {
     /// Returns whether a check after its upgrade has failed, and not passed since.
     pub const fn has_failed_check(&self) -> bool {
         self.check_failed
+    }
+
+    pub const fn is_left_down(&self) -> bool {
+        matches!(self.leave_down, Some(LeaveDownStatus::Done))
     }
 
     /// Returns whether another tool has the host.

@@ -61,6 +61,9 @@ pub struct Rollout {
     /// empty.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub lists: BTreeMap<HostId, BaselineRef>,
+    /// The earlier rollout that made these lists, before a host failed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lists_of: Option<RolloutId>,
     /// The host that was staged alone, before the others (S15).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub watched: Option<StagingWatch>,
@@ -74,7 +77,7 @@ pub struct Rollout {
     /// The exits of upgraded nodes for which no operator has resumed the rollout yet (S7).
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub exits: BTreeMap<NodeAlias, Reason>,
-    /// The slow nodes that it waited for when it halted. An abort records them as failed.
+    /// The slow or hung nodes that it waited for when it halted. An abort records them as failed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub slow_at_halt: Vec<Reason>,
     /// Old nodes that fail queries beside upgraded ones, and in spite of which an operator has resumed the rollout.
@@ -182,9 +185,17 @@ impl Rollout {
         self.plan.requested.is_some()
     }
 
-    /// Whether a node failed queries before this rollout stopped any host.
+    /// Whether a node failed queries before this rollout stopped any host. That does not count where a failed version was
+    /// the cause: an upgrade that does not mend it has the same fault.
     pub(crate) fn failed_before(&self, node: &NodeAlias) -> bool {
-        self.probes_before.get(node).is_some_and(|probes| probes.failing().is_some())
+        let plan = &self.plan;
+        let host = plan.hosts.iter().find(|host| host.nodes.iter().any(|it| it.alias == *node));
+        let is_fix = plan.is_upgrade()
+            && plan.failed_nodes.contains(node)
+            && host.and_then(|it| it.from.as_ref()).is_some_and(|from| {
+                plan.failed_versions.iter().any(|it| it.has_same_numbers(from))
+            });
+        !is_fix && self.probes_before.get(node).is_some_and(|probes| probes.failing().is_some())
     }
 
     /// The hosts that ran the target before this rollout, and have yet to pass their soak.
@@ -204,7 +215,7 @@ impl Rollout {
             Some(SequenceState::Up | SequenceState::Failed { first_start: true, .. })
         );
         if run.is_upgraded() || has_started || self.plan.restart {
-            return Some(&self.plan.target);
+            return Some(self.plan.target_of(host));
         }
         self.plan.host(host)?.from.as_ref().filter(|_| !run.may_be_down())
     }
@@ -220,11 +231,14 @@ impl Rollout {
         self.waiting.iter().find(|why| why.code == Code::SecondHostDown)
     }
 
-    /// What a result of the site check must be about to count now; `None` without a check, and while a host is down.
+    /// What a result of the site check must be about to count now; `None` without a check, while a host is down,
+    /// and before a failed host, on which the check may fail.
     pub fn check_moment(&self) -> Option<CheckMoment> {
         let finished = self.hosts.iter().filter(|run| run.has_ended()).count();
         let moment = match self.current_host().map(|run| (run, run.phase())) {
-            None | Some((_, HostPhase::Granting)) if finished < self.hosts.len() => {
+            None | Some((_, HostPhase::Granting))
+                if finished < self.hosts.len() && !self.is_repair_next() =>
+            {
                 CheckMoment { finished, host: None, attempt: 0 }
             }
             Some((run, HostPhase::Recovering)) => {
@@ -233,6 +247,20 @@ impl Rollout {
             None | Some(_) => return None,
         };
         self.plan.site_check.then_some(moment)
+    }
+
+    fn is_repair_next(&self) -> bool {
+        if let Some(run) = self.current_host() {
+            return self.plan.failed_hosts.contains(&run.host);
+        }
+        let mut failed = self.plan.failed_hosts.iter().filter_map(|host| self.host(host));
+        self.unsoaked_hosts().next().is_none()
+            && failed.any(|run| !run.has_ended() && !run.is_upgraded())
+    }
+
+    /// The rollout under which host agents store its lists.
+    pub(crate) fn lists_id(&self) -> &RolloutId {
+        self.lists_of.as_ref().unwrap_or(&self.id)
     }
 
     /// The request for the hosts that this rollout has not finished, with its options.

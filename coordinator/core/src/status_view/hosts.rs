@@ -177,8 +177,19 @@ pub(super) fn annotate_staging(rollout: &Rollout, lines: &mut [HostSummary]) {
 
 /// Distinguishes hosts that an abort left on the new version despite a failed check from those that are down.
 pub(super) fn annotate_failed_checks(rollout: &Rollout, lines: &mut [HostSummary]) {
+    for line in lines.iter_mut().filter(|line| rollout.plan.failed_hosts.contains(&line.host)) {
+        let run = rollout.host(&line.host);
+        if run.is_some_and(|it| {
+            it.phase() == HostPhase::Skipped && !it.soaked
+                || it.phase() == HostPhase::Failed && operator_actions::is_on_old_version(it)
+        }) {
+            "not repaired".clone_into(&mut line.step);
+        }
+    }
     for line in lines.iter_mut().filter(|line| line.group == HostGroup::Failed) {
-        if rollout.host(&line.host).is_some_and(|run| run.phase() == HostPhase::Done) {
+        if rollout.host(&line.host).is_some_and(HostRun::is_left_down) {
+            "left down".clone_into(&mut line.step);
+        } else if rollout.host(&line.host).is_some_and(|run| run.phase() == HostPhase::Done) {
             "up, but its check failed".clone_into(&mut line.step);
         }
     }
@@ -462,7 +473,13 @@ fn describe_rollback(rollout: &Rollout, in_turn: Option<&HostRun>) -> String {
     let run = if done.len() == 1 { "runs" } else { "run" };
     let of_done =
         format!("{} {run} {target} and cannot roll back: it has written data", done.join(", "));
-    let Some(run) = in_turn else {
+    let left_down = || {
+        rollout
+            .hosts
+            .iter()
+            .find(|it| it.is_left_down() && operator_actions::may_have_started_new(it))
+    };
+    let Some(run) = in_turn.or_else(left_down) else {
         return if done.is_empty() {
             "not needed: nothing was changed".to_owned()
         } else {

@@ -141,6 +141,7 @@ fn build_status(
                 backup: run.backup.clone(),
                 units_down: run.units_down.clone(),
                 vouches: run.vouches.clone(),
+                leave_down: run.leave_down.clone(),
             })
             .collect(),
         waiting: wait_reasons(rollout, now),

@@ -11,7 +11,7 @@ mod stop_advice;
 
 use grayfin_types::{
     Code,
-    host_sequence::SequenceState,
+    host_sequence::{LeaveDownStatus, SequenceState},
     plan::HostPlan,
     reason::{Reason, Responsible},
     rollout::{CanaryStatus, EngineRows, HostPhase, HostStatus, RolloutState, RolloutStatus},
@@ -231,10 +231,12 @@ fn headline(status: &RolloutStatus) -> String {
             }
             None => "halted".to_owned(),
         },
-        RolloutState::Aborting => turn.map_or_else(
-            || "aborting".to_owned(),
-            |(_, run)| format!("aborting, bringing {} up first", run.host),
-        ),
+        RolloutState::Aborting => {
+            turn.filter(|(_, run)| run.leave_down != Some(LeaveDownStatus::Ordered)).map_or_else(
+                || "aborting".to_owned(),
+                |(_, run)| format!("aborting, bringing {} up first", run.host),
+            )
+        }
         RolloutState::Verifying if status.restart => "checking every node".to_owned(),
         RolloutState::Succeeded if status.restart => {
             format!("done, {} restarted", pluralize(done, "host"))
@@ -685,6 +687,9 @@ fn describe_effect(verb: RolloutAction, rollout: &Rollout) -> String {
         }
         RolloutAction::Skip => "leave the host out; it keeps the old version".to_owned(),
         RolloutAction::RollbackHost => format!("bring {host} back to the old version"),
+        RolloutAction::LeaveDown => {
+            format!("end the rollout with {host} down, to repair it with another one")
+        }
         RolloutAction::Abort => run.map_or_else(
             || "end the rollout; no host is down".to_owned(),
             |run| describe_abort(run, rollout),

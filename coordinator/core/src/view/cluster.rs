@@ -194,7 +194,7 @@ impl View {
         let seen = self.clusters.get(&rollout.cluster);
         let list = rollout.lists.get(host).map(|list| list.digest.clone());
         let wanted = list.is_some() || seen.is_some_and(|seen| seen.needs_chunk_list(rollout));
-        wanted.then(|| BaselineRequest { rollout: rollout.id.clone(), digest: list })
+        wanted.then(|| BaselineRequest { rollout: rollout.lists_id().clone(), digest: list })
     }
 
     /// Returns which hosts store a list of the under-replicated chunks, once enough host agents do.

@@ -86,6 +86,8 @@ pub struct HostView {
     pub facts: BTreeMap<ClusterId, Arc<Timestamped<HostFacts>>>,
     /// The boot of its machine in which all nodes of a cluster were last seen to run.
     pub ran_in: BTreeMap<ClusterId, String>,
+    /// When each node's process was last seen to change.
+    pub changed_ms: BTreeMap<(ClusterId, NodeAlias), u64>,
 }
 
 /// A canary's transient report.
@@ -207,6 +209,15 @@ impl View {
         if newer {
             if facts.nodes.iter().all(|node| matches!(node.process, ProcessState::Running(_))) {
                 entry.ran_in.insert(cluster.clone(), facts.boot_id.clone());
+            }
+            entry.changed_ms.retain(|(of, alias), _| {
+                *of != cluster || facts.nodes.iter().any(|it| it.spec.alias == *alias)
+            });
+            let before = entry.facts.get(&cluster).into_iter().flat_map(|seen| &seen.value.nodes);
+            for (_, node) in
+                before.zip(&facts.nodes).filter(|(before, now)| before.process != now.process)
+            {
+                entry.changed_ms.insert((cluster.clone(), node.spec.alias.clone()), now_ms);
             }
             entry.facts.insert(cluster, Arc::new(Timestamped { at_ms: now_ms, value: facts }));
         }

@@ -73,6 +73,7 @@ const START_MS: u64 = 1_700_000_000_000;
 
 fn host_status(host: &str, phase: HostPhase, started_ms: Option<u64>) -> HostStatus {
     HostStatus {
+        leave_down: None,
         units_down: Vec::new(),
         vouches: Vec::new(),
         host: host.parse().unwrap(),

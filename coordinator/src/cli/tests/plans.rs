@@ -69,6 +69,7 @@ pub(crate) fn sample_plan() -> Plan {
         accepted_failure: None,
         soak_first: Vec::new(),
         failed_hosts: Vec::new(),
+        failed_nodes: Default::default(),
         failed_versions: Vec::new(),
         overridden_nodes: std::collections::BTreeMap::new(),
         hash: "0123456789abcdef".repeat(4),

@@ -10,6 +10,7 @@
 mod common;
 mod fence;
 mod guard;
+mod leave_down;
 mod mutation_cases;
 mod older;
 mod properties;

@@ -57,7 +57,7 @@ fn fail(action: &NextAction) -> Option<ActionOutcome> {
         }
         NextAction::Run { step, .. } => Some(ActionOutcome::Ran(*step, Err(failure(*step)))),
         NextAction::Undo { step, .. } => Some(ActionOutcome::Undid(*step, Err(failure(*step)))),
-        NextAction::Idle | NextAction::Write(_) => None,
+        NextAction::Idle | NextAction::Release | NextAction::Write(_) => None,
     }
 }
 

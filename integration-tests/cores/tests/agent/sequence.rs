@@ -26,6 +26,7 @@ fn failed(first_start: bool) -> Driver {
             }
             NextAction::Run { .. }
             | NextAction::Idle
+            | NextAction::Release
             | NextAction::Write(_)
             | NextAction::Check(_)
             | NextAction::Undo { .. } => None,
@@ -38,6 +39,7 @@ fn failed(first_start: bool) -> Driver {
             }
             NextAction::Undo { .. }
             | NextAction::Idle
+            | NextAction::Release
             | NextAction::Write(_)
             | NextAction::Check(_)
             | NextAction::Run { .. } => broken(action),
@@ -146,6 +148,7 @@ fn a_start_of_which_nothing_came_leaves_both_ways_open() {
             }
             NextAction::Run { .. }
             | NextAction::Idle
+            | NextAction::Release
             | NextAction::Write(_)
             | NextAction::Check(_)
             | NextAction::Undo { .. } => None,
@@ -187,6 +190,7 @@ fn whether_a_start_changed_anything_is_asked_until_it_is_answered_but_not_for_ev
             }
             NextAction::Run { .. }
             | NextAction::Idle
+            | NextAction::Release
             | NextAction::Write(_)
             | NextAction::Check(_)
             | NextAction::Undo { .. } => None,

@@ -26,6 +26,7 @@ fn a_host_that_is_lent_stays_so_whatever_happens_but_the_end_of_its_tool() {
     assert_eq!(driver.entries[1].body.version(), 7, "an older host agent would upgrade it");
     driver.crash();
     assert!(driver.order(5, Task::Abort) && driver.order(5, Task::Undo));
+    assert!(!driver.order(5, Task::LeaveDown));
     assert_eq!(driver.finish_well(), Some(SequenceState::Lent));
     assert!(!driver.order(5, Task::Close));
     let cluster = CLUSTER.parse().unwrap();

@@ -190,7 +190,7 @@ impl FakeHostAgent {
             number: order.number,
             token: order.token,
             rollout: order.rollout.clone(),
-            task: task(order, plan),
+            task: task(order, &plan.for_host(&self.host)),
         });
         self.out.push(Said::Answer(OrderAnswered {
             host: self.host.clone(),
@@ -214,7 +214,12 @@ impl FakeHostAgent {
         match order.kind {
             OrderKind::Run => (self.runs, self.began_ms) = (self.runs + 1, now_ms),
             OrderKind::Retry => self.began_ms = now_ms,
-            OrderKind::Stage | OrderKind::Undo | OrderKind::Abort | OrderKind::Close => {}
+            OrderKind::Stage
+            | OrderKind::Undo
+            | OrderKind::Abort
+            | OrderKind::LeaveDown
+            | OrderKind::Acknowledge
+            | OrderKind::Close => {}
             OrderKind::CanaryStart => {
                 if let OrderBody::Canary(canary) = &order.body {
                     self.canary = Some(canary.clone());
@@ -434,6 +439,9 @@ impl FakeHostAgent {
         if let Some(permit) = &self.permit {
             return failed(Code::NoPermit).filter(|_| now_ms - permit.asked_ms > PERMIT_MS);
         }
+        if model.of_host(&self.host).any(|node| node.hangs) {
+            return None;
+        }
         match self.fault {
             Some(Fault::Refuse) if step == Step::Guard => return failed(Code::GuardRefused),
             Some(Fault::Undo(at)) if at == step => return failed(Code::StopFailed),
@@ -453,6 +461,9 @@ impl FakeHostAgent {
                 for name in own {
                     model.node_mut(name.as_str()).version = target.clone();
                     model.set_up(&name, true, now_ms);
+                }
+                if model.of_host(&self.host).any(|node| !node.up) {
+                    return failed(Code::StartFailed);
                 }
                 Vec::new()
             }
@@ -480,6 +491,8 @@ fn task(order: &OrderEntry, plan: &Plan) -> Task {
         (OrderKind::Stage, _) => Task::Stage { plan: plan() },
         (OrderKind::Run, _) => Task::Run { plan: plan() },
         (OrderKind::Retry, _) => Task::Retry,
+        (OrderKind::LeaveDown, _) => Task::LeaveDown,
+        (OrderKind::Acknowledge, _) => Task::Acknowledge,
         (OrderKind::Undo, _) => Task::Undo,
         (OrderKind::Abort, _) => Task::Abort,
         (OrderKind::Close, _) => Task::Close,

@@ -33,7 +33,7 @@ use crate::{
     world::{World, request},
 };
 
-const FIX: &str = "2.00.8.13";
+pub(crate) const FIX: &str = "2.00.8.13";
 
 const KINDS: [Code; 6] = [
     Code::NodeExited,
@@ -58,7 +58,7 @@ fn crash(world: &mut World, node: &str) {
 }
 
 /// db2 has failed in this way, the rollout is aborted, and another coordinator leads.
-fn aborted_after(kind: Code) -> World {
+pub(crate) fn aborted_after(kind: Code) -> World {
     let mut world = started(&PlanRequest { pause_after: PauseAfter::First, ..checked() }, |_| FAST);
     let writes = world.writes.insert(WriteProber::default());
     match kind {
@@ -83,7 +83,7 @@ fn aborted_after(kind: Code) -> World {
     world
 }
 
-fn refusals(response: &PlanResponse) -> Vec<Code> {
+pub(crate) fn refusals(response: &PlanResponse) -> Vec<Code> {
     failures(&response.findings).iter().map(|why| why.code).collect()
 }
 
@@ -93,12 +93,12 @@ pub(crate) fn records(world: &World) -> (Vec<HostId>, bool) {
     (hosts, !world.state.failed_versions(&cluster()).is_empty())
 }
 
-fn problems(world: &World) -> Vec<Code> {
+pub(crate) fn problems(world: &World) -> Vec<Code> {
     let hosts = lists::hosts(&world.state, &world.view, world.now_ms);
     hosts.iter().flat_map(|it| &it.problems).map(|it| it.code).collect()
 }
 
-fn restart() -> PlanRequest {
+pub(crate) fn restart() -> PlanRequest {
     PlanRequest { restart: Some(Vec::new()), target: String::new(), ..request(CANARY) }
 }
 

@@ -352,3 +352,10 @@ fn a_host_that_was_begun_is_finished_although_a_partner_began_first() {
     world.until_phase(2, HostPhase::Done);
     assert_eq!(world.granted(), [host(2)], "it was not turned back, and no other host follows");
 }
+
+#[test]
+fn a_left_down_host_holds_the_partner_back() {
+    let mut world = crate::repair::leave_down(World::new(3));
+    let partner = partner(&mut world);
+    assert_eq!(against(&mut world, &partner), Some(Code::HostLeftDown));
+}

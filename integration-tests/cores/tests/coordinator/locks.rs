@@ -52,6 +52,7 @@ impl Group {
         let hosts: Vec<HostId> = self.0.hosts_of(&cluster(name)).map(|e| e.host.clone()).collect();
         hosts.iter().for_each(|host| self.staged(host, name));
         self.apply(Cmd::SetBaseline {
+            lists_of: None,
             rollout: id.clone(),
             chunks: Vec::new(),
             lists: BTreeMap::new(),

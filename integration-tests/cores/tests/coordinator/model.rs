@@ -44,6 +44,10 @@ pub(crate) struct Node {
     pub(crate) host: HostId,
     pub(crate) up: bool,
     pub(crate) answers: bool,
+    /// It does not answer its own host agent either.
+    pub(crate) hangs: bool,
+    /// The versions in which it exits at once.
+    pub(crate) fails_in: Vec<DdbVersion>,
     pub(crate) version: DdbVersion,
     pub(crate) start_ticks: u64,
     /// What a controller was told, until it restarts: recovery is suspended, and its restart interval.
@@ -102,6 +106,8 @@ impl Model {
                 host: host(number),
                 up: true,
                 answers: true,
+                hangs: false,
+                fails_in: Vec::new(),
                 version: version(OLD),
                 start_ticks: 1,
                 suspended: false,
@@ -152,8 +158,8 @@ impl Model {
 
     pub(crate) fn set_up(&mut self, name: &NodeAlias, up: bool, now_ms: u64) {
         let node = self.node_mut(name.as_str());
-        node.up = up;
-        node.answers = up;
+        node.up = up && !node.fails_in.contains(&node.version);
+        (node.answers, node.hangs) = (node.up, false);
         if up {
             node.start_ticks += 1;
             (node.suspended, node.interval_s) = (false, None);
@@ -372,12 +378,16 @@ fn node_facts(node: &Node, leader: Option<&NodeAlias>) -> NodeFacts {
     };
     NodeFacts {
         process,
-        version: if node.up {
+        version: if node.up && !node.hangs {
             Observed::Known(node.version.clone())
         } else {
             Observed::Unknown(unknown())
         },
-        ready: if node.up { Observed::Known(true) } else { Observed::Unknown(unknown()) },
+        ready: if node.up && !node.hangs {
+            Observed::Known(true)
+        } else {
+            Observed::Unknown(unknown())
+        },
         leader: controller.then(|| {
             leader.map_or_else(
                 || Observed::Unknown(unknown()),

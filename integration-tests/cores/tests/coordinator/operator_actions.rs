@@ -99,6 +99,7 @@ fn action(verb: RolloutAction) -> ControlAction {
         RolloutAction::Skip => ControlAction::Skip { host: None },
         RolloutAction::RollbackHost => ControlAction::RollbackHost,
         RolloutAction::Abort => ControlAction::Abort,
+        RolloutAction::LeaveDown => ControlAction::LeaveDown,
         RolloutAction::Watch => panic!("it changes nothing"),
     }
 }

@@ -194,17 +194,20 @@ fn a_broken_lock_closes_nothing_and_its_host_blocks_until_it_is_up() {
     assert_eq!(world.rollout_state(), Some(RolloutState::Failed));
     assert_eq!(world.state.broken.len(), 1);
     assert_eq!(world.agents[&host(2)].open_token(), Some(token), "nothing was closed");
-    // A new rollout holds: the host is down and its agent has the lock open.
+    // A new rollout holds: the host's agent has the lock open.
     world.id = "r2".parse().unwrap();
     let answer = world.start(&request(CanarySpec::Off));
     assert!(!answer.ready);
     let says = |gate: &str| answer.findings.iter().any(|f| f.gate == gate && !f.decision.is_pass());
-    assert!(says("holds-closed") && says("nodes-up"));
+    assert!(says("holds-closed"));
     // Its agent brings it up at last, is told to close, and all continues.
     world.id = "r1".parse().unwrap();
     mend(&mut world);
     let explained = explain(&world.state, &world.view, &world.id, world.now_ms).unwrap();
-    assert_eq!(explained.commands, ["grayfin rollout abort r1"]);
+    assert_eq!(
+        explained.commands,
+        ["grayfin rollout abort r1", "grayfin rollout abort r1 --leave-down --reason REASON"]
+    );
     assert_eq!(lists::lock_statuses(&world.state)[1].state, "broken");
     assert_eq!(world.control(ControlAction::Abort), Response::Done);
     world.until_closed();

@@ -33,6 +33,7 @@ fn hello(ledger: &str, position: u64, said: Option<LedgerClaims>) -> Enrol {
 
 fn said(chain: &str, proof: Option<(u64, &str)>) -> LedgerClaims {
     LedgerClaims {
+        left_down: Vec::new(),
         chain: chain.to_owned(),
         proof: proof.map(|(position, chain)| LedgerMark { position, chain: chain.to_owned() }),
         ..witness::said(0, &[])

@@ -89,7 +89,7 @@ fn mixed_versions_are_refused() {
     upgraded.for_each(|node| node.version = version(NEW));
     let answer = world.start(&restart(&[]));
     assert_eq!(codes(&answer), [Code::VersionsMixed]);
-    assert!(failures(&answer.findings)[0].remedy.ends_with(&format!("trade --to {NEW}`")));
+    assert!(failures(&answer.findings)[0].remedy.contains(&format!("trade --to {NEW}`")));
 }
 
 fn facts(world: &mut World) -> &mut HostFacts {

@@ -18,6 +18,7 @@ use crate::{
 
 pub(crate) fn said(own: u64, promised_for: &[(usize, u64)]) -> LedgerClaims {
     LedgerClaims {
+        left_down: Vec::new(),
         chain: "chain".to_owned(),
         proof: None,
         floor: Token(0),

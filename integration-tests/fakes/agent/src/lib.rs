@@ -558,6 +558,8 @@ fn decode_order(wire: &v1::Order) -> Order {
         OrderKind::Stage => Task::Stage { plan: plan() },
         OrderKind::Run | OrderKind::Lend => Task::Run { plan: plan() },
         OrderKind::Retry => Task::Retry,
+        OrderKind::LeaveDown => Task::LeaveDown,
+        OrderKind::Acknowledge => Task::Acknowledge,
         OrderKind::Undo => Task::Undo,
         OrderKind::Abort => Task::Abort,
         OrderKind::Close => Task::Close,

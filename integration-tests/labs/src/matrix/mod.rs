@@ -66,9 +66,9 @@ pub fn reachability(place: &str) -> anyhow::Result<Reachability> {
         ["ledger", "host_restarted"] => Boot,
         ["ledger", "canary_answered"] => Elsewhere("needs five canary orders: doubles"),
         ["ledger", "staging", "failed"] => Elsewhere("a package that cannot be staged: doubles"),
-        ["ledger", "ordered", "undo" | "abort" | "vouch"] => {
-            Elsewhere("an operator's wish: doubles")
-        }
+        ["ledger", "ordered", "undo" | "abort" | "vouch" | "leave_down" | "acknowledge"]
+        | ["ledger", "left_down"]
+        | ["act", "release", _] => Elsewhere("an operator's wish: doubles"),
         ["ledger", "ended", "refused" | "failed" | "lent"] => Elsewhere("another end: doubles"),
         ["ledger", "undo_started" | "undone", "start"] | ["act", "undo", "start"] => {
             Elsewhere("a start that fails for good: doubles")

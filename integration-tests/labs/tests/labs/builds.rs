@@ -25,7 +25,9 @@ use grayfin_types::rollout::{HostPhase, RolloutState};
 use integration_tests::observer::Observer;
 use integration_tests::suite::{self, CANARY, FROM, NOTICE_LIMIT, RESTART_INTERVAL_S, TO};
 use integration_tests::{Lab, Options, Target, wait};
-use standin::package::Release;
+use standin::{config::Role, package::Release};
+
+use crate::repair;
 
 /// Names the directory of the older build.
 const OLDER: &str = "GRAYFIN_OLDER_BUILD";
@@ -309,6 +311,26 @@ async fn a_newer_coordinator_does_not_go_on_where_an_older_one_was_killed() {
         lab.replace(&COORDINATOR, older).await?;
         lab.replace(&COORDINATOR, &newer).await?;
         ends_well(lab, &id, observer).await
+    })
+    .await;
+}
+
+/// Needs a build without `--leave-down`, such as `c7d392b7`.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn a_host_that_an_older_build_has_trapped_is_freed() {
+    in_mixed_lab(&[&AGENTS[..], &[COORDINATOR]].concat(), async |lab, _| {
+        let (id, host) = repair::fail_to_start(lab, Role::DataNode).await?;
+        for (part, advice) in
+            [(COORDINATOR, "coordinators are too old"), (Target::Agent(host), "upgrade it")]
+        {
+            ensure!(repair::leave_down(lab, &id, 1).await?.contains(advice));
+            lab.replace(&part, &lab.paths().bin_dir()).await?;
+            lab.wait_hosts_connected().await?;
+        }
+        repair::leave_down(lab, &id, 0).await?;
+        repair::roll_out_fix(lab).await?;
+        lab.ensure_controllers_restored(RESTART_INTERVAL_S).await
     })
     .await;
 }

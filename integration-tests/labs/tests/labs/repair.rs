@@ -5,12 +5,91 @@ use std::fs;
 use anyhow::{Context, ensure};
 use grayfin_types::rollout::RolloutState;
 use integration_tests::suite::{self, CANARY, FROM, NOTICE_LIMIT, TO};
-use integration_tests::{Lab, Options, Target};
+use integration_tests::{Lab, Options, Target, wait};
 use standin::config::Role;
 use standin::faults::Kind;
 use standin::package::Release;
 
+use crate::{
+    official_client::{Client, python},
+    units,
+};
+
 const FIX: &str = "2.00.9.4";
+
+/// Starts that are given up soon.
+fn options() -> Options {
+    let policy_cfg = ["start_attempts=1", "start_timeout_ms=30000", "backups_kept=1"]
+        .map(str::to_owned)
+        .to_vec();
+    Options { version: FROM.to_owned(), policy_cfg, ..Options::default() }
+}
+
+/// Prints what a command says, and returns it on one line.
+async fn run(lab: &Lab, arguments: &[&str], code: i32) -> anyhow::Result<String> {
+    let output = lab.cli(arguments).await?;
+    let text = suite::combined_output(&output);
+    suite::print_line(&format!("$ grayfin {}\n{text}", arguments.join(" ")));
+    ensure!(output.code == Some(code), "{:?}: {text}", output.code);
+    Ok(text.split_whitespace().collect::<Vec<_>>().join(" "))
+}
+
+pub(crate) async fn leave_down(lab: &Lab, id: &str, code: i32) -> anyhow::Result<String> {
+    // All hosts of a lab share one disk, which may be mostly full.
+    run(
+        lab,
+        &[
+            "rollout",
+            "abort",
+            id,
+            "--leave-down",
+            "--accept-disk-risk",
+            "--reason",
+            "it does not start",
+        ],
+        code,
+    )
+    .await
+}
+
+/// The stand-in has no later patch of the bad version.
+fn fix_options() -> Vec<&'static str> {
+    [&CANARY[..], &["--accept-compat-risk", "a test"]].concat()
+}
+
+async fn start_fix(lab: &Lab) -> anyhow::Result<String> {
+    lab.wait_ready(FIX, &fix_options()).await?;
+    lab.start_rollout(FIX, &fix_options()).await
+}
+
+async fn ensure_repaired(lab: &Lab, id: &str) -> anyhow::Result<()> {
+    lab.wait_state(id, RolloutState::Succeeded).await?;
+    lab.wait_healthy().await?;
+    for host in &lab.topology().hosts {
+        lab.wait_host_version(host.number, FIX).await?;
+    }
+    ensure!(!run(lab, &["hosts"], 0).await?.contains("GF0"));
+    Ok(())
+}
+
+pub(crate) async fn roll_out_fix(lab: &Lab) -> anyhow::Result<()> {
+    let observer = lab.observer()?;
+    ensure_repaired(lab, &start_fix(lab).await?).await?;
+    let overlaps = observer.stop().overlaps();
+    ensure!(overlaps.is_empty(), "two hosts at once: {overlaps:?}");
+    Ok(())
+}
+
+/// Returns the halted rollout, and its host.
+pub(crate) async fn fail_to_start(lab: &Lab, role: Role) -> anyhow::Result<(String, u8)> {
+    lab.cluster()
+        .with_role(role)
+        .try_for_each(|node| lab.inject_fault(node.alias(), Kind::RefuseStartVersion, TO))?;
+    lab.wait_ready(TO, &CANARY).await?;
+    let id = lab.start_rollout(TO, &CANARY).await?;
+    let host = lab.host_number(&lab.wait_halted(&id, &["GF0505"]).await?.hosts[0].host)?;
+    Ok((id, host))
+}
 
 /// Takes the fix away from the hosts, and adds it as an operator would.
 async fn add_fix(lab: &Lab) -> anyhow::Result<()> {
@@ -36,18 +115,12 @@ async fn add_fix(lab: &Lab) -> anyhow::Result<()> {
 
 /// The first host halts, gets the fix meanwhile, and loses all its processes after the abort.
 async fn fail_first_host(lab: &Lab) -> anyhow::Result<u8> {
-    let data_nodes = || lab.cluster().with_role(Role::DataNode);
-    data_nodes()
-        .try_for_each(|node| lab.inject_fault(node.alias(), Kind::RefuseStartVersion, TO))?;
-    lab.wait_ready(TO, &CANARY).await?;
-    let id = lab.start_rollout(TO, &CANARY).await?;
-    let host = lab.host_number(&lab.wait_halted(&id, &["GF0505"]).await?.hosts[0].host)?;
+    let (id, host) = fail_to_start(lab, Role::DataNode).await?;
     add_fix(lab).await?;
-    data_nodes().try_for_each(|node| lab.clear_fault(node.alias(), Kind::RefuseStartVersion))?;
-    lab.steer("abort", &id).await?;
-    lab.wait_state(&id, RolloutState::Aborted).await?;
-    lab.wait_healthy().await?;
-    for node in lab.cluster().nodes.iter().filter(|node| node.host == host) {
+    leave_down(lab, &id, 0).await?;
+    for node in
+        lab.cluster().nodes.iter().filter(|node| node.host == host && node.role != Role::DataNode)
+    {
         lab.kill(&Target::Node(node.alias().to_owned())).await?;
     }
     lab.restart_agent(host).await?;
@@ -58,11 +131,7 @@ async fn fail_first_host(lab: &Lab) -> anyhow::Result<u8> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a whole lab: `cargo lab suite` runs it"]
 async fn the_fix_starts_the_down_nodes_of_a_failed_host_as_they_were() {
-    let policy_cfg = ["start_attempts=1", "start_timeout_ms=30000", "backups_kept=1"]
-        .map(str::to_owned)
-        .to_vec();
-    let options = Options { version: FROM.to_owned(), policy_cfg, ..Options::default() };
-    suite::in_lab(&options, async |lab| {
+    suite::in_lab(&options(), async |lab| {
         let host = fail_first_host(lab).await?;
         let node = lab
             .cluster()
@@ -72,11 +141,8 @@ async fn the_fix_starts_the_down_nodes_of_a_failed_host_as_they_were() {
         let chunks = lab.home(node)?.join("storage/CHUNKS");
         let unmounted = chunks.with_file_name("unmounted");
         tokio::fs::rename(&chunks, &unmounted).await?;
-        let consents = ["--override", "nodes-up=a test", "--accept-compat-risk", "a test"];
-        let options = [&CANARY[..], &consents].concat();
-        lab.wait_ready(FIX, &options).await?;
         let observer = lab.observer()?;
-        let id = lab.start_rollout(FIX, &options).await?;
+        let id = start_fix(lab).await?;
         lab.wait_halted(&id, &["GF0507", "Is its volume mounted?"]).await?;
         for language in ["en", "zh"] {
             suite::print_line(&lab.cli(&["explain", &id, "--lang", language]).await?.out);
@@ -114,4 +180,137 @@ async fn ensure_good_backup_outlasts_restart(lab: &Lab, host: u8) -> anyhow::Res
     let after = backup_names(lab, name)?;
     ensure!(after.contains(good) && !after.contains(failed), "{after:?}");
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn a_data_node_that_never_starts_gets_the_fix_while_the_official_client_writes() {
+    let Some(python) = python() else { return };
+    suite::in_lab(&options(), async |lab| {
+        let mut client = Client::start(lab, &python)?;
+        client.create_for_today().await?;
+        client.write_every("0.1").await?;
+        client.rows(5).await?;
+        let (id, _) = fail_to_start(lab, Role::DataNode).await?;
+        run(lab, &["rollout", "abort", &id], 0).await?;
+        lab.wait_halted(&id, &["GF0505"]).await?;
+        ensure!(run(lab, &["explain", &id], 0).await?.contains("--leave-down --reason REASON"));
+        run(lab, &["rollout", "abort", &id, "--leave-down"], 2).await?;
+        ensure!(leave_down(lab, &id, 0).await?.contains("recovery and automatic restarts resume"));
+        for language in ["en", "zh"] {
+            ensure!(run(lab, &["explain", &id, "--lang", language], 0).await?.contains("GF0610"));
+            run(lab, &["rollout", "status", &id, "--lang", language], 0).await?;
+        }
+        add_fix(lab).await?;
+        roll_out_fix(lab).await?;
+        client.rows(5).await?;
+        let rows = client.finish().await?;
+        client.ensure_rows_stored(rows).await.map(drop)
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn a_crash_loop_under_a_service_manager_gets_the_fix() {
+    let options = Options {
+        controller_cfg: vec!["datanodeRestartInterval=2".to_owned()],
+        ..units::options()
+    };
+    suite::in_lab(&options, async |lab| {
+        units::install(lab).await?;
+        let host = lab.host_order().await?[0];
+        let options =
+            [&CANARY[..], &["--pause-after", "first", "--first", &lab.host(host)?.name]].concat();
+        lab.wait_ready(TO, &options).await?;
+        let id = lab.start_rollout(TO, &options).await?;
+        lab.wait_state(&id, RolloutState::Paused).await?;
+        for role in [Role::Controller, Role::DataNode] {
+            let node = lab.alias(host, role)?;
+            lab.inject_fault(&node, Kind::StartThenDie, &format!("1500 {TO}"))?;
+            lab.kill(&Target::Node(node)).await?;
+        }
+        lab.wait_halted(&id, &["GF0423"]).await?;
+        wait::until_true("a crash loop", NOTICE_LIMIT, || async {
+            units::started(lab, host).is_ok_and(|count| count > 2)
+        })
+        .await?;
+        lab.steer("abort", &id).await?;
+        lab.wait_state(&id, RolloutState::Aborted).await?;
+        // Whatever the moment of the loop.
+        for _ in 0..10 {
+            run(lab, &[&["preflight", "--to", FIX][..], &fix_options()].concat(), 0).await?;
+        }
+        roll_out_fix(lab).await
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn a_hung_node_is_named_with_the_command_that_ends_it() {
+    let options = Options { version: FROM.to_owned(), ..Options::default() };
+    suite::in_lab(&options, async |lab| {
+        let options = [&CANARY[..], &["--pause-after", "first"]].concat();
+        lab.wait_ready(TO, &options).await?;
+        let id = lab.start_rollout(TO, &options).await?;
+        let host =
+            lab.host_number(&lab.wait_state(&id, RolloutState::Paused).await?.hosts[0].host)?;
+        let node = lab.alias(host, Role::DataNode)?;
+        lab.inject_fault(&node, Kind::Hang, "")?;
+        lab.wait_status(&id, "to name the node", |it| suite::summary(it).contains(&node)).await?;
+        lab.steer("abort", &id).await?;
+        lab.wait_state(&id, RolloutState::Aborted).await?;
+        ensure!(
+            run(lab, &[&["plan", "--to", FIX][..], &fix_options()].concat(), 0)
+                .await?
+                .contains("kill -9")
+        );
+        let id = start_fix(lab).await?;
+        lab.wait_status(&id, "to name the process", |it| suite::summary(it).contains("kill -9"))
+            .await?;
+        run(lab, &["explain", &id], 0).await?;
+        lab.kill(&Target::Node(node.clone())).await?;
+        lab.clear_fault(&node, Kind::Hang)?;
+        ensure_repaired(lab, &id).await
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn after_a_fix_that_fails_too_a_restart_accepts_the_repair_by_hand() {
+    suite::in_lab(&options(), async |lab| {
+        let (id, host) = fail_to_start(lab, Role::DataNode).await?;
+        leave_down(lab, &id, 0).await?;
+        lab.inject_fault(&lab.alias(host, Role::Controller)?, Kind::RefuseStartVersion, FIX)?;
+        let id = start_fix(lab).await?;
+        lab.wait_halted(&id, &["GF0505"]).await?;
+        ensure!(leave_down(lab, &id, 1).await?.contains("its executable is still held"));
+        lab.steer("abort", &id).await?;
+        lab.wait_state(&id, RolloutState::Aborted).await?;
+        run(lab, &["rollout", "watch", &id, "--from", "1"], 1).await?;
+
+        let other = host % 3 + 1;
+        let (name, other_name) = (&lab.host(host)?.name, &lab.host(other)?.name);
+        ensure!(
+            run(lab, &["rollout", "restart", "--host", other_name, "--yes"], 1)
+                .await?
+                .contains("GF0610")
+        );
+        lab.clear_fault(&lab.alias(host, Role::DataNode)?, Kind::RefuseStartVersion)?;
+        run(lab, &["plan", "--restart", "--host", name, "--host", other_name], 0).await?;
+        let id = lab
+            .start_restart(&[&CANARY[..], &["--host", name, "--host", other_name]].concat())
+            .await?;
+        lab.wait_state(&id, RolloutState::Succeeded).await?;
+        run(lab, &["rollout", "watch", &id, "--from", "1"], 0).await?;
+        lab.wait_healthy().await?;
+        lab.wait_host_version(host, TO).await?;
+        lab.wait_host_version(other, FROM).await?;
+        let hosts = run(lab, &["hosts"], 0).await?;
+        ensure!(!hosts.contains("GF0610") && !hosts.contains("GF0437"));
+        Ok(())
+    })
+    .await;
 }

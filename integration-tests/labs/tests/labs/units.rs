@@ -67,7 +67,7 @@ while :; do
 done
 "#;
 
-fn options() -> Options {
+pub(crate) fn options() -> Options {
     Options {
         version: FROM.to_owned(),
         installation_cfg: vec![
@@ -83,7 +83,7 @@ fn home(lab: &Lab, host: u8) -> anyhow::Result<PathBuf> {
 }
 
 /// Installs the service manager on every host.
-async fn install(lab: &Lab) -> anyhow::Result<()> {
+pub(crate) async fn install(lab: &Lab) -> anyhow::Result<()> {
     let text = include_str!("../../../../agent/tests/it/stand_in_systemctl.sh");
     for host in &lab.topology().hosts {
         let home = home(lab, host.number)?;
@@ -134,7 +134,7 @@ async fn rounds(lab: &Lab, host: u8) -> anyhow::Result<()> {
 }
 
 /// What the service manager has started by itself on a host.
-fn started(lab: &Lab, host: u8) -> anyhow::Result<usize> {
+pub(crate) fn started(lab: &Lab, host: u8) -> anyhow::Result<usize> {
     let text = fs::read_to_string(home(lab, host)?.join("started")).unwrap_or_default();
     Ok(text.lines().count())
 }

@@ -16,7 +16,7 @@ use grayfin_types::{
     step::Step,
 };
 
-use crate::values::{CLUSTERS, GROUP, SequenceKind, cluster, host, rollout, rollout_of};
+use crate::values::{CLUSTERS, GROUP, Mark, SequenceKind, cluster, host, rollout, rollout_of};
 
 /// A command in compact form. Of two unnamed numbers, the first is the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -42,6 +42,7 @@ pub enum OperatorAction {
         floor: u8,
         /// The enrolment whose floor it has taken over, by its generation; 0 for none.
         taken: u8,
+        left_down: Option<Mark>,
     },
     /// A token is allotted for this host.
     Allot(u8, u8),
@@ -55,7 +56,7 @@ pub enum OperatorAction {
     CloseBroken(u8),
     /// The turn of the tool is withdrawn, as if its client were silent.
     Withdraw,
-    /// That turn has nothing left to do, and takes the next step to its end.
+    /// The first rollout, or that turn, has nothing left to do, and takes the next step to its end.
     EndTurn,
     /// An operator's act.
     Operator(u8, ControlVerb),
@@ -110,6 +111,10 @@ pub enum ControlVerb {
     Resume,
     /// End the rollout.
     Abort,
+    /// End it, and leave its failed host down.
+    LeaveDown,
+    /// This host no longer counts as failed.
+    Acknowledge(u8),
     /// Try the failed host again.
     Retry,
     /// Leave the held host out.
@@ -149,6 +154,7 @@ pub(crate) fn command(state: &State, deed: OperatorAction) -> Option<Cmd> {
             last_orders,
             floor,
             taken,
+            left_down,
         } => {
             let served =
                 || (0..).zip(last_orders).filter(|(number, _)| serves & (1 << number) != 0);
@@ -171,6 +177,7 @@ pub(crate) fn command(state: &State, deed: OperatorAction) -> Option<Cmd> {
                     own: Token(0),
                     promised_for: BTreeMap::new(),
                     lost: None,
+                    left_down: left_down.map(Mark::to_left_down).into_iter().collect(),
                 }),
             })
         }
@@ -269,7 +276,11 @@ fn agent_command(deed: OperatorAction) -> Option<Cmd> {
                 cluster: None,
                 step: Step::Stop,
                 undo: false,
-                happened: ReportKind::State { state: told.to_state() },
+                happened: if let SequenceKind::LeftDown(mark) = told {
+                    ReportKind::LeftDown { mark: Box::new(mark.to_left_down()) }
+                } else {
+                    ReportKind::State { state: told.to_state() }
+                },
                 seen: String::new(),
                 position: position.into(),
                 chain: String::new(),
@@ -298,6 +309,8 @@ fn control(state: &State, of: u8, act: ControlVerb) -> Option<Control> {
         ControlVerb::Pause => ControlAction::Pause,
         ControlVerb::Resume => ControlAction::Resume,
         ControlVerb::Abort => ControlAction::Abort,
+        ControlVerb::LeaveDown => ControlAction::LeaveDown,
+        ControlVerb::Acknowledge(failed) => ControlAction::AcknowledgeHost { host: host(failed) },
         ControlVerb::Retry => ControlAction::Retry,
         ControlVerb::Skip => ControlAction::Skip { host: None },
         ControlVerb::SkipHost(out) => ControlAction::Skip { host: Some(host(out)) },

@@ -25,8 +25,8 @@ use crate::{
     intern::{Interner, Memo},
     rules::Rule,
     values::{
-        CLUSTERS, GROUP, Message, MessageKind, SequenceKind, cluster, cluster_number, cluster_of,
-        host, is_turn, plan, rollout, to_u8, turn,
+        CLUSTERS, GROUP, Mark, Message, MessageKind, SequenceKind, cluster, cluster_number,
+        cluster_of, host, is_turn, plan, rollout, to_u8, turn,
     },
 };
 
@@ -171,12 +171,12 @@ impl AgentProcess {
         }
         let made = entries::entry_report(&host(self.host), self.state.position, "", &entry);
         if let Some(made) = made
-            && let ReportKind::State { state } = &made.happened
+            && let Some(told) = reported_state(&made.happened)
         {
             let next = self.reports.len().saturating_add(1);
             let counted = u16::try_from(next).unwrap_or(u16::MAX);
             let position = if exact { self.position() } else { counted };
-            let (token, told) = (to_u8(made.token.0), SequenceKind::from_state(state));
+            let token = to_u8(made.token.0);
             self.reports.push(LedgerReport { token, told, position });
         }
         if !exact {
@@ -227,6 +227,7 @@ impl Agents {
         self.done.get((life, input), || {
             let before = self.get(life);
             let mut next = AgentProcess::clone(&before);
+            grayfin_types::rule::set_mutants(self.rule.map(Rule::core_names).unwrap_or_default());
             let reply = self.handle_input(&mut next, input);
             (if next == *before { life } else { self.intern(next) }, reply)
         })
@@ -374,6 +375,13 @@ impl Agents {
                         return;
                     }
                 }
+                NextAction::Release => {
+                    outcome = Some(ActionOutcome::Released(if fate == SequenceOutcome::Fails {
+                        Err(String::new())
+                    } else {
+                        Ok(())
+                    }));
+                }
                 NextAction::Check(step) => {
                     let fails = fate == SequenceOutcome::Fails && step == Step::Guard;
                     let checked = if fails {
@@ -414,6 +422,14 @@ impl Agents {
     }
 }
 
+fn reported_state(report: &ReportKind) -> Option<SequenceKind> {
+    if let ReportKind::LeftDown { mark } = report {
+        return Some(SequenceKind::LeftDown(Mark::from_left_down(mark)));
+    }
+    let ReportKind::State { state } = report else { return None };
+    Some(SequenceKind::from_state(state))
+}
+
 fn fresh_agent(of: u8, ledger: u8) -> AgentProcess {
     let id = format!("ledger-{of}-{ledger}").parse().expect("a word is a ledger's id");
     let mut life =
@@ -440,6 +456,8 @@ fn task(kind: OrderKind, of: u8, to: u8, tool: bool) -> Task {
         OrderKind::Stage => Task::Stage { plan: plan() },
         OrderKind::Run => Task::Run { plan: plan() },
         OrderKind::Retry => Task::Retry,
+        OrderKind::LeaveDown => Task::LeaveDown,
+        OrderKind::Acknowledge => Task::Acknowledge,
         OrderKind::Undo => Task::Undo,
         OrderKind::Close => Task::Close,
         // The model's plan has no canary, so its orders are never wanted; nor does anybody vouch.

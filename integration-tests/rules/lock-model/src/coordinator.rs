@@ -138,6 +138,7 @@ impl Coordinators {
                 last_orders: [0; CLUSTERS],
                 floor: 0,
                 taken: 0,
+                left_down: None,
             };
             let cmd = command(&State::default(), hello).expect("a hello always fits");
             take(cmd);
@@ -247,7 +248,12 @@ fn start(state: &mut State, number: u8, tool: bool) -> bool {
     }
     drop(run(
         state,
-        Cmd::SetBaseline { rollout: rollout(number), chunks: Vec::new(), lists: BTreeMap::new() },
+        Cmd::SetBaseline {
+            rollout: rollout(number),
+            chunks: Vec::new(),
+            lists: BTreeMap::new(),
+            lists_of: None,
+        },
     ));
     true
 }

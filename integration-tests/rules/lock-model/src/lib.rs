@@ -13,6 +13,7 @@
 //!   three never.
 //! - With `tool=1`, a tool that takes the turn of one host from another machine, and an upgrade after it. The tool outlives
 //!   reboots of the host, and signals that end its client's child.
+//! - With `repair=1`, a failed host that is left down, and a rollout after it. That host stays disturbed.
 //! - Up to two groups of coordinators: the one that leads, and one that was restored or cloned from an older copy of its
 //!   state.
 //! - Messages. Whatever a coordinator ever wanted to send can arrive at any time, in any order and any number of times,
@@ -24,8 +25,8 @@
 //!
 //! - **Without a bound**: loss, delay, repetition and order of messages; lost answers; when each step happens; a host agent
 //!   that is killed while it waits for a permit to stop nodes; a permit that comes late.
-//! - **Bounded**: tokens; operators' acts (pause, resume, abort, retry, skip, roll back, break, declare dead, a second
-//!   rollout); steps that fail and machines that restart; changes of the leader; restores and clones of the coordinators'
+//! - **Bounded**: tokens; operators' acts (pause, resume, abort, retry, skip, roll back, break, declare dead, leave down,
+//!   acknowledge, a second rollout); steps that fail and machines that restart; changes of the leader; restores and clones of the coordinators'
 //!   state; ledgers that are lost or replaced by an older copy; machines that are switched off for good.
 //!
 //! When a ledger is lost or old, the host agent's sessions end, and with them every message to its old process. The real

@@ -71,6 +71,10 @@ fn parse_args(args: impl Iterator<Item = String>) -> Result<(Protocol, usize), S
             rule = Some(known.ok_or_else(|| format!("no rule `{value}`: {:?}", Rule::ALL))?);
             continue;
         }
+        if key == "repair" {
+            bounds.repair = value != "0";
+            continue;
+        }
         if key == "only" {
             let mut known = properties::all().into_iter().map(|p| p.name);
             only = known.find(|name| name.starts_with(value));

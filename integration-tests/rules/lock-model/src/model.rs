@@ -2,7 +2,7 @@
 
 use grayfin_agent_core::host_sequence::{Phase, StepProgress};
 use grayfin_coordinator_core::state::OrderKind;
-use grayfin_types::step::Step;
+use grayfin_types::{host_sequence::SequenceState, step::Step};
 use stateright::{Model, Property};
 
 use crate::{
@@ -75,7 +75,7 @@ pub enum ModelEvent {
     Clone,
     /// The tool continues to this state.
     Tool(Tool),
-    /// A group takes a step that turns bring with them. It costs no operator's act.
+    /// A group takes a step that turns and repairs bring with them. It costs no operator's act.
     ForTool(u8, OperatorAction),
     /// A rule that is left out is broken at this group.
     Break(u8),
@@ -141,6 +141,8 @@ impl Protocol {
     /// tool's own machine gives the host back makes no difference here.
     fn tool_events(&self, world: &World, group: u8, life: u32, out: &mut Vec<ModelEvent>) {
         let gives_back = match world.tool {
+            // Where coordinators are restored, the second rollout is theirs.
+            Tool::Absent if self.bounds.repair && group == self.bounds.restores => false,
             Tool::Absent => return,
             Tool::Waits => {
                 out.push(ModelEvent::Tool(Tool::Ended));
@@ -174,6 +176,7 @@ impl Protocol {
             ControlVerb::Resume,
             ControlVerb::Abort,
             ControlVerb::Retry,
+            ControlVerb::LeaveDown,
             ControlVerb::Skip,
             ControlVerb::Rollback,
             ControlVerb::Break,
@@ -183,6 +186,7 @@ impl Protocol {
         }
         for host in Self::hosts() {
             offer(ControlVerb::SkipHost(host));
+            offer(ControlVerb::Acknowledge(host));
             if world.host(host).off && !world.host(host).attested {
                 offer(ControlVerb::Attest(host));
             }
@@ -357,6 +361,11 @@ impl Protocol {
                 host.closed |= token;
             }
             if before.open_token().is_some() && after.open_token().is_none() {
+                host.left_down &= before
+                    .state
+                    .lock
+                    .as_ref()
+                    .is_none_or(|lock| lock.is_turn() || lock.state() != SequenceState::Up);
                 (host.disturbed, host.opened_by, host.go) = (false, 0, false);
             }
         }
@@ -364,6 +373,39 @@ impl Protocol {
             next.set_group(message.from, group);
         }
         next
+    }
+
+    /// Takes the shortest way to the start of [`Bounds::repair`]. A copy of the coordinators' state is from before the
+    /// lock, or from the halt.
+    fn leave_first_host_down(&self, mut world: World) -> Vec<World> {
+        let (budget, mut copies) = (world.left, vec![world.group(0)]);
+        let leave_down = ModelEvent::Deed(0, OperatorAction::Operator(0, ControlVerb::LeaveDown));
+        for event in [
+            ModelEvent::Deed(0, OperatorAction::Allot(0, 0)),
+            ModelEvent::Deed(0, OperatorAction::Grant(0)),
+            ModelEvent::Begin(0),
+            ModelEvent::Report(0, 0),
+            ModelEvent::Go(0, 0),
+            ModelEvent::Down(0),
+            ModelEvent::Finish(0, SequenceOutcome::StartFails),
+            ModelEvent::Report(0, 0),
+            leave_down,
+        ] {
+            if event == leave_down {
+                copies.push(world.group(0));
+            }
+            world = self.next_state(&world, event).expect("each of these changes something");
+            for message in world.net.clone() {
+                world = self.settle(self.deliver(&world, message, true));
+            }
+        }
+        if budget.restores == 0 && budget.clones == 0 {
+            copies = vec![None];
+        }
+        copies
+            .into_iter()
+            .map(|state_copy| World { state_copy, left: budget, ..world.clone() })
+            .collect()
     }
 
     /// Sends what every group wants to send, and drops what can change nothing any more.
@@ -440,6 +482,7 @@ impl Model for Protocol {
             off: false,
             attested: false,
             disturbed: false,
+            left_down: false,
             opened_by: 0,
             closed: 0,
             reopened: false,
@@ -453,7 +496,7 @@ impl Model for Protocol {
             ledger_copy: None,
             tool: if self.bounds.tool { Tool::Waits } else { Tool::Absent },
             left: Budget {
-                withdrawals: WITHDRAWALS,
+                withdrawals: if self.bounds.tool { WITHDRAWALS } else { 0 },
                 acts,
                 faults,
                 leads,
@@ -463,7 +506,8 @@ impl Model for Protocol {
                 power,
             },
         };
-        vec![self.settle(world)]
+        let world = self.settle(world);
+        if self.bounds.repair { self.leave_first_host_down(world) } else { vec![world] }
     }
 
     fn actions(&self, world: &World, out: &mut Vec<ModelEvent>) {

@@ -14,6 +14,8 @@ pub const S1: &str = "S1 at most one host of a cluster is disturbed";
 pub const S1_TOOL: &str = "S1 while a tool lives, no other host is locked";
 /// Shows that the bounds reach beyond the turn of the tool.
 pub const AFTER_TOOL: &str = "another host is locked after the tool's";
+/// Shows that the bounds reach the repair of a host.
+pub const REPAIR: &str = "a host that was left down is stopped for its repair";
 /// S2: at most one host agent of each cluster has an open lock that counts.
 pub const S2_OPEN: &str = "S2 at most one lock of a cluster is open";
 /// S2: every other host agent has promised the token of a disturbed host.
@@ -34,6 +36,9 @@ pub fn all() -> Vec<Property<Protocol>> {
         Property::sometimes(AFTER_TOOL, |protocol, world: &World| {
             let done = world.tool == Tool::Ended && world.host(TOOL_HOST).closed != 0;
             done && another_is_locked(protocol, world)
+        }),
+        Property::sometimes(REPAIR, |_, world: &World| {
+            world.hosts.iter().any(|host| host.left_down && host.disturbed)
         }),
         Property::always(S2_OPEN, one_open),
         Property::always(S2_PROMISED, promised),
@@ -86,7 +91,9 @@ fn share_no_cluster<'a>(mut hosts: impl Iterator<Item = &'a Host>) -> bool {
 }
 
 fn one_disturbed(_: &Protocol, world: &World) -> bool {
-    share_no_cluster(world.hosts.iter().filter(|host| host.disturbed && is_present(host)))
+    share_no_cluster(
+        world.hosts.iter().filter(|host| (host.disturbed || host.left_down) && is_present(host)),
+    )
 }
 
 /// A host agent that was told that its ledger is an old one, or has spoken to nobody since it was put
@@ -130,6 +137,10 @@ fn lock_is_remembered(protocol: &Protocol, world: &World) -> bool {
         let (Some(token), Some(by)) = (agent.open_token(), host.opened_by.checked_sub(1)) else {
             return true;
         };
+        // An older copy of the ledger shows a lock that was closed since.
+        if protocol.bounds.ledgers > 0 && host.closed & (1 << token) != 0 {
+            return true;
+        }
         let Some(group) = world.group(by) else { return true };
         let group = protocol.coordinators.get(group);
         group.remembers(number, token) || group.is_attested_off(number)

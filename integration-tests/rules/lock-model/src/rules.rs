@@ -12,6 +12,10 @@ pub enum Rule {
     TurnOutlivesReboot,
     /// S1: a signal is no proof that a tool has ended. Left out by the core, in debug builds only.
     SignalProvesNothing,
+    /// S1: a host that was left down promises nothing. Left out by the core, in debug builds only.
+    NoPromiseWhileLeftDown,
+    /// S1: the same, and coordinators that know of the host lock no other one.
+    LeftDownHostFirst,
     /// S2: the coordinator asks every other host's agent for its promise before a lock takes effect.
     PromisesAsked,
     /// S2: a host agent that promises remembers it.
@@ -33,7 +37,9 @@ pub enum Rule {
 }
 
 impl Rule {
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 14] = [
+        Self::NoPromiseWhileLeftDown,
+        Self::LeftDownHostFirst,
         Self::OneLockOverBoth,
         Self::TurnOutlivesReboot,
         Self::SignalProvesNothing,
@@ -48,10 +54,12 @@ impl Rule {
         Self::Amnesia,
     ];
 
-    /// Returns its names in the coordinator's core; none if the model leaves it out by itself.
+    /// Returns its names in the cores; none if the model leaves it out by itself.
     pub const fn core_names(self) -> &'static [&'static str] {
         match self {
             Self::OneLockOverBoth => &["one-lock-over-both-clusters"],
+            Self::NoPromiseWhileLeftDown => &["no-promise-while-left-down"],
+            Self::LeftDownHostFirst => &["no-promise-while-left-down", "left-down-host-first"],
             Self::TurnOutlivesReboot => &["turn-outlives-reboot"],
             Self::SignalProvesNothing => &["signal-proves-nothing"],
             Self::PromisesAsked
@@ -91,6 +99,8 @@ pub struct Bounds {
     pub power: u8,
     /// The first rollout is the turn of a tool on host 0, and an upgrade follows it.
     pub tool: bool,
+    /// It begins when host 0 has failed, and its agent has the order to leave it down. A second rollout follows.
+    pub repair: bool,
 }
 
 impl Bounds {
@@ -106,6 +116,7 @@ impl Bounds {
         ledgers: 0,
         power: 0,
         tool: false,
+        repair: false,
     };
 
     /// Returns how many clusters there are.

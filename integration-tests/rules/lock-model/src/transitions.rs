@@ -7,8 +7,8 @@ use crate::{
     agent::{Input, Reply, SequenceOutcome},
     model::{ModelEvent, Protocol},
     rules::Rule,
-    values::{SequenceKind, cluster_number, host_number, to_u8},
-    world::World,
+    values::{Mark, SequenceKind, cluster_number, host_number, to_u8},
+    world::{Host, World},
 };
 
 impl Protocol {
@@ -20,6 +20,11 @@ impl Protocol {
                 world.set_group(group, done.life);
                 if let OperatorAction::Operator(_, act) = deed {
                     world.left.acts = world.left.acts.saturating_sub(1);
+                    if let ControlVerb::Acknowledge(host) = act
+                        && done.yes
+                    {
+                        world.host_mut(host).left_down = false;
+                    }
                     if let ControlVerb::Attest(host) = act
                         && done.yes
                     {
@@ -48,6 +53,7 @@ impl Protocol {
                 // Readmitted with the host's state proven: its nodes are up.
                 let known = world.host_mut(host);
                 (known.generation, known.disturbed, known.opened_by) = (generation, false, 0);
+                known.left_down = false;
                 self.hello(world, group, host, generation);
             }
             ModelEvent::Deliver(message, heard) => *world = self.deliver(world, message, heard),
@@ -96,8 +102,7 @@ impl Protocol {
                 host.life = life;
             }
             ModelEvent::Begin(number) => {
-                let host = world.host_mut(number);
-                host.life = self.agents.step(host.life, Input::Begin).0;
+                self.run_sequence(world.host_mut(number), Input::Begin);
             }
             ModelEvent::Finish(number, fate) => {
                 if fate != SequenceOutcome::Well {
@@ -105,7 +110,7 @@ impl Protocol {
                 }
                 let host = world.host_mut(number);
                 host.go = false;
-                host.life = self.agents.step(host.life, Input::Finish(fate)).0;
+                self.run_sequence(host, Input::Finish(fate));
             }
             ModelEvent::Crash(number) => world.host_mut(number).go = false,
             ModelEvent::CopyLedger(number) => {
@@ -140,6 +145,17 @@ impl Protocol {
             | ModelEvent::CopyState
             | ModelEvent::Restore
             | ModelEvent::Clone => {}
+        }
+    }
+
+    /// A sequence closes its own lock only to leave the host down.
+    fn run_sequence(&self, host: &mut Host, input: Input) {
+        let open = self.agents.get(host.life).open_token();
+        host.life = self.agents.step(host.life, input).0;
+        if let Some(token) = open.filter(|_| self.agents.get(host.life).open_token().is_none()) {
+            host.closed |= 1 << token;
+            host.left_down |= std::mem::take(&mut host.disturbed);
+            host.opened_by = 0;
         }
     }
 
@@ -193,6 +209,7 @@ impl Protocol {
             last_orders: agent.last_orders(),
             floor: agent.floor(),
             taken: agent.floor_generation(),
+            left_down: agent.state.left_down().next().map(Mark::from_left_down),
         };
         let done = self.coordinators.step(life, deed);
         world.set_group(group, done.life);

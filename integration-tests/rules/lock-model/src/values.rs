@@ -2,8 +2,8 @@
 
 use grayfin_coordinator_core::state::OrderKind;
 use grayfin_types::{
-    ClusterId, Code, HostId, RolloutId,
-    host_sequence::SequenceState,
+    ClusterId, Code, HostId, RolloutId, Token,
+    host_sequence::{LeftDown, SequenceState},
     plan::{HostPlan, MaintenanceTurn, Plan, Policy},
     step::Step,
 };
@@ -91,6 +91,34 @@ pub fn turn() -> MaintenanceTurn {
     }
 }
 
+/// The mark of a left-down host.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Mark {
+    token: u8,
+    rollout: u8,
+}
+
+impl Mark {
+    pub fn from_left_down(mark: &LeftDown) -> Self {
+        Self { token: to_u8(mark.token.0), rollout: rollout_number(&mark.rollout) }
+    }
+
+    pub fn to_left_down(self) -> LeftDown {
+        let Plan { cluster, target, restart, .. } =
+            plan(cluster_of(self.rollout), std::iter::empty());
+        let failure = SequenceKind::Failed { first_start: true }.to_state();
+        LeftDown {
+            cluster,
+            token: Token(self.token.into()),
+            rollout: rollout(self.rollout),
+            target,
+            restart,
+            nodes: Vec::new(),
+            failure,
+        }
+    }
+}
+
 /// A sequence's state without its text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum SequenceKind {
@@ -111,6 +139,8 @@ pub enum SequenceKind {
     },
     /// The lock is closed.
     Closed,
+    /// The same, and the host is left down.
+    LeftDown(Mark),
 }
 
 impl SequenceKind {
@@ -139,7 +169,7 @@ impl SequenceKind {
             Self::Failed { first_start } => {
                 SequenceState::Failed { step, code, message, first_start }
             }
-            Self::Closed => SequenceState::Closed,
+            Self::Closed | Self::LeftDown(_) => SequenceState::Closed,
         }
     }
 }

@@ -23,6 +23,8 @@ pub struct Host {
     pub attested: bool,
     /// True: nodes went down under a lock that is not closed.
     pub disturbed: bool,
+    /// True: a lock was closed without bringing it up, and it is neither repaired nor acknowledged.
+    pub left_down: bool,
     /// True: which coordinators' order opened the lock, from 1; 0 when none is open.
     pub opened_by: u8,
     /// True: the tokens that were closed here, a bit each.

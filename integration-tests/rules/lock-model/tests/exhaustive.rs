@@ -5,7 +5,7 @@
 
 use lock_model::{
     model::Protocol,
-    properties::{AFTER_TOOL, S1, S1_TOOL, S2_OPEN, S2_PROMISED, S3_CLOSED, S3_KEPT},
+    properties::{AFTER_TOOL, REPAIR, S1, S1_TOOL, S2_OPEN, S2_PROMISED, S3_CLOSED, S3_KEPT},
     rules::{Bounds, Rule},
 };
 use stateright::{Checker, HasDiscoveries, Model};
@@ -24,6 +24,7 @@ fn holds(bounds: Bounds) -> usize {
         assert!(found.is_none() || sometimes, "{}: {found:#?}", property.name);
     }
     assert_eq!(checker.discovery(AFTER_TOOL).is_some(), bounds.tool);
+    assert_eq!(checker.discovery(REPAIR).is_some(), bounds.repair);
     checker.unique_state_count()
 }
 
@@ -144,4 +145,28 @@ fn a_broken_holds_promise_is_missed() {
 fn the_memory_of_ledgers_is_missed() {
     missed(Rule::FloorTaken, S2_PROMISED, Bounds { ledgers: 1, ..ONE });
     missed(Rule::Amnesia, S1, Bounds { ledgers: 1, ..Bounds::PLAIN });
+}
+
+const LEFT_DOWN: Bounds = Bounds { repair: true, ..Bounds::PLAIN };
+
+#[test]
+fn a_host_that_is_left_down_and_a_fix_that_fails_too() {
+    holds(Bounds { acts: 1, faults: 1, tokens: 3, ..LEFT_DOWN });
+}
+
+#[test]
+fn a_host_that_is_left_down_under_restored_coordinators() {
+    holds(Bounds { restores: 1, ..LEFT_DOWN });
+}
+
+#[test]
+fn a_host_that_is_left_down_loses_its_ledger_or_serves_two_clusters() {
+    holds(Bounds { ledgers: 1, ..LEFT_DOWN });
+    holds(Bounds { shared: 3, acts: 1, ..LEFT_DOWN });
+}
+
+#[test]
+fn what_keeps_a_left_down_host_disturbed_is_missed() {
+    missed(Rule::LeftDownHostFirst, S1, LEFT_DOWN);
+    missed(Rule::NoPromiseWhileLeftDown, S1, Bounds { restores: 1, ..LEFT_DOWN });
 }

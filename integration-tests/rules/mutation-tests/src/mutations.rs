@@ -38,6 +38,7 @@ const fn new_mutation(
 /// All of them.
 #[rustfmt::skip]
 pub const MUTATIONS: &[Mutation] = &[
+    new_mutation("s1-left-down-forgotten", &["no-promise-while-left-down", "left-down-host-first"], "another host is stopped while one is left down"),
     new_mutation("s1-promise-while-held", &["no-promise-while-held", "holds-closed"], "a promise is given while a lock is open"),
     new_mutation("s1-run-while-held", &["one-lock-at-a-time"], "another lock is taken up while one is open"),
     new_mutation("s1-claims-unchecked", &["nodes-claimed"], "a live node that no host agent claims does not count"),

@@ -78,7 +78,7 @@ impl World {
         // A close that no one alive knows of is repeated; whether anything goes down is judged there.
         let closed = truth.closed.contains(&token) && !truth.forgotten.contains(&token);
         let promised = truth.promised;
-        if !matches!(task, Task::Close) {
+        if !matches!(task, Task::Close | Task::Acknowledge) {
             self.truth
                 .expect("S3", !closed, || format!("work under fencing token {token}, closed here"));
         }
@@ -117,6 +117,11 @@ impl World {
                 if truth.disturbed == Some(token) {
                     truth.disturbed = None;
                 }
+                if before.is_some_and(|it| it.token == token && it.is_done(Step::Join))
+                    && truth.left_down.take().is_some()
+                {
+                    self.tally.record("left-down host repaired");
+                }
                 self.tally.record("token closed");
             }
             Task::Abort => {
@@ -132,7 +137,9 @@ impl World {
                 self.tally.record("retry taken up");
             }
             Task::Undo => self.tally.record("rollback taken up"),
-            Task::Stage { .. }
+            Task::Acknowledge => drop(self.truth.hosts[h].left_down.take_if(|it| *it == token)),
+            Task::LeaveDown
+            | Task::Stage { .. }
             | Task::Vouch { .. }
             | Task::CanaryStart { .. }
             | Task::CanaryStop { .. }
@@ -188,6 +195,7 @@ impl World {
             Event::Failed { code: Code::Aborted, step, .. } => {
                 self.check_no_late_reversal(before, *step);
             }
+            Event::LeftDown { .. } => self.check_left_down(h, token),
             Event::HostRestarted { .. } => self.tally.record("host restarted under a lock"),
             Event::Started { .. }
             | Event::Finished { .. }
@@ -288,11 +296,12 @@ impl World {
             let truth = &mut self.truth.hosts[h];
             if truth.untold && whole && self.agents[h].state.lock.is_none() {
                 // No one alive knows of its lock, and nothing is left of it.
-                truth.disturbed = None;
+                (truth.disturbed, truth.left_down) = (None, None);
             }
         }
-        let disturbed: Vec<usize> =
-            (0..self.agents.len()).filter(|h| self.truth.hosts[*h].disturbed.is_some()).collect();
+        let disturbed: Vec<usize> = (0..self.agents.len())
+            .filter(|h| self.truth.hosts[*h].disturbed.or(self.truth.hosts[*h].left_down).is_some())
+            .collect();
         self.truth.expect("S1", disturbed.len() <= 1, || {
             format!("hosts {disturbed:?} are disturbed at once")
         });

@@ -46,14 +46,20 @@ impl World {
         self.truth.expect("S1", stray.is_none(), || {
             format!("`{host}` is granted and nobody has claimed node {stray:?} for long")
         });
-        let excused = self.is_excused(h);
+        let excused = self.is_excused(h) || self.is_repair(g, h);
         let bad_for = self.truth.bad_since_ms.map_or(0, |since| now_ms.saturating_sub(since));
         // A look may be as old as facts may be, and was on its way for up to 300 ms before that.
         let seen_ms = policy().fact_age_max_ms + 400;
         self.truth.expect("S7", excused || bad_for <= seen_ms, || {
             format!("`{host}` is granted and the cluster has not been whole for {bad_for} ms")
         });
-        self.check_leader_agreement(h);
+        let has_controller = self
+            .cluster
+            .nodes_of(h)
+            .any(|n| self.cluster.nodes[n].spec.role == NodeRole::Controller);
+        if !(has_controller && self.is_repair(g, h)) {
+            self.check_leader_agreement(h);
+        }
         let Some(run) = self.groups[g].state.rollouts.get(rollout) else { return };
         let writer = run.canary.phase.host().cloned();
         let writes = matches!(run.canary.phase, CanaryPhase::Writing { .. });

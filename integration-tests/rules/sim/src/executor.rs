@@ -264,7 +264,7 @@ impl World {
         judged.map(drop)
     }
 
-    fn captured_units(&self, h: usize) -> Option<bool> {
+    pub(crate) fn captured_units(&self, h: usize) -> Option<bool> {
         self.lock(h)?.captured("units").and_then(Value::as_bool)
     }
 
@@ -355,6 +355,7 @@ impl World {
     }
 
     fn join(&mut self, h: usize) -> Flow {
+        self.crash_bad_start(h);
         if !self.cluster.all_up(h) {
             self.tally.record("node died after its start");
             return fail(Code::StartFailed, "a node is gone again");
@@ -386,7 +387,10 @@ impl World {
     }
 
     fn undo(&mut self, h: usize, step: Step, call: &mut Call) -> Flow {
+        let own = self.lock(h).and_then(|lock| lock.plan.host(&self.agents[h].id));
+        let is_reinstall = own.is_some_and(|it| it.from == Some(self.target_version()));
         match step.effect() {
+            Effect::ReplacesSoftware if is_reinstall => FINE,
             Effect::ReplacesSoftware => {
                 if self.cluster.any_running(h) {
                     return fail(Code::ProcessAppeared, "processes run while none may");

@@ -10,6 +10,7 @@ use crate::{
     executor::AGENT_FIRST_FROM,
     fleet::FLEETS_FROM,
     late::LATE_FROM,
+    left_down::REPAIRS,
     restarts::RESTARTS,
     run::{Outcome, replay_command, run},
     site::SITES_FROM,
@@ -19,12 +20,13 @@ use crate::{
 };
 
 /// The first seeds, and how many there are. Of the fleets each takes as long as a dozen others.
-const RANGES: [(u64, u64); 9] = [
+const RANGES: [(u64, u64); 10] = [
     (0, 300),
     (PLAYED_FROM, 150),
     (LATE_FROM, 80),
     (AGENT_FIRST_FROM, 120),
     (VENDOR_ORDER.start, 60),
+    (REPAIRS.start, 60),
     (RESTARTS.start, 60),
     (SITES_FROM, 100),
     (FLEETS_FROM, 24),

@@ -396,7 +396,8 @@ impl World {
 /// Makes an order as it goes over the wire; none if its rollout is gone.
 fn wire_order(state: &State, wanted: &PendingOrder, by: &Authority) -> Option<Order> {
     let order = &wanted.order;
-    let plan = || state.rollouts.get(&order.rollout).map(|r| Box::new(r.plan.clone()));
+    let plan =
+        || state.rollouts.get(&order.rollout).map(|r| Box::new(r.plan.for_host(&wanted.host)));
     let canary = || match &order.body {
         OrderBody::Canary(canary) => Some(canary.clone()),
         OrderBody::Nothing | OrderBody::Plan | OrderBody::Vouch(_) => None,
@@ -405,6 +406,8 @@ fn wire_order(state: &State, wanted: &PendingOrder, by: &Authority) -> Option<Or
         OrderKind::Stage => Task::Stage { plan: plan()? },
         OrderKind::Run => Task::Run { plan: plan()? },
         OrderKind::Retry => Task::Retry,
+        OrderKind::LeaveDown => Task::LeaveDown,
+        OrderKind::Acknowledge => Task::Acknowledge,
         OrderKind::Undo => Task::Undo,
         OrderKind::Vouch => {
             let OrderBody::Vouch(vouch) = &order.body else { return None };

@@ -40,6 +40,7 @@ pub mod fleet_rollout;
 pub mod group;
 pub mod injected_faults;
 pub mod late;
+pub mod left_down;
 pub mod losses;
 pub mod membership;
 pub mod message;

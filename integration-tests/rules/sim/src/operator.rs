@@ -113,6 +113,7 @@ impl World {
             return;
         }
         self.acknowledge_losses();
+        self.operate_repairs();
         self.operate_fleet();
         let left_alone = self.end_abandoned_turns();
         let active =
@@ -267,6 +268,7 @@ impl World {
             | ControlAction::Abort
             | ControlAction::Retry
             | ControlAction::Skip { .. }
+            | ControlAction::LeaveDown
             | ControlAction::RollbackHost
             | ControlAction::Vouch { .. }
             | ControlAction::AcknowledgeHost { .. }
@@ -347,6 +349,7 @@ impl World {
         let verbs: Vec<String> = told
             .commands
             .iter()
+            .filter(|command| !command.contains("--leave-down"))
             .filter_map(|command| command.split_whitespace().nth(2).map(str::to_owned))
             .collect();
         if self.chaos.over {

@@ -29,7 +29,9 @@ impl World {
             self.stop_unexpected_nodes(h);
             self.start_forgotten_nodes(h);
             let free = self.lock(h).is_none() && self.truth.hosts[h].disturbed.is_none();
-            if free && !self.cluster.all_up(h) && self.cluster.hosts[h].on {
+            // Mostly a left-down host is left to the next rollout.
+            let waits = self.truth.hosts[h].left_down.is_some() && self.dice.percent(95);
+            if free && !waits && !self.cluster.all_up(h) && self.cluster.hosts[h].on {
                 for node in self.cluster.nodes_of(h).collect::<Vec<_>>() {
                     self.cluster.start(node, self.now_ms + 50);
                 }
@@ -167,6 +169,7 @@ impl World {
         if self.control(&rollout, action) == Some(Response::Done) {
             self.tally.record("dead host attested");
             self.operator.gone.push(h);
+            self.truth.hosts[h].left_down = None;
             self.truth.hosts[h].disturbed = None;
         }
     }
@@ -271,7 +274,7 @@ impl World {
         let sent =
             known.and_then(|e| e.outboxes.get(&self.cluster.id)).map_or(0, |sent| sent.last.0);
         let truth = &mut self.truth.hosts[h];
-        (truth.stale_ledger, truth.disturbed) = (false, None);
+        (truth.stale_ledger, truth.disturbed, truth.left_down) = (false, None, None);
         // What only an undeclared clone had given, nobody alive knows of.
         truth.orders.retain(|(_, number)| *number <= sent);
         self.log_trace(|w| format!("{} is enrolled anew", w.agents[h].id));

@@ -11,6 +11,7 @@ use crate::{
     executor::AGENT_FIRST_FROM,
     fleet::{FLEETS_FROM, Fleet},
     late::LATE_FROM,
+    left_down::REPAIRS,
     mutations,
     restarts::RESTARTS,
     site::SITES_FROM,
@@ -58,7 +59,8 @@ pub fn replay_command(seed: u64, mutation: Option<&str>) -> String {
 /// | 1.1 · 10^12 | calls that come late; in every fourth thousand, steps take the time that they say |
 /// | 5 · 10^12 | a host's DolphinDB agent goes down before its data nodes; a service that restarts nodes while hosts are prepared |
 /// | 7.5 · 10^12 | the same, but data nodes and their DolphinDB agent go together where no controller restarts them |
-/// | 9 · 10^12 | the same, but the operator restarts the cluster, or one host of it |
+/// | 8 · 10^12 | the same, and a host does not come up: it is left down, and repaired |
+/// | 9 · 10^12 | as from 7.5 · 10^12, but the operator restarts the cluster, or one host of it |
 /// | 10^13 | what goes wrong at sites |
 /// | 2 · 10^13 | fleets, with all of that |
 /// | 3 · 10^13 | one cluster, in which other tools take turns; nothing goes wrong at its site |
@@ -69,6 +71,7 @@ pub fn seed_ranges(seeds: u64) -> Vec<Range<u64>> {
         LATE_FROM,
         AGENT_FIRST_FROM,
         VENDOR_ORDER.start,
+        REPAIRS.start,
         RESTARTS.start,
         SITES_FROM,
         FLEETS_FROM,

@@ -128,6 +128,7 @@ impl World {
                     self.wake(h, 1);
                 }
             }
+            NextAction::Release => self.release_host(h),
             NextAction::Check(step) => {
                 self.begin_call(h, CallKind::Check, step, false, OrderNumber(0));
             }

@@ -142,6 +142,7 @@ impl World {
             open_lock: agent.state.open_token(),
             readmitted: agent.state.readmitted.clone(),
             own: agent.state.own,
+            left_down: agent.state.left_down().cloned().collect(),
             promised_for: agent.state.promised_for.clone(),
             lost: agent.lost.then(|| "a mark says more".to_owned()),
         };

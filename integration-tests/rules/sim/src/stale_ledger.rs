@@ -54,7 +54,7 @@ impl World {
         truth.promised = promised.max(floor);
         truth.authority = std::cmp::max(truth.authority, by);
         if readmit.closes.is_some() || readmit.forget {
-            truth.disturbed = None;
+            (truth.disturbed, truth.left_down) = (None, None);
         }
         truth.closed.extend(readmit.closes);
         // An old ledger may be told once more what it does not remember.

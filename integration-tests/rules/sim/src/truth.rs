@@ -31,6 +31,8 @@ pub struct Permit {
 pub struct HostTruth {
     /// Disturbed by Grayfin under this token and not closed since.
     pub disturbed: Option<Token>,
+    /// Left down under this token, and neither repaired nor acknowledged since.
+    pub left_down: Option<Token>,
     /// The highest token ever promised by this ledger's line.
     pub promised: Token,
     /// Tokens that were durably closed.

@@ -72,6 +72,7 @@ pub struct World {
     pub vendor_order: bool,
     /// `None` where the operator upgrades.
     pub(crate) restart: Option<Restart>,
+    pub(crate) bad_starts: Option<crate::left_down::BadStarts>,
     /// The fleet that the cluster belongs to, if there are others.
     pub fleet: Option<FleetMembership>,
     /// What happened, for people.
@@ -129,6 +130,7 @@ impl World {
             tools: Tools::new(if has_tools { seed } else { 0 }, hosts),
             agent_first: seed >= AGENT_FIRST_FROM,
             restart: Restart::from_seed(seed),
+            bad_starts: crate::left_down::BadStarts::from_seed(seed),
             vendor_order: VENDOR_ORDER.contains(&seed),
             fleet: None,
             trace: traced.then(Vec::new),

@@ -144,7 +144,7 @@ fn nothing_breaks_when_something_strikes_at_any_write_commit_or_step_and_again_i
 fn a_long_run_without_a_first_seed_goes_through_every_range() {
     let ranges = seed_ranges(180);
     assert_eq!(ranges.iter().map(|range| range.end - range.start).sum::<u64>(), 180);
-    assert!(ranges.iter().all(|range| range.end - range.start == 20), "{ranges:?}");
+    assert!(ranges.iter().all(|range| range.end - range.start == 18), "{ranges:?}");
     let firsts: Vec<u64> = ranges.iter().map(|range| range.start).collect();
     assert_eq!(
         firsts,
@@ -154,6 +154,7 @@ fn a_long_run_without_a_first_seed_goes_through_every_range() {
             LATE_FROM,
             AGENT_FIRST_FROM,
             VENDOR_ORDER.start,
+            grayfin_sim::left_down::REPAIRS.start,
             RESTARTS.start,
             SITES_FROM,
             FLEETS_FROM,
@@ -207,10 +208,10 @@ fn every_mutation_is_found() {
 fn a_search_goes_on_from_the_stored_seed_and_then_through_every_range() {
     let seeds = mutations::candidates(Some(500), 36);
     assert_eq!(seeds[..18], (500..518).collect::<Vec<u64>>());
-    let firsts: Vec<u64> = seed_ranges(9).iter().map(|range| range.start).collect();
-    assert_eq!((&seeds[18..27], seeds.len()), (&firsts[..], 36));
+    let firsts: Vec<u64> = seed_ranges(10).iter().map(|range| range.start).collect();
+    assert_eq!((&seeds[18..28], seeds.len()), (&firsts[..], 36));
     assert_eq!(mutations::candidates(Some(500), 1), [500]);
-    assert_eq!(mutations::candidates(None, 9), firsts);
+    assert_eq!(mutations::candidates(None, 10), firsts);
 
     let hit = mutations::search(&seeds, |seed| seed >= 503);
     assert_eq!(hit, Some(mutations::Hit { seed: 503, misses: 3 }));

@@ -37,7 +37,7 @@ pub enum Kind {
     RefuseStartVersion,
     /// Refuses the `tableInsert` of clients if its version is the argument.
     RefuseInserts,
-    /// Dies so many milliseconds after its start was complete.
+    /// Dies so many milliseconds after its start was complete. With a version after the number, only in that one.
     StartThenDie,
     /// Says that its version is the argument.
     ReportOldVersion,

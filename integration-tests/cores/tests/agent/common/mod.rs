@@ -60,6 +60,7 @@ pub(crate) fn fails(step: Step) -> impl FnMut(&NextAction) -> Option<ActionOutco
         }
         NextAction::Run { .. }
         | NextAction::Idle
+        | NextAction::Release
         | NextAction::Write(_)
         | NextAction::Check(_)
         | NextAction::Undo { .. } => None,
@@ -198,6 +199,7 @@ impl Driver {
                 }
                 self.outcome = given.or_else(|| Some(ActionOutcome::Ran(step, Ok(success()))));
             }
+            NextAction::Release => self.outcome = given.or(Some(ActionOutcome::Released(Ok(())))),
             NextAction::Undo { intent, step, .. } => {
                 self.event(intent);
                 self.outcome = given.or_else(|| Some(ActionOutcome::Undid(step, Ok(success()))));
@@ -255,6 +257,7 @@ pub(crate) fn words(body: &EntryBody) -> String {
             Event::Captured { .. } => "captured".to_owned(),
             Event::Journal { .. } => "journal".to_owned(),
             Event::GoingDown { .. } => "going-down".to_owned(),
+            Event::LeftDown { .. } => "left-down".to_owned(),
             Event::HostRestarted { .. } => "host-restarted".to_owned(),
             Event::Ended { state } => format!("ended {}", kind(state)),
         },

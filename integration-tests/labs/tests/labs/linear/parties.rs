@@ -233,6 +233,7 @@ async fn drive_rollout(shared: &Shared, state: &State, rollout: &Rollout) {
         RolloutState::Running if rollout.baseline.is_none() => {
             shared
                 .propose(Cmd::SetBaseline {
+                    lists_of: None,
                     rollout: id,
                     chunks: Vec::new(),
                     lists: BTreeMap::new(),

@@ -125,7 +125,12 @@ pub(crate) fn log_complete(shared: &Shared) {
     } else {
         "Job schedule initialized successfully."
     });
-    if let Some(ms) = shared.faults.millis(Kind::StartThenDie) {
+    let delay_ms = shared.faults.get(Kind::StartThenDie).and_then(|argument| {
+        let (ms, version) = argument.split_once(' ').unwrap_or((&argument, ""));
+        (version.is_empty() || version == shared.version.to_string())
+            .then(|| ms.parse().unwrap_or(0))
+    });
+    if let Some(ms) = delay_ms {
         shared.runtime.spawn(async move {
             tokio::time::sleep(Duration::from_millis(ms)).await;
             super::stop::die();

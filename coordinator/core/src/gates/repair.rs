@@ -1,0 +1,154 @@
+//! What the repair of a failed host does not wait for (S7). Nothing here reaches the quorums or the last copies (S4).
+
+use std::collections::BTreeSet;
+
+use grayfin_types::{
+    Code, HostId, NodeAlias,
+    host::{NodeFacts, ProcessState},
+    ids::NodeRole,
+    reason::{Observed, Reason},
+};
+
+use crate::gates::{self, Gate, GateInput, GatePhase};
+
+/// A failed node whose process has changed within this time may be in a crash loop.
+const CRASH_LOOP_MS: u64 = 300_000;
+
+impl GateInput<'_> {
+    /// Whether the host had failed when this rollout was planned.
+    pub(crate) fn is_repair(&self, host: &HostId) -> bool {
+        let has_failed = self
+            .rollout
+            .map_or_else(|| self.is_failed_host(host), |it| it.plan.failed_hosts.contains(host));
+        has_failed && self.turn.is_none()
+    }
+
+    /// The recorded nodes of the failed hosts that have not come up again. None is excused for a healthy host's stop.
+    pub(crate) fn failed_nodes(&self) -> BTreeSet<NodeAlias> {
+        let is_about_repair =
+            self.hosts.is_empty() || self.hosts.iter().any(|host| self.is_repair(host));
+        if !is_about_repair {
+            return BTreeSet::new();
+        }
+        let Some(rollout) = self.rollout else {
+            let pending = self
+                .state
+                .failed_hosts(self.cluster)
+                .filter(|it| self.restart || self.hosts.contains(&it.failure.host));
+            return pending
+                .flat_map(|it| &it.nodes & &self.nodes_of(&it.failure.host).unwrap_or_default())
+                .collect();
+        };
+        let mut nodes = rollout.plan.failed_nodes.clone();
+        if !nodes.is_empty() {
+            for node in rollout.upgraded_nodes() {
+                nodes.remove(&node.alias);
+            }
+        }
+        nodes
+    }
+
+    /// Those of them that are down, or may be in a crash loop. A node that only fails queries is waited for as usual.
+    pub(crate) fn unstable_nodes(&self) -> BTreeSet<NodeAlias> {
+        let mut nodes = self.failed_nodes();
+        // An override may have accepted down nodes of a host that goes after this one.
+        if let Some(host) = self.host().filter(|host| self.is_repair(host)) {
+            nodes.extend(
+                self.accepted_down().difference(&self.nodes_of(host).unwrap_or_default()).cloned(),
+            );
+        }
+        if nodes.is_empty() {
+            return nodes;
+        }
+        let down: BTreeSet<NodeAlias> =
+            gates::nodes_down(self).into_iter().flatten().map(|it| it.alias).collect();
+        let may_loop = |node: &NodeAlias| {
+            let mut hosts = self
+                .state
+                .failed_hosts(self.cluster)
+                .filter_map(|it| self.view.hosts.get(&it.failure.host));
+            let changed_ms =
+                hosts.find_map(|host| host.changed_ms.get(&(self.cluster.clone(), node.clone())));
+            changed_ms.is_some_and(|at_ms| self.now_ms.saturating_sub(*at_ms) < CRASH_LOOP_MS)
+        };
+        nodes.retain(|node| down.contains(node) || may_loop(node));
+        nodes
+    }
+
+    /// Whether chunks may lack replicas, or be copied, because of a failed data node.
+    pub(crate) fn has_failed_replicas(&self) -> bool {
+        let unstable = self.unstable_nodes();
+        let mut specs = self.nodes().into_iter().flatten().map(|node| &node.spec);
+        !unstable.is_empty()
+            && specs.any(|it| it.role == NodeRole::DataNode && unstable.contains(&it.alias))
+    }
+}
+
+/// The host that must go before the others: a left-down one; otherwise, of the failed hosts and those with accepted down
+/// nodes, one that the cluster can do without.
+pub(crate) fn most_urgent<'a>(
+    input: &GateInput<'_>,
+    hosts: impl IntoIterator<Item = &'a HostId>,
+) -> Option<&'a HostId> {
+    let is_up = |host: &HostId| input.accepted_exited_nodes(host).is_empty();
+    let objections = |host: &HostId, checks: &[Gate]| {
+        let alone = GateInput { hosts: std::slice::from_ref(host), ..*input };
+        gates::failures(&gates::evaluate_gates(checks.iter().copied(), &alone))
+    };
+    let has_last_serving_node = |host: &HostId| {
+        input.moment != GatePhase::Start
+            && objections(host, &[Gate::ServingElsewhere])
+                .iter()
+                .any(|why| why.code == Code::LastServing)
+    };
+    let is_left_down = |host: &HostId| input.state.is_left_down(input.cluster, host);
+    let candidates = hosts.into_iter().filter(|host| {
+        let has_failed = input.is_repair(host) || input.is_failed_host(host);
+        is_left_down(host) || !is_up(host) || has_failed && !has_last_serving_node(host)
+    });
+    candidates.min_by_key(|host| {
+        (
+            !is_left_down(host),
+            !objections(host, &[Gate::ControllerQuorum, Gate::RaftGroups]).is_empty(),
+            !objections(host, &[Gate::ReplicaElsewhere, Gate::PartitionCapacity]).is_empty(),
+            is_up(host),
+            input.schedule.first.as_ref() != Some(host),
+        )
+    })
+}
+
+/// The nodes of a host that have a process, and answer neither their own host agent nor the observer.
+pub(crate) fn hung_nodes(input: &GateInput<'_>, host: &HostId) -> Vec<Reason> {
+    let describe = |node: &NodeFacts| {
+        let (ProcessState::Running(process), Observed::Unknown(_)) = (&node.process, &node.version)
+        else {
+            return None;
+        };
+        input
+            .nodes()
+            .ok()?
+            .iter()
+            .find(|it| it.spec.alias == node.spec.alias && it.answers != Observed::Known(true))?;
+        let (role, pid) = (node.spec.role, process.pid);
+        let evidence = format!("this {role} runs as process {pid}, and does not answer");
+        let remedy = format!("if its log shows no progress, end it: `kill -9 {pid}` on {host}");
+        Some(Reason::new(Code::NodeHung, node.spec.alias.as_str(), evidence, remedy))
+    };
+    input.host_facts(host).into_iter().flat_map(|facts| &facts.nodes).filter_map(describe).collect()
+}
+
+pub(crate) fn hung_failed_nodes(input: &GateInput<'_>) -> Vec<Reason> {
+    input
+        .state
+        .failed_hosts(input.cluster)
+        .flat_map(|it| hung_nodes(input, &it.failure.host))
+        .collect()
+}
+
+pub(crate) fn hung_upgraded_nodes(input: &GateInput<'_>) -> Vec<Reason> {
+    let upgraded = input.rollout.into_iter().flat_map(|rollout| rollout.upgraded_hosts());
+    upgraded
+        .filter(|run| run.started_ms.is_some())
+        .flat_map(|run| hung_nodes(input, &run.host))
+        .collect()
+}

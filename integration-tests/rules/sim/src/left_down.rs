@@ -1,0 +1,122 @@
+//! Hosts that do not come up: in these seeds the operator leaves them down, and repairs them with the next rollout.
+
+use std::ops::Range;
+
+use grayfin_agent_core::host_sequence::ActionOutcome;
+use grayfin_coordinator_core::{
+    Response,
+    operator_actions::{RolloutAction, possible_actions},
+    state::commands::ControlAction,
+};
+use grayfin_types::{Token, ids::NodeRole};
+
+use crate::{cluster::InstalledSoftware, restarts::RESTARTS, world::World};
+
+/// See [`crate::run::seed_ranges`].
+pub const REPAIRS: Range<u64> = 8_000_000_000_000..RESTARTS.start;
+
+/// The locks under which a data node dies after each start: the first ones that come so far.
+#[derive(Debug)]
+pub(crate) struct BadStarts {
+    count: usize,
+    locks: Vec<Token>,
+}
+
+impl BadStarts {
+    pub(crate) fn from_seed(seed: u64) -> Option<Self> {
+        REPAIRS
+            .contains(&seed)
+            .then(|| Self { count: if seed.is_multiple_of(2) { 1 } else { 2 }, locks: Vec::new() })
+    }
+}
+
+impl World {
+    pub(crate) fn crash_bad_start(&mut self, h: usize) {
+        let (Some(token), Some(bad)) = (self.agents[h].state.open_token(), &mut self.bad_starts)
+        else {
+            return;
+        };
+        if bad.locks.len() < bad.count && !bad.locks.contains(&token) {
+            bad.locks.push(token);
+        }
+        let node = self
+            .cluster
+            .nodes_of(h)
+            .find(|n| self.cluster.nodes[*n].spec.role == NodeRole::DataNode);
+        // A lock that the coordinators have forgotten needs a repair by hand.
+        let is_known = self.groups[0].state.knows_lock(&self.agents[h].id, token);
+        if let Some(node) = node.filter(|_| is_known && bad.locks.contains(&token)) {
+            self.cluster.mark_exited(node, self.now_ms);
+        }
+    }
+
+    /// Leaves a host down where that is offered. Now and then the operator acknowledges one, or skips its repair.
+    pub(crate) fn operate_repairs(&mut self) {
+        if self.bad_starts.is_none() {
+            return;
+        }
+        self.skip_repair();
+        let state = &self.groups[0].state;
+        let offered = state
+            .rollouts
+            .values()
+            .find(|it| possible_actions(state, it).contains(&RolloutAction::LeaveDown));
+        let failed = state
+            .failed_hosts(&self.cluster.id)
+            .find(|it| it.left_down.is_some())
+            .map(|it| it.failure.clone());
+        if let Some(id) = offered.map(|it| it.id.clone()).filter(|_| self.dice.percent(60)) {
+            self.control(&id, ControlAction::LeaveDown);
+        } else if let Some(failure) = failed.filter(|_| self.dice.percent(3))
+            && self.control(&failure.rollout, ControlAction::AcknowledgeHost { host: failure.host })
+                == Some(Response::Done)
+        {
+            self.tally.record("left-down host acknowledged");
+        }
+    }
+
+    fn skip_repair(&mut self) {
+        let state = &self.groups[0].state;
+        let host = state
+            .failed_hosts(&self.cluster.id)
+            .find(|it| it.left_down.is_some())
+            .map(|it| it.failure.host.clone());
+        let rollout = state.active_rollout(&self.cluster.id).map(|it| it.id.clone());
+        if let Some(id) = rollout.filter(|_| host.is_some() && self.dice.percent(10)) {
+            self.control(&id, ControlAction::Skip { host });
+        }
+    }
+
+    pub(crate) fn release_host(&mut self, h: usize) {
+        let units = self.captured_units(h);
+        let host = &mut self.cluster.hosts[h];
+        let result = if host.interlock {
+            Err("its executable is held".to_owned())
+        } else {
+            host.units_on = units.unwrap_or(host.units_on);
+            Ok(())
+        };
+        self.agents[h].outcome = Some(ActionOutcome::Released(result));
+        self.wake(h, 5);
+    }
+
+    pub(crate) fn check_left_down(&mut self, h: usize, token: Token) {
+        let is_complete = self.cluster.hosts[h].tree != InstalledSoftware::Half;
+        self.truth.expect("S3", is_complete, || {
+            format!("token {token} is closed and the host is half-way")
+        });
+        let truth = &mut self.truth.hosts[h];
+        truth.closed.insert(token);
+        truth.disturbed = None;
+        let is_repeated = truth.left_down.replace(token).is_some();
+        self.tally.record(if is_repeated { "host left down again" } else { "host left down" });
+    }
+
+    /// Whether the host is locked for its repair: then it need not be up before.
+    pub(crate) fn is_repair(&self, g: usize, h: usize) -> bool {
+        let rollout = self.groups[g].state.active_rollout(&self.cluster.id);
+        rollout.is_some_and(|it| {
+            it.plan.failed_hosts.contains(&self.agents[h].id) && !it.plan.failed_nodes.is_empty()
+        })
+    }
+}
