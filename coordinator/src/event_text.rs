@@ -180,6 +180,17 @@ fn describe_start(who: &str, plan: &Plan) -> String {
         let hosts = pluralize(plan.hosts.iter().filter(|it| !it.already_done).count(), "host");
         return format!("started by {who}: restart of {}, {hosts}", plan.cluster);
     }
+    // The plan of an event does not say that it is a rollback.
+    let (cluster, target) = (&plan.cluster, &plan.target);
+    if plan
+        .hosts
+        .iter()
+        .filter_map(|it| it.from.as_ref())
+        .any(|from| from.numbers() > target.numbers())
+    {
+        let hosts = pluralize(plan.hosts.iter().filter(|it| !it.already_done).count(), "host");
+        return format!("started by {who}: rollback of {cluster} to {target}, {hosts}");
+    }
     let hosts = pluralize(plan.hosts.len(), "host");
     let evidence = plan.compatibility.evidence.as_ref();
     let evidence = evidence.filter(|evidence| evidence.kind != EvidenceKind::Patch);
@@ -233,9 +244,7 @@ fn describe_report(report: &Report) -> String {
             }
             SequenceState::Undone { step, code, message } => {
                 let step = step.spec().wording;
-                format!(
-                    "{host}: failed while {step}, the old version runs again: {message} ({code})"
-                )
+                format!("{host}: failed while {step}, and was undone: {message} ({code})")
             }
             SequenceState::Failed { step, code, message, .. } => {
                 format!(
@@ -262,6 +271,11 @@ pub(crate) fn rollout_title(status: &RolloutStatus) -> String {
     let title = match &status.turn {
         Some(turn) => format!("{}, {turn}", status.cluster),
         None if status.restart => format!("{}, restart", status.cluster),
+        None if status.rollback => format!(
+            "{cluster}, rollback to {version}",
+            cluster = status.cluster,
+            version = status.target
+        ),
         None => format!("{} to {}", status.cluster, status.target),
     };
     with_change(title, status.change.as_deref())

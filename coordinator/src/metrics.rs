@@ -206,6 +206,7 @@ fn gather_rollout(
     let kind = match &status.turn {
         Some(_) => "turn",
         None if status.restart => "restart",
+        None if status.rollback => "rollback",
         None => "upgrade",
     };
     let about = [cluster, ("rollout", status.id.as_str()), ("target", &target), ("kind", kind)];

@@ -40,6 +40,12 @@ pub(crate) async fn plan(
     by: String,
 ) -> Result<PlanResponse, Status> {
     request.by = by;
+    if let Some(consent) = &request.rollback {
+        [&consent.reason]
+            .into_iter()
+            .chain(&consent.vendor_reference)
+            .try_for_each(|it| auth::check_reason(it))?;
+    }
     request.site_check = ctx.config.check(&request.cluster).is_some();
     if let Some(time) = &mut request.schedule.not_before {
         time.text = format_start_time(time.at_ms)?;

@@ -30,7 +30,7 @@ pub const JOINED_PROCESSES: &str = "joined-processes";
 /// that can represent it ([`EntryBody::version`]).
 ///
 /// 6: undo of a start that changed nothing. 7: another tool takes the host's turn. 8: an operator vouches for a fact.
-/// 9: a rolling restart, or plugin archives. 10: a host is left down.
+/// 9: a rolling restart, or plugin archives. 10: a host is left down, or a rollback.
 pub const VERSION: u8 = 10;
 
 /// An entry of the write-ahead ledger. Positions count from 1.
@@ -125,6 +125,9 @@ impl EntryBody {
                 7
             }
             Self::Ordered { order, .. } if matches!(order.task, Task::Vouch { .. }) => 8,
+            Self::Ordered { order, .. } if matches!(&order.task, Task::Stage { plan } | Task::Run { plan } if plan.is_rollback()) => {
+                10
+            }
             Self::Ordered { order, .. } if matches!(&order.task, Task::Stage { plan } | Task::Run { plan } if plan.schema() > SCHEMA) => {
                 9
             }

@@ -33,12 +33,20 @@ pub struct GuardInput<'a> {
     /// Whether any of these nodes has a process. If not, stopping them loses no replica: a missing one may be on this
     /// host, and only the upgrade may bring it back.
     pub runs: bool,
+    /// The older version may damage this host's replicas, so none may be the last, even if nothing runs.
+    pub is_rollback: bool,
     /// Which host each node is on, as the plan has it.
     pub hosts: &'a BTreeMap<NodeAlias, HostId>,
     /// Older facts cause a refusal. The chunk scan may be older by as much as its rate limit requires.
     pub fact_age_max_ms: u64,
     /// An operator overrode the capacity check for new partitions, the only part of S4 that can be overridden.
     pub capacity_overridden: bool,
+}
+
+impl GuardInput<'_> {
+    const fn risks_replicas(&self) -> bool {
+        self.runs || self.is_rollback
+    }
 }
 
 /// Runs the safety check. Returns a description of what stays up, or the first reason not to stop the nodes.
@@ -65,7 +73,7 @@ fn evaluate(question: &GuardInput<'_>) -> Result<String, Refusal> {
     check_raft_groups(facts, &outage)?;
     let chunks = check_chunks(question, &outage)?;
     let data_nodes = check_capacity(question, nodes, &outage)?;
-    if !question.runs {
+    if !question.risks_replicas() {
         let words = "nothing runs on this host, so no replica goes with it";
         return Ok(format!("{controllers} and {data_nodes} stay; {words}"));
     }
@@ -125,7 +133,7 @@ fn check_chunks(question: &GuardInput<'_>, outage: &Outage<'_>) -> Result<u64, R
         let why = format!("{} chunks were counted and {placed} placed", chunks.total);
         return Err(refuse(Code::FactUnknown, why));
     }
-    if mutant_active("replica-elsewhere") || !question.runs {
+    if mutant_active("replica-elsewhere") || !question.risks_replicas() {
         return Ok(chunks.total);
     }
     for loss in

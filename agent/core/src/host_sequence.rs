@@ -368,14 +368,14 @@ impl HostLock {
                 })?;
                 self.steps.insert(Step::Start, StepProgress::Undone);
                 (self.first_start, self.start_failures) = (false, 0);
-                self.append_to_failure("the metadata are as they were, so you can also roll back");
+                self.append_to_failure("the metadata are as they were, so an abort can undo it");
             }
             Event::UndoFailed { step: Step::Start, message, .. } => {
                 self.require_progress(Step::Start, Phase::Stuck, |p| {
                     matches!(p, StepProgress::UndoBegun(_))
                 })?;
                 self.steps.insert(Step::Start, StepProgress::UndoFailed);
-                self.append_to_failure(&format!("there is no rollback: {message}"));
+                self.append_to_failure(&format!("the start cannot be undone: {message}"));
             }
             Event::UndoStarted { step, attempt, again } => {
                 if !*again {

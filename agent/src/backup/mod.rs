@@ -206,9 +206,8 @@ impl RestoredCopy {
     }
 }
 
-/// The warning shown to the operator after an in-place restore.
-pub const CATCH_UP: &str = "a controller whose metadata was restored is behind the others: it must \
-    catch up from the leader before it counts, and what was written since the backup is not in it";
+/// The warning that goes with a restore in place.
+pub const STALE_METADATA: &str = "restored metadata are safe only if no node has run on this host since the backup. Otherwise they are stale, and a node that starts with them can lose committed data: start none, and read `grayfin help backups`";
 
 impl<'a> BackupStore<'a> {
     pub fn open(&self, name: &str) -> Result<Backup, Error> {
@@ -338,7 +337,7 @@ impl<'a> BackupStore<'a> {
     }
 
     /// Restores parts next to their destinations, complete and durable; [`Self::swap_in`] then moves them into place. See
-    /// [`CATCH_UP`].
+    /// [`STALE_METADATA`].
     pub fn stage_restore(
         &self,
         backup: &Backup,

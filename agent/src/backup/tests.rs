@@ -405,7 +405,6 @@ fn in_place_only_under_a_lock_with_nothing_running() {
     assert_eq!(fs::read(raft.join("raftWAL")).unwrap(), b"wal");
     let aside = raft.with_file_name("raft.grayfin-before-7");
     assert_eq!(fs::read(aside.join("raftWAL")).unwrap(), b"newer");
-    assert!(CATCH_UP.contains("leader"));
     for software in ["software", "executable"] {
         let software = [software.to_owned()];
         let error = store.stage_restore(&one, &software, allowed, &control).unwrap_err();

@@ -18,7 +18,7 @@ use serde_json::json;
 use toml::{Spanned, Value};
 
 use crate::{
-    backup::{Backup, BackupListing, BackupStore, CATCH_UP, Error},
+    backup::{Backup, BackupListing, BackupStore, Error, STALE_METADATA},
     cli::print_json,
     config::{AgentConfig, Installation},
     files::{self, IoControl, PathExt, RealDisk, create_dirs_durably, find_untrusted_dir},
@@ -175,6 +175,11 @@ fn restore(what: &RestoreArgs) -> Result<(), CliError> {
         let restored = store.restore_to(&backup, &what.parts, folder, &control);
         restored.map_err(|e| backup_error(&e))?
     } else {
+        writeln!(
+            io::stderr(),
+            "{}",
+            grayfin_language::translate(&format!("warning: {STALE_METADATA}"))
+        )?;
         let state =
             ledger::peek(&settings.state_dir).map_err(|e| CliError::refused(e.code(), &e))?;
         let lock = state.lock.filter(|lock| lock.cluster == installation.cluster);
@@ -196,9 +201,7 @@ fn restore(what: &RestoreArgs) -> Result<(), CliError> {
     for path in restored {
         writeln!(out, "{}", path.display())?;
     }
-    if what.in_place {
-        writeln!(io::stderr(), "note: {CATCH_UP}")?;
-    }
+
     Ok(())
 }
 

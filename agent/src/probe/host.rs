@@ -206,6 +206,7 @@ impl Prober {
             partial_memory,
             settings: Observed::Known(environment::local_settings(&settings, &local.configured)),
             pending_settings: Some(pending.unwrap_or_else(unprobed)),
+            schema_max: Some(grayfin_types::SCHEMA_MAX),
             problems,
             notes: blocking.notes,
             other_tools: blocking.other_tools,

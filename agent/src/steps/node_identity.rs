@@ -275,7 +275,7 @@ fn describe_changes(changes: &[String], ack_token: Option<Token>) -> String {
         format!(". If a directory is meant to be another one, put an empty file `{mark}` into it, and retry")
     });
     format!(
-        "{}. Its old state is untouched: find out what has changed, put that right, and retry{or_meant}",
+        "{}. Grayfin has not touched its old state: find out what has changed, put that right, and retry{or_meant}",
         changes.join("; ")
     )
 }

@@ -386,13 +386,18 @@ impl Applier<'_> {
             .host(&host)
             .map(|run| operator_actions::fix_forward_advice(entry, run).join("; "))
             .unwrap_or_default();
-        let is_restart = entry.plan.restart;
+        let (is_restart, is_rollback) = (entry.plan.restart, entry.plan.is_rollback());
         let Some(run) = entry.host_mut(&host) else { return no_such_rollout(id) };
         if operator_actions::is_busy(run) {
             return refuse_busy(&host);
         }
         let step = match run.sequence() {
             Some(SequenceState::Failed { step, first_start: false, .. }) => *step,
+            Some(_) if is_rollback => {
+                return wrong_state(format!(
+                    "no step on `{host}` can be undone now: `grayfin explain {id}` names the commands"
+                ));
+            }
             Some(_) if is_restart => {
                 return wrong_state(format!(
                     "a restart replaces nothing that could roll back: `grayfin explain {id}` names the commands"

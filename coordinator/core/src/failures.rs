@@ -17,6 +17,7 @@ use grayfin_types::{
 use crate::{
     apply::Applier,
     operator_actions::{describe_fix, upgrade_request},
+    rollback,
     state::{
         ClusterFailures, FailedHost, Failure, HostRun, OrderBody, OrderKind, Rollout, State,
         commands::{Control, Response, wrong_state},
@@ -36,6 +37,7 @@ pub fn host_reason(state: &State, cluster: &ClusterId, failure: &Failure) -> Rea
             return Reason::new(Code::HostFailed, host.as_str(), failure.describe(), remedy);
         }
         _ if state.is_left_down(cluster, host) => return left_down_reason(cluster, failure),
+        Some(rollout) if rollout.plan.is_rollback() => "upgrade to a version with the fix",
         _ if state.failed_version(cluster, &failure.version).is_some() => {
             "upgrade to a version with the fix"
         }
@@ -84,7 +86,9 @@ pub fn mixed_versions(state: &State, view: &View, cluster: &ClusterId) -> Option
             hosts.entry(same.unwrap_or(version)).or_default().insert(host.as_str());
         }
     }
-    if hosts.len() < 2 || state.active_rollout(cluster).is_some_and(|it| it.plan.is_upgrade()) {
+    if hosts.len() < 2
+        || state.active_rollout(cluster).is_some_and(|it| it.plan.replaces_software())
+    {
         return None;
     }
     let remedy = finish_upgrade_remedy(state, cluster, hosts.last_key_value()?.0);
@@ -102,6 +106,19 @@ pub(crate) fn finish_upgrade_remedy(
     cluster: &ClusterId,
     newest: &DdbVersion,
 ) -> String {
+    let last = state
+        .rollouts
+        .values()
+        .filter(|it| it.cluster == *cluster && it.plan.replaces_software() && it.has_begun())
+        .max_by_key(|it| it.started_ms);
+    if let Some(rollout) = last.filter(|it| {
+        it.plan.is_rollback()
+            && it.state != RolloutState::Succeeded
+            && !rollback::has_failed(state, it)
+    }) {
+        let command = rollout.repeat_request().start_command();
+        return format!("finish the rollback first: `{command}`");
+    }
     let request = upgrade_request(state, cluster, newest);
     if state.failed_version(cluster, newest).is_some() {
         return describe_fix(request);

@@ -508,6 +508,9 @@ impl Applier<'_> {
             None if entry.is_some_and(|it| it.plan.restart) => {
                 operator_actions::next_restart_action(rollout, sequence)
             }
+            None if entry.is_some_and(|it| it.plan.is_rollback()) => {
+                operator_actions::next_rollback_action(rollout, sequence)
+            }
             None => operator_actions::next_action(rollout, sequence),
         };
         if offers_leave_down {

@@ -196,7 +196,7 @@ impl Applier<'_> {
         let record = self.insert_failure(
             &mark.cluster,
             failure,
-            !mark.restart && is_failed_start(*step, *code),
+            mark.is_upgrade && is_failed_start(*step, *code),
         );
         record.nodes = mark.nodes.iter().cloned().collect();
         record.left_down = Some(mark.token);

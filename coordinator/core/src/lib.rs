@@ -43,6 +43,7 @@ pub mod permit;
 pub mod plan;
 mod proofs;
 pub mod requests;
+mod rollback;
 mod rollout;
 pub mod site_check;
 mod staging;
@@ -75,7 +76,7 @@ pub use view::View;
 /// host agents store long chunk lists. 10: other tools take turns; units that did not restart. 11: a turn lasts as long
 /// as its tool; lost rows, vouches and request digests; an idle canary; no group is bootstrapped on a restored log.
 /// 12: upgraded nodes are watched and judged; unverified rows. 13: plans keep the options of their request; failed
-/// hosts and versions.
+/// hosts and versions; rollbacks.
 pub const FORM: u8 = 13;
 
 /// Computes SHA-256 in hex. The caller supplies it, so that the core needs no cryptography.

@@ -288,6 +288,7 @@ impl Applier<'_> {
         if let Some(run) = self.state.rollouts.get_mut(rollout).and_then(|r| r.host_mut(host)) {
             run.on_granted(self.at_ms);
         }
+        self.record_rollback(rollout, host);
         self.order_vouches(rollout, host);
         let findings = findings.to_vec();
         self.emit(rollout, "coordinator", EventBody::Gates { host: Some(host.clone()), findings });
@@ -451,6 +452,7 @@ impl Applier<'_> {
         if let Some(reason) = skipped {
             self.emit(rollout, "coordinator", EventBody::Skipped { host: host.clone(), reason });
         }
+        self.record_rollback_soak(rollout, host);
         self.pause_after(rollout, host);
     }
 

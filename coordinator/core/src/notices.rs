@@ -240,6 +240,11 @@ fn notice_text(rollout: &Rollout, event: NoticeKind, reason: Option<&Reason>) ->
     let what = match &rollout.plan.turn {
         Some(turn) => format!("In {}, the {turn}", rollout.cluster),
         None if rollout.plan.restart => format!("The restart of {}", rollout.cluster),
+        None if rollout.plan.is_rollback() => format!(
+            "The rollback of {cluster} to {version}",
+            cluster = rollout.cluster,
+            version = rollout.plan.target
+        ),
         None => format!("The upgrade of {} to {}", rollout.cluster, rollout.plan.target),
     };
     let what = grayfin_types::plan::with_change(what, rollout.plan.schedule.change.as_deref());
@@ -280,7 +285,7 @@ fn notice_text(rollout: &Rollout, event: NoticeKind, reason: Option<&Reason>) ->
             {
                 format!("{what} is done, but the failed host {host} is not repaired yet{units}")
             }
-            RolloutState::Succeeded if rollout.plan.restart => {
+            RolloutState::Succeeded if !rollout.plan.is_upgrade() => {
                 format!("{what} is done: every node is up{units}")
             }
             RolloutState::Succeeded => {

@@ -14,7 +14,7 @@ use grayfin_types::{
 };
 
 use crate::{
-    data_loss,
+    data_loss, rollback,
     state::{HostLock, HostRun, Rollout, StagingProgress, State},
 };
 
@@ -60,6 +60,19 @@ pub fn next_restart_action(rollout: &RolloutId, sequence: Option<&SequenceState>
         )
         | None => next_action(rollout, sequence),
     }
+}
+
+/// The same in a rollback, where "the old version" could be either.
+pub(crate) fn next_rollback_action(
+    rollout: &RolloutId,
+    sequence: Option<&SequenceState>,
+) -> String {
+    if matches!(sequence, Some(SequenceState::Failed { .. })) {
+        return format!(
+            "if the older version is at fault, end the rollout, and upgrade to a version with the fix. Otherwise fix the cause, then `grayfin rollout retry {rollout}`"
+        );
+    }
+    next_restart_action(rollout, sequence)
 }
 
 /// Says how to start a node that nothing may restart.
@@ -291,7 +304,10 @@ pub fn suggested_commands(state: &State, rollout: &Rollout) -> Vec<String> {
     if rollout.state == RolloutState::Succeeded || rollout.plan.turn.is_some() {
         return vec![format!("grayfin rollout status {id}")];
     }
-    vec![next_request(state, rollout).start_command()]
+    let offer = rollback::offer(state, rollout)
+        .filter(|_| has_failed_target(state, rollout))
+        .map(|it| it.request);
+    [next_request(state, rollout)].iter().chain(&offer).map(PlanRequest::start_command).collect()
 }
 
 /// Whether a rollout is an upgrade to a version that has failed in its cluster.
@@ -314,7 +330,7 @@ pub(crate) fn describe_fix(request: PlanRequest) -> String {
 /// The request that is advised after a rollout which did not succeed.
 pub(crate) fn next_request(state: &State, rollout: &Rollout) -> PlanRequest {
     let request = rollout.repeat_request();
-    if has_failed_target(state, rollout) {
+    if has_failed_target(state, rollout) || rollback::has_failed(state, rollout) {
         return request.for_fixed_version();
     }
     // A restart must show that it has mended a failed host before it reaches another one.
@@ -448,8 +464,7 @@ pub fn repair_advice(
     let backup = run.backup.as_ref().filter(|(name, _)| !name.is_empty() && !lines.is_empty());
     if let Some((name, _)) = backup {
         lines.push(format!(
-            "the backup `{name}` on `{}` was taken before the upgrade; its metadata is older than the cluster, so a DolphinDB controller that gets it back must catch up from the leader",
-            run.host
+            "do not restore the metadata of the backup `{name}` on `{host}`: the cluster has gone on writing, and stale metadata can lose committed data", host = run.host
         ));
     }
     lines
@@ -458,7 +473,7 @@ pub fn repair_advice(
 const fn role_advice(role: NodeRole) -> &'static str {
     match role {
         NodeRole::Controller => {
-            "fix the cause and retry; if its metadata cannot be read, it can be rebuilt from the leading DolphinDB controller (never tried on a real server)"
+            "fix the cause and retry; if its metadata cannot be read, `grayfin help backups` has the vendor's steps to rebuild it from the leader (never tried on a real server)"
         }
         NodeRole::DataNode => {
             "fix the cause and retry; if its storage cannot be read, it can be filled again from the replicas on other hosts (never tried on a real server)"

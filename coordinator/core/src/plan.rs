@@ -2,6 +2,7 @@
 
 mod notes;
 mod overrides;
+mod rollback;
 
 use std::collections::BTreeSet;
 
@@ -44,7 +45,9 @@ pub fn build(
     hasher: Hasher<'_>,
     now_ms: u64,
 ) -> PlanResponse {
-    if request.restart.is_some() && state.hosts_of(&request.cluster).next().is_none() {
+    if (request.restart.is_some() || request.rollback.is_some())
+        && state.hosts_of(&request.cluster).next().is_none()
+    {
         return unknown_cluster(state, request);
     }
     let target = match resolve_target(state, view, request) {
@@ -73,6 +76,7 @@ pub fn build(
         canary: &request.canary,
         turn: request.turn.as_ref(),
         restart: request.restart.is_some(),
+        rollback: request.rollback.as_ref(),
         schedule: &request.schedule,
         rollout: None,
         request: Some(request),
@@ -87,7 +91,7 @@ pub fn build(
     findings.extend(widened.map(refuse_override));
     findings.extend(plan.as_ref().and_then(coverage_finding));
     let ready = plan.is_some() && findings.iter().all(gates::allows_start);
-    let assessment = is_upgrade(&input).then(|| assess::assess(&input));
+    let assessment = input.is_upgrade().then(|| assess::assess(&input));
     let answer = PlanResponse { plan, findings, ready, assessment, preflight: None };
     let preflight = Preflight {
         notes: notes::describe(&input, answer.plan.as_ref()),
@@ -96,16 +100,24 @@ pub fn build(
     PlanResponse { preflight: Some(preflight), ..answer }
 }
 
-const fn is_upgrade(input: &GateInput<'_>) -> bool {
-    input.turn.is_none() && !input.restart
-}
-
-/// Returns the requested version; for a turn or a restart, the running one.
+/// Returns the requested version; for a turn or a restart, the running one; for a rollback, the previous one.
 pub fn resolve_target(
     state: &State,
     view: &View,
     request: &PlanRequest,
 ) -> Result<DdbVersion, Reason> {
+    if request.rollback.is_some() {
+        if request.turn.is_some() || request.restart.is_some() || !request.target.is_empty() {
+            let evidence = "a rollback has no `target`, `turn` or `restart`";
+            return Err(Reason::new(
+                Code::BadRequest,
+                request.cluster.as_str(),
+                evidence,
+                "leave them out",
+            ));
+        }
+        return Ok(gates::rollback::require_record(state, &request.cluster)?.previous);
+    }
     let named = request.turn.iter().map(|it| &it.host).chain(request.restart.iter().flatten());
     for host in named {
         if !state.hosts_of(&request.cluster).any(|it| it.host == *host) {
@@ -323,7 +335,7 @@ fn assemble_plan(
         {
             host.reason = next_host::not_serving_reason(input, &host.host, &failing);
         }
-        let is_own = request.mode_of_hosts && !input.restart;
+        let is_own = request.mode_of_hosts && !input.restart && input.rollback.is_none();
         let mode = host.mode.filter(|mode| is_own && *mode != request.mode);
         // The replicas of a failed node cannot be counted before its repair.
         let replicas = replicas.filter(|_| {
@@ -361,6 +373,7 @@ fn assemble_plan(
         pause_after: request.pause_after,
         point_of_no_return: if input.restart { "" } else { POINT_OF_NO_RETURN }.to_owned(),
         restart: input.restart,
+        rollback: request.rollback.clone(),
         schedule: request.schedule.clone(),
         overridden_nodes: overrides::covered_nodes(input, request),
         accepted_failure: failure.map(|it| it.rollout.clone()),
@@ -376,7 +389,7 @@ fn assemble_plan(
             .iter()
             .map(|it| it.version.clone())
             .collect(),
-        soak_first: if is_upgrade(input) {
+        soak_first: if input.replaces_software() {
             gates::failures::hosts_to_soak(input, done)
         } else {
             Vec::new()
@@ -388,6 +401,7 @@ fn assemble_plan(
     for host in plan.hosts.iter_mut().filter(|it| plan.soak_first.contains(&it.host)) {
         host.reason = format!("it is on {} already, and must pass a soak", input.target);
     }
+    rollback::add_precautions(input, &mut plan);
     plan.hash = hash(&plan, hasher);
     Some(plan)
 }
@@ -418,7 +432,7 @@ fn accepted_findings(input: &GateInput<'_>, request: &PlanRequest) -> Option<Vec
 /// Returns the package whose digest every host must match.
 fn pinned_package(input: &GateInput<'_>, done: &[HostId]) -> Option<Package> {
     let none = Package { file: String::new(), sha256: String::new(), bytes: 0 };
-    if !is_upgrade(input) {
+    if !input.replaces_software() {
         return Some(none);
     }
     let found = input.hosts.iter().chain(done).find_map(|host| {
@@ -438,7 +452,7 @@ fn pinned_package(input: &GateInput<'_>, done: &[HostId]) -> Option<Package> {
 }
 
 fn pinned_plugins(input: &GateInput<'_>) -> Vec<Package> {
-    if !is_upgrade(input) || input.hosts.is_empty() {
+    if !input.replaces_software() || input.hosts.is_empty() {
         return Vec::new();
     }
     gates::plugins::archives(input).into_iter().map(|(_, package)| package).collect()
@@ -465,7 +479,7 @@ fn host_plan(
     let facts = &input.view.facts(host, input.cluster)?.value;
     let has_leader = leads == Some(host);
     let reason = match leader {
-        _ if already_done && !is_upgrade(input) => "it stays up".to_owned(),
+        _ if already_done && !input.replaces_software() => "it stays up".to_owned(),
         _ if already_done => format!("it is on {} already: verified and skipped", input.target),
         _ if !input.accepted_exited_nodes(host).is_empty() => goes_first_reason(input, host),
         _ if input.turn.is_none() && input.is_failed_host(host) => next_host::FAILED.to_owned(),

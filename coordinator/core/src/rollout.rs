@@ -18,6 +18,7 @@ use grayfin_types::{
 use crate::{
     apply::Applier,
     operator_actions::{fix_remedy, next_request},
+    rollback,
     state::{
         CanaryRun, CloseAs, FINISHED_KEPT, HostRun, LockStage, PendingHostAction, Rollout,
         StagingProgress, TURNS_KEPT, WatchedProcesses, commands::Response, rollout::RolloutStart,
@@ -57,12 +58,16 @@ impl Applier<'_> {
                 "the cluster's hosts have changed since the plan was made: start the rollout again",
             );
         }
+        if let Some(refusal) = rollback::refuse_without_consent(&start.plan) {
+            return refusal;
+        }
         self.insert_rollout(start);
-        if start.plan.turn.is_none() && !start.plan.restart {
+        if start.plan.replaces_software() {
             self.begin_trial(&start.plan, &start.rollout);
         }
         let plan = Box::new(start.plan.for_event());
         self.emit_action(&start.rollout, &start.by, EventBody::Started { plan });
+        self.emit_rollback_consent(start);
         let findings = start.findings.clone();
         self.emit(&start.rollout, "coordinator", EventBody::Gates { host: None, findings });
         let state = RolloutState::Staging;
@@ -127,7 +132,11 @@ impl Applier<'_> {
     fn inherited_probes(&self, plan: &Plan) -> BTreeMap<NodeAlias, ProbeResults> {
         let nodes =
             || plan.soak_first.iter().filter_map(|host| plan.host(host)).flat_map(|it| &it.nodes);
-        let upgrades = self.state.upgrades_to(&plan.cluster, &plan.target).into_iter();
+        let upgrades = self
+            .state
+            .upgrades_to(&plan.cluster, &plan.target)
+            .into_iter()
+            .filter(|_| plan.is_upgrade());
         let mut baselines = upgrades.map(|rollout| &rollout.probes_before);
         let baseline = baselines.find(|it| nodes().any(|node| it.contains_key(&node.alias)));
         baseline.cloned().unwrap_or_default()
@@ -486,6 +495,9 @@ impl Applier<'_> {
     ) {
         if self.handle_turn_report(rollout, token, state) {
             return;
+        }
+        if self.state.knows_lock(host, token) {
+            self.record_upgrade(rollout, state);
         }
         self.update_left_down(rollout, host, token, state);
         self.settle_broken(token, state);

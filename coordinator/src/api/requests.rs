@@ -6,6 +6,7 @@ use grayfin_types::{
     plan::{
         CANARY_RATE, CanarySpec, PauseAfter, PlanRequest, RecoveryPolicy, StartTime, UpgradeMode,
     },
+    rollback::RollbackConsent,
     text::millis,
 };
 use tonic::Status;
@@ -67,7 +68,19 @@ pub(super) fn plan_request(spec: Option<v1::RolloutSpec>) -> Result<PlanRequest,
             let hosts = restart.hosts.iter().map(|it| parse("spec.restart.hosts", it));
             request.restart = Some(hosts.collect::<Result<_, _>>()?);
         }
-        None => return Err(bad_request("`spec` needs `upgrade` or `restart`")),
+        Some(Kind::Rollback(v1::Rollback {
+            accept_rollback_risk,
+            confirm_cluster,
+            vendor_confirmed,
+        })) => {
+            let vendor_reference = Some(vendor_confirmed).filter(|it| !it.is_empty());
+            request.rollback = Some(RollbackConsent {
+                reason: accept_rollback_risk,
+                confirm: confirm_cluster,
+                vendor_reference,
+            });
+        }
+        None => return Err(bad_request("`spec` needs `rollback`, `upgrade` or `restart`")),
     }
     overrides.values().try_for_each(|reason| check_reason(reason))?;
     // A map has no order, but a plan's hash and a request's digest depend on it.

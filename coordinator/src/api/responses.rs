@@ -117,6 +117,7 @@ pub(super) fn rollout(status: RolloutStatus) -> v1::Rollout {
     let kind = match &status.turn {
         Some(_) => v1::RolloutKind::Turn,
         None if status.restart => v1::RolloutKind::Restart,
+        None if status.rollback => v1::RolloutKind::Rollback,
         None => v1::RolloutKind::Upgrade,
     };
     let mut canary = canary(&status.canary);

@@ -74,6 +74,7 @@ const CHINESE: &[(&str, &str)] = &[
     ("halted", include_str!("../../../docs/zh/operate/halted.md")),
     ("install", include_str!("../../../docs/zh/operate/install.md")),
     ("restart", include_str!("../../../docs/zh/operate/restart.md")),
+    ("rollback", include_str!("../../../docs/zh/operate/rollback.md")),
     ("upgrade", include_str!("../../../docs/zh/operate/upgrade.md")),
 ];
 

@@ -12,7 +12,7 @@ use grayfin_proto::{
     v1::{StartAnswer, StartRequest},
 };
 use grayfin_types::{
-    NodeAlias,
+    ClusterId, NodeAlias,
     host::{BackupClass, BackupPart},
     plan::{
         CanarySpec, HostPlan, Plan, PlanRequest, PlanResponse, RecoveryPolicy, RemainingCapacity,
@@ -20,6 +20,7 @@ use grayfin_types::{
     },
     proofs::{Compatibility, Evidence, EvidenceKind},
     reason::{Decision, Finding, Observed},
+    rollback::RISK,
     status_view::{CheckResult, Preflight, PreflightOutcome},
     text::{format_bytes, format_duration, format_estimate, pluralize, quoted, with_quoted_reason},
 };
@@ -27,7 +28,7 @@ use serde_json::json;
 
 use self::assess::draw_assessment_summary;
 pub(crate) use self::{
-    args::{PlanArgs, RestartArgs, RolloutOptionArgs},
+    args::{PlanArgs, RestartArgs, RollbackArgs, RolloutOptionArgs},
     assess::{AssessArgs, run},
 };
 use crate::cli::{
@@ -91,11 +92,18 @@ pub(crate) async fn start(
     until_halt: bool,
     output: Output,
 ) -> Result<Exit, Error> {
+    let asks_name = args.rollback && args.confirm.is_none();
+    if asks_name && !output.is_interactive() {
+        return Err(Error::no_terminal(
+            "add `--yes` and `--confirm CLUSTER` to start without a question; `grayfin plan --rollback` shows the plan first",
+        ));
+    }
     if !start_args.yes && !output.is_interactive() {
         let hint = "add `--yes` to start without a question; `grayfin plan` shows the plan first";
         return Err(Error::no_terminal(hint));
     }
     let mut request = args.to_request(client, args::START).await?;
+    args.confirm.iter().try_for_each(|name| ensure_cluster_named(name, &request.cluster))?;
     let mut plan_hash = String::new();
     if !start_args.yes {
         // An interactive user is prompted instead of having to know the option.
@@ -120,6 +128,9 @@ pub(crate) async fn start(
             return Ok(Exit::Refused);
         }
         plan_hash.clone_from(&plan.hash);
+    }
+    if asks_name {
+        confirm_rollback(&request.cluster, output)?;
     }
     let request_id = start_args.request_id.clone().unwrap_or_else(new_request_id);
     let started = tokio::select! {
@@ -148,6 +159,22 @@ pub(crate) async fn start(
     Ok(Exit::Done)
 }
 
+/// The risk is part of the prompt: `--yes` and `--quiet` hide the plan.
+fn confirm_rollback(cluster: &ClusterId, output: Output) -> Result<(), Error> {
+    let mut warning = Text::default();
+    warning.paragraph(Tone::Plain, "", RISK, output.width());
+    let question = format!("Type `{cluster}` to accept this risk:");
+    let name = output.prompt(&format!("{}{} ", warning.render(false), translate(&question)))?;
+    ensure_cluster_named(name.trim(), cluster)
+}
+
+fn ensure_cluster_named(name: &str, cluster: &ClusterId) -> Result<(), Error> {
+    if name != cluster.as_str() {
+        return Err(Error::unconfirmed(format!("`{name}` is not `{cluster}`: nothing was done")));
+    }
+    Ok(())
+}
+
 /// The prompt names the upgrade: the plan may have scrolled away, and `--quiet` hides it.
 fn start_prompt(plan: &Plan) -> String {
     let todo = plan.hosts.iter().filter(|host| !host.already_done).count();
@@ -158,6 +185,12 @@ fn start_prompt(plan: &Plan) -> String {
     match (plan.restart, later.map(|it| &it.text)) {
         (true, None) => format!("Restart {cluster} now, {hosts}, one at a time?"),
         (true, Some(time)) => format!("Restart {cluster} from {time} on, {hosts}, one at a time?"),
+        (false, None) if plan.is_rollback() => {
+            format!("Roll {cluster} back to {target} now, {hosts}, one at a time?")
+        }
+        (false, Some(time)) if plan.is_rollback() => {
+            format!("Roll {cluster} back to {target} from {time} on, {hosts}, one at a time?")
+        }
         (false, None) => format!("Upgrade {cluster} to {target} now, {hosts}, one at a time?"),
         (false, Some(time)) => {
             format!("Upgrade {cluster} to {target} from {time} on, {hosts}, one at a time?")
@@ -258,6 +291,9 @@ pub(crate) fn not_started_error(request: &PlanRequest, findings: &[Finding]) -> 
         None if request.restart.is_some() => {
             format!("the restart of {} was not started", request.cluster)
         }
+        None if request.rollback.is_some() => {
+            format!("the rollback of {cluster} was not started", cluster = request.cluster)
+        }
         None => format!("the upgrade of {} to {} was not started", request.cluster, request.target),
     };
     let mut error = Error::from_reasons(message, &reasons);
@@ -311,6 +347,9 @@ fn draw_order(out: &mut Text, plan: &Plan, said: &Preflight, width: usize) {
     let hosts = pluralize(todo.len(), "host");
     let title = if plan.restart {
         format!("restart of {}: {hosts}, one at a time{time}", plan.cluster)
+    } else if plan.is_rollback() {
+        let (cluster, target) = (&plan.cluster, &plan.target);
+        format!("rollback of {cluster} to {target}: {hosts}, one at a time{time}")
     } else {
         format!("{} to {}: {hosts}, one at a time{time}", plan.cluster, plan.target)
     };
@@ -401,6 +440,8 @@ fn draw_settings(out: &mut Text, plan: &Plan, verbose: bool, width: usize) {
         for archive in &plan.plugins {
             line("plugin", &format!("{}, {}", archive.file, format_bytes(archive.bytes)));
         }
+    }
+    if plan.is_upgrade() {
         line("compatibility", &describe_compatibility(&plan.compatibility));
     }
     if let Some(time) = &plan.schedule.not_before {

@@ -12,7 +12,7 @@ use crate::cli::{
     client::{Client, new_request_id, operator_client},
     leave_down,
     output::{Error, Exit, Output, Override, ensure_accepted},
-    plan::{self, PlanArgs, RestartArgs, StartArgs},
+    plan::{self, PlanArgs, RestartArgs, RollbackArgs, StartArgs},
     show, watch, web,
 };
 
@@ -20,6 +20,7 @@ use crate::cli::{
 pub(crate) enum RolloutCommand {
     /// Upgrade a cluster: show the plan, ask you, then start
     #[command(mut_arg("restart", |arg| arg.hide(true)), mut_arg("hosts", |arg| arg.hide(true)))]
+    #[command(mut_arg("rollback", |arg| arg.hide(true)), mut_arg("vendor_confirmed", |arg| arg.hide(true)))]
     Start {
         #[command(flatten)]
         plan: PlanArgs,
@@ -33,6 +34,16 @@ pub(crate) enum RolloutCommand {
     Restart {
         #[command(flatten)]
         restart: RestartArgs,
+        #[command(flatten)]
+        start_args: StartArgs,
+        /// With `--watch`: stop watching when it halts, also without a terminal
+        #[arg(long, requires = "watch")]
+        until_halt: bool,
+    },
+    /// Attempt to bring back the version from before a patch upgrade, on the current data
+    Rollback {
+        #[command(flatten)]
+        rollback: RollbackArgs,
         #[command(flatten)]
         start_args: StartArgs,
         /// With `--watch`: stop watching when it halts, also without a terminal
@@ -164,6 +175,9 @@ pub(crate) async fn run(
         }
         RolloutCommand::Restart { restart, start_args, until_halt } => {
             plan::start(client, &restart.to_plan_args(), start_args, *until_halt, output).await
+        }
+        RolloutCommand::Rollback { rollback, start_args, until_halt } => {
+            plan::start(client, &rollback.to_plan_args(), start_args, *until_halt, output).await
         }
         RolloutCommand::Watch { id, from, until_halt } => {
             watch::run(client, id.as_ref(), *from, *until_halt, output).await
@@ -350,7 +364,7 @@ fn describe_outcome(request: &ControlRequest) -> String {
         }
         ControlAction::Skip => format!("Rollout {id} leaves {host} out."),
         ControlAction::RollbackHost => format!(
-            "The host rolls back to the old version. Rollout {id} stays halted: then retry or abort it."
+            "The host goes back to the version that it had. Rollout {id} stays halted: then retry or abort it."
         ),
         ControlAction::GiveBack | ControlAction::AwaitReboot => {
             "The turn ends when the nodes are up.".to_owned()

@@ -310,6 +310,7 @@ fn describe_versions(status: &RolloutStatus) -> String {
     match (&status.turn, status.from.first()) {
         (Some(turn), _) => format!("turn of {}", turn.host),
         (None, _) if status.restart => "restart".to_owned(),
+        (None, _) if status.rollback => format!("rollback to {version}", version = status.target),
         (None, Some(from)) => format!("{from} to {}", status.target),
         (None, None) => status.target.to_string(),
     }

@@ -54,6 +54,7 @@ pub(super) struct Summary {
 enum Kind {
     Upgrade,
     Restart,
+    Rollback,
     Turn,
 }
 
@@ -101,6 +102,8 @@ struct Waiver {
 #[serde(rename_all = "snake_case")]
 enum WaiverKind {
     Compatibility,
+    RollbackRisk,
+    VendorConfirmation,
     Override,
     Vouch,
     AcceptedLoss,
@@ -113,6 +116,8 @@ impl WaiverKind {
     const fn label(self) -> &'static str {
         match self {
             Self::Compatibility => "Compatibility waiver",
+            Self::RollbackRisk => "Rollback risk accepted",
+            Self::VendorConfirmation => "Confirmed by the vendor",
             Self::Override => "Ignored check",
             Self::Vouch => "Vouched for",
             Self::AcceptedLoss => "Accepted loss",
@@ -141,6 +146,12 @@ fn waivers(rollout: &Rollout) -> Vec<Waiver> {
     {
         let (by, reason) = it.source.split_once(": ").unwrap_or((&rollout.by, &it.source));
         add(WaiverKind::Compatibility, "", by, reason);
+    }
+    if let Some(consent) = &plan.rollback {
+        add(WaiverKind::RollbackRisk, "", &rollout.by, &consent.reason);
+        if let Some(reference) = consent.vendor_confirmation() {
+            add(WaiverKind::VendorConfirmation, "", &rollout.by, reference);
+        }
     }
     plan.overrides.iter().for_each(|it| add(WaiverKind::Override, &it.gate, &it.by, &it.reason));
     for run in &rollout.hosts {
@@ -191,6 +202,7 @@ impl Summary {
             kind: match &status.turn {
                 Some(_) => Kind::Turn,
                 None if status.restart => Kind::Restart,
+                None if status.rollback => Kind::Rollback,
                 None => Kind::Upgrade,
             },
             from: status.from.clone(),
@@ -224,7 +236,7 @@ impl Summary {
             dl.facts {
                 (fact("Result", html! { (badge(tone, &word)) " " (LocalizedText(&now.now)) }))
                 (fact("Version", self.render_versions()))
-                @if self.kind == Kind::Upgrade { (fact("Version of each host", self.render_host_versions())) }
+                @if matches!(self.kind, Kind::Upgrade | Kind::Rollback) { (fact("Version of each host", self.render_host_versions())) }
                 (fact("Started by", &self.by))
                 @if let Some(change) = &self.change { (fact("Change ticket", change)) }
                 (fact("Start time", date(self.started_ms)))
@@ -285,7 +297,7 @@ impl Summary {
     fn render_versions(&self) -> Markup {
         let from: Vec<String> = self.from.iter().map(ToString::to_string).collect();
         html! {
-            @if self.kind == Kind::Upgrade { (from.join(", ")) " → " b { (self.to) } }
+            @if matches!(self.kind, Kind::Upgrade | Kind::Rollback) { (from.join(", ")) " → " b { (self.to) } }
             @else if self.from.len() > 1 { (self.render_host_versions()) }
             @else { (self.to) " " span.faint { "(" (translate("not changed")) ")" } }
         }

@@ -219,6 +219,77 @@ fn a_restart_is_paused_and_aborted_but_not_by_a_viewer() {
 }
 
 #[test]
+fn a_rollback_needs_the_clusters_name_and_is_called_one_everywhere() {
+    let lab = Lab::new();
+    common::process(async {
+        let (running, _fakes) = lab.up().await;
+        grayfin(&lab, &["rollout", "start", "--to", NEW, "--yes", "--watch"]).await.expect(0);
+        let command = [
+            "rollout",
+            "rollback",
+            "--accept-rollback-risk",
+            "slow",
+            "--vendor-confirmed",
+            "T-1",
+            "--yes",
+            "--quiet",
+        ];
+        grayfin(&lab, &command).await.expect(2);
+        let wrong_name = grayfin(&lab, &[&command[..], &["--confirm", "risk"]].concat()).await;
+        assert!(wrong_name.err.contains("`risk` is not `trade`"), "{}", wrong_name.err);
+        let screen = crate::proofs::typed(&lab, &command, "y\n").await;
+        assert!(screen.contains("unnoticed") && screen.contains("`y` is not `trade`"), "{screen}");
+        let screen = crate::proofs::typed(
+            &lab,
+            &[&command[..], &["--not-before", "2100-01-01T00:00"]].concat(),
+            "trade\n",
+        )
+        .await;
+        assert!(screen.contains(" started"), "{screen}");
+        grayfin(&lab, &["rollout", "abort"]).await.expect(0);
+        grayfin(&lab, &["rollout", "watch"]).await.expect(1);
+
+        let request = |name: &str| {
+            let rollback = v1::Rollback {
+                accept_rollback_risk: "slow".to_owned(),
+                confirm_cluster: name.to_owned(),
+                vendor_confirmed: "T-1".to_owned(),
+            };
+            start(v1::RolloutSpec { kind: Some(Kind::Rollback(rollback)), ..upgrade("") }, "")
+        };
+        let mut ann = operator(&lab);
+        assert_error(
+            ann.start_rollout(request("")).await,
+            tonic::Code::FailedPrecondition,
+            Code::RollbackRefused,
+        );
+        let id = ann.start_rollout(request(CLUSTER)).await.unwrap().into_inner().rollout_id;
+        watch(&lab, &id, 0, state(v1::RolloutState::Paused)).await;
+        ann.resume_rollout(request!(ResumeRolloutRequest, id)).await.unwrap();
+        grayfin(&lab, &["rollout", "watch", &id]).await.expect(0);
+        assert_eq!(get(&lab, &id).await.kind(), v1::RolloutKind::Rollback);
+
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("report.html");
+        let output = grayfin(
+            &lab,
+            &["rollout", "report", &id, "--json", "--output", file.to_str().unwrap()],
+        )
+        .await
+        .expect(0);
+        assert_eq!(
+            serde_json::from_str::<serde_json::Value>(&output.out).unwrap()["summary"]["kind"],
+            "rollback"
+        );
+        let page = tokio::fs::read_to_string(file).await.unwrap();
+        for text in ["trade, rollback to 2.00.8.10", "Rollback risk accepted", "T-1"] {
+            assert!(page.contains(text), "{text}");
+        }
+        running.stop().await.unwrap();
+    });
+}
+
+#[test]
 fn every_refusal_is_a_status_with_its_code() {
     let lab = Lab::new();
     common::process(async {

@@ -38,7 +38,7 @@ use crate::{
 const BEFORE: &str = "2.00.6.4";
 
 /// Types a command at a terminal, with these answers, and returns what is on it afterwards.
-async fn typed(lab: &Lab, args: &[&str], answers: &str) -> String {
+pub async fn typed(lab: &Lab, args: &[&str], answers: &str) -> String {
     let own = command(&lab.pki, &format!("127.0.0.1:{}", lab.port), args);
     let line = format!("'{}' {}", own.get_program().display(), args.join(" "));
     let mut terminal = Command::new("script");

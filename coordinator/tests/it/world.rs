@@ -131,7 +131,7 @@ impl World {
             nodes: specs(host).into_iter().map(|s| node(s, &machine, leader.as_ref())).collect(),
             configured: self.hosts().iter().flat_map(specs).collect(),
             volumes: volumes(),
-            packages: vec![package()],
+            packages: [NEW, OLD].map(package).into(),
             backup: vec![BackupPart {
                 node: String::new(),
                 class: BackupClass::Must,
@@ -318,10 +318,10 @@ fn volumes() -> Vec<grayfin_types::host::VolumeFacts> {
         .collect()
 }
 
-fn package() -> PackageFacts {
+fn package(version: &str) -> PackageFacts {
     PackageFacts {
-        file: format!("server_V{NEW}.zip"),
-        version: NEW.parse().unwrap(),
+        file: format!("server_V{version}.zip"),
+        version: version.parse().unwrap(),
         bytes: 1_000,
         sha256: Observed::Known("ab".repeat(32)),
         intact: Observed::Known(true),

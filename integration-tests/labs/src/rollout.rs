@@ -111,6 +111,15 @@ impl Lab {
         self.start_with(&["restart"], more).await
     }
 
+    /// The same for a rollback, with its consent.
+    pub async fn start_rollback(&self, more: &[&str]) -> anyhow::Result<String> {
+        self.start_with(
+            &["rollback", "--accept-rollback-risk", "a test", "--confirm", &self.cluster().name],
+            more,
+        )
+        .await
+    }
+
     async fn start_with(&self, command: &[&str], more: &[&str]) -> anyhow::Result<String> {
         let name = self.cluster().name.clone();
         // If only the answer was lost, the same rollout is meant.

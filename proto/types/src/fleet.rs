@@ -512,6 +512,7 @@ impl RolloutOptions {
             by: by.to_owned(),
             turn: None,
             restart: None,
+            rollback: None,
             site_check: false,
             schedule: crate::plan::Schedule::default(),
             for_fleet: true,

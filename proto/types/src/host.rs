@@ -358,6 +358,9 @@ pub struct HostFacts {
     /// is too old for a restart.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pending_settings: Option<Observed<Vec<PendingSetting>>>,
+    /// The newest schema of plans that the host agent reads. `None` from one that is too old for a rollback.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub schema_max: Option<u32>,
     /// What is wrong.
     pub problems: Vec<Problem>,
     /// Warnings worth knowing before nodes are restarted. They block nothing.

@@ -67,7 +67,8 @@ pub struct LeftDown {
     pub token: Token,
     pub rollout: RolloutId,
     pub target: DdbVersion,
-    pub restart: bool,
+    /// A restart or a rollback blames no version.
+    pub is_upgrade: bool,
     pub nodes: Vec<NodeAlias>,
     /// How the sequence has failed.
     pub failure: SequenceState,

@@ -18,6 +18,7 @@ pub mod packages;
 pub mod plan;
 pub mod proofs;
 pub mod reason;
+pub mod rollback;
 pub mod rollout;
 pub mod rule;
 pub mod serving;
@@ -40,9 +41,14 @@ pub use version::DdbVersion;
 /// The schema version of the JSON documents.
 pub const SCHEMA: u32 = 1;
 
-/// The schema version of a request or plan with fields that older builds would ignore, and must not. A reader refuses a
-/// higher one.
-pub const SCHEMA_MAX: u32 = 2;
+/// That of a request or plan for a restart, a schedule or plugin archives, which older builds must not ignore.
+pub const SCHEMA_RESTART: u32 = 2;
+
+/// The same for a rollback.
+pub const SCHEMA_ROLLBACK: u32 = 3;
+
+/// A reader refuses a higher one.
+pub const SCHEMA_MAX: u32 = SCHEMA_ROLLBACK;
 
 /// The maximum bytes of foreign text in an error: enough to find the place, but an input of megabytes cannot flood
 /// terminal, ledger and event log.

@@ -5,10 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    ClusterId, Code, DdbVersion, HostId, NodeAlias, RolloutId, SCHEMA, SCHEMA_MAX,
+    ClusterId, Code, DdbVersion, HostId, NodeAlias, RolloutId, SCHEMA, SCHEMA_RESTART,
+    SCHEMA_ROLLBACK,
     host::{BackupPart, MemoryObject, NodeSpec},
     proofs::Compatibility,
     reason::{Finding, HasReasons, Reason},
+    rollback::RollbackConsent,
     step::{Rollback, Step, Timeout},
     text::quoted,
 };
@@ -413,6 +415,9 @@ pub struct Plan {
     /// restarted hosts run.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub restart: bool,
+    /// Set if `target` is the version from before the last upgrade.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rollback: Option<RollbackConsent>,
     #[serde(default, skip_serializing_if = "Schedule::is_empty")]
     pub schedule: Schedule,
     /// The site's own check must pass, whichever coordinator leads.
@@ -443,7 +448,10 @@ pub struct Plan {
 }
 
 /// What can be done if an upgrade goes wrong.
-pub const UPGRADE_FALLBACK: &str = "A host rolls back until the new version starts on it. After that Grayfin does not downgrade: abort, so that the other hosts keep the old version, and upgrade to a version with the fix";
+pub const UPGRADE_FALLBACK: &str = "A host rolls back until the new version starts on it. After that, abort, and upgrade to a version with the fix; or see `grayfin help rollback`";
+
+/// The same for a rollback.
+const ROLLBACK_FALLBACK: &str = "If the older version fails, no other host is stopped. Abort, and upgrade to a version with the fix";
 
 /// The same for a restart.
 const RESTART_FALLBACK: &str = "If a host does not start, no other one is stopped. Undo the change, retry, and restart the finished hosts again";
@@ -478,6 +486,7 @@ impl Plan {
             point_of_no_return: "start".to_owned(),
             turn: None,
             restart: false,
+            rollback: None,
             requested: None,
             accepted_failure: None,
             soak_first: Vec::new(),
@@ -492,13 +501,20 @@ impl Plan {
 
     /// The oldest schema whose readers carry this plan out as it is meant.
     pub const fn schema(&self) -> u32 {
-        if self.restart || !self.plugins.is_empty() { SCHEMA_MAX } else { SCHEMA }
+        if self.is_rollback() {
+            SCHEMA_ROLLBACK
+        } else if self.restart || !self.plugins.is_empty() {
+            SCHEMA_RESTART
+        } else {
+            SCHEMA
+        }
     }
 
     /// The plan without the fields that older clients would drop, so that they can check the hash of its event.
     #[must_use]
     pub fn for_event(&self) -> Self {
         Self {
+            rollback: None,
             accepted_findings: None,
             requested: None,
             accepted_failure: None,
@@ -536,14 +552,28 @@ impl Plan {
                 .any(|it| !it.has_same_numbers(&self.target) || !it.has_same_variant(&self.target))
     }
 
-    /// Whether it is neither a restart nor a turn.
-    pub const fn is_upgrade(&self) -> bool {
+    /// Whether it is an upgrade or a rollback.
+    pub const fn replaces_software(&self) -> bool {
         self.turn.is_none() && !self.restart
+    }
+
+    pub const fn is_upgrade(&self) -> bool {
+        self.replaces_software() && !self.is_rollback()
+    }
+
+    pub const fn is_rollback(&self) -> bool {
+        self.rollback.is_some()
     }
 
     /// What can be done if the rollout goes wrong, in words for a change ticket.
     pub const fn fallback(&self) -> &'static str {
-        if self.restart { RESTART_FALLBACK } else { UPGRADE_FALLBACK }
+        if self.restart {
+            RESTART_FALLBACK
+        } else if self.is_rollback() {
+            ROLLBACK_FALLBACK
+        } else {
+            UPGRADE_FALLBACK
+        }
     }
 
     /// The package and the plugin archives.
@@ -630,6 +660,9 @@ pub struct PlanRequest {
     /// `grayfin rollout restart`, with the hosts of `--host`; empty for all. It has no `target`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restart: Option<Vec<HostId>>,
+    /// A rollback. It has no `target` either.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rollback: Option<RollbackConsent>,
     /// The cluster has a site check; set by the coordinator from its configuration.
     #[serde(skip)]
     pub site_check: bool,
@@ -640,7 +673,13 @@ pub struct PlanRequest {
 impl PlanRequest {
     /// The oldest schema whose readers understand all of this request.
     pub const fn schema(&self) -> u32 {
-        if self.restart.is_some() || !self.schedule.is_empty() { SCHEMA_MAX } else { SCHEMA }
+        if self.rollback.is_some() {
+            SCHEMA_ROLLBACK
+        } else if self.restart.is_some() || !self.schedule.is_empty() {
+            SCHEMA_RESTART
+        } else {
+            SCHEMA
+        }
     }
 
     /// A minimal request: native mode, no canary, no overrides.
@@ -663,6 +702,7 @@ impl PlanRequest {
             turn: None,
             for_fleet: false,
             restart: None,
+            rollback: None,
             site_check: false,
             schedule: Schedule::default(),
         }

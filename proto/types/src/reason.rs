@@ -157,6 +157,9 @@ codes! {
     VersionsMixed = "GF0332", You, "a restart needs one version on every host";
     VersionFailed = "GF0333", You, "this version has failed in this cluster before";
     UpgradeUnfinished = "GF0334", You, "the hosts run different versions, and no rollout is under way";
+    RollbackRefused = "GF0335", You, "this rollback is not allowed";
+    RollbackUnconfirmed = "GF0336", You, "a rollback of more than one host needs the vendor's confirmation";
+    RollbackOffered = "GF0337", You, "you can attempt a rollback";
     QuorumAtRisk = "GF0401", DatabaseAdmin, "too few DolphinDB controllers would stay alive";
     ReplicaAtRisk = "GF0402", DatabaseAdmin, "a chunk would have no current replica on another host";
     GroupAtRisk = "GF0403", DatabaseAdmin, "a streaming or MVCC Raft group would lose its majority";

@@ -263,6 +263,9 @@ pub struct RolloutStatus {
     /// This is a rolling restart, not an upgrade.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub restart: bool,
+    /// `target` is the version from before the last upgrade.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub rollback: bool,
     /// The change ticket of `--change`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub change: Option<String>,

@@ -12,6 +12,7 @@ use crate::{
         PlanRequest, Policy, RecoveryPolicy, RequestedOptions, Schedule, UpgradeMode,
     },
     proofs::EvidenceKind,
+    rollback::RollbackConsent,
     text::shell_quote,
 };
 
@@ -23,7 +24,13 @@ pub fn split_override(name: &str) -> (&str, Option<&str>) {
 impl PlanRequest {
     /// The command that starts this rollout.
     pub fn start_command(&self) -> String {
-        let verb = if self.restart.is_some() { "restart" } else { "start" };
+        let verb = if self.restart.is_some() {
+            "restart"
+        } else if self.rollback.is_some() {
+            "rollback"
+        } else {
+            "start"
+        };
         self.format_command(&["rollout", verb, self.cluster.as_str()])
     }
 
@@ -31,6 +38,7 @@ impl PlanRequest {
     pub fn dry_run_command(&self, verb: &str) -> String {
         let mut words = vec![verb, self.cluster.as_str()];
         words.extend(self.restart.as_ref().map(|_| "--restart"));
+        words.extend(self.rollback.as_ref().map(|_| "--rollback"));
         self.format_command(&words)
     }
 
@@ -54,6 +62,7 @@ impl PlanRequest {
         Self {
             target: "FIXED_VERSION".to_owned(),
             restart: None,
+            rollback: None,
             accept_compat_risk: None,
             accept_proof: false,
             overrides: Vec::new(),
@@ -62,6 +71,13 @@ impl PlanRequest {
             schedule: Schedule { first: None, ..self.schedule },
             ..self
         }
+    }
+
+    /// The same for a rollback, with a consent that the operator is to fill in.
+    #[must_use]
+    pub fn for_rollback(self, needs_vendor: bool) -> Self {
+        let rollback = Some(RollbackConsent::template(needs_vendor));
+        Self { target: String::new(), rollback, ..self.for_fixed_version() }
     }
 
     pub fn requested_options(&self) -> RequestedOptions {
@@ -94,10 +110,11 @@ impl PlanRequest {
             turn: _,
             for_fleet: _,
             restart,
+            rollback,
             site_check: _,
             schedule: Schedule { first, not_before, change },
         } = self;
-        let is_upgrade = restart.is_none();
+        let is_upgrade = restart.is_none() && rollback.is_none();
         let mut command = CommandLine([&["grayfin"], verbs].concat().join(" "));
         command.option("--to", is_upgrade.then_some(target));
         command.option("--host", restart.iter().flatten());
@@ -114,6 +131,14 @@ impl PlanRequest {
         command.flag("--allow-kill", *allow_kill);
         command.flag("--accept-proof", is_upgrade && *accept_proof);
         command.option("--accept-compat-risk", accept_compat_risk.iter().filter(|_| is_upgrade));
+        if let Some(RollbackConsent { reason, confirm: _, vendor_reference }) = rollback {
+            let reason = if reason.is_empty() { "REASON" } else { reason };
+            command.option(
+                "--accept-rollback-risk",
+                verbs.starts_with(&["rollout"]).then_some(reason),
+            );
+            command.option("--vendor-confirmed", vendor_reference);
+        }
         command.option("--accept-loss", accept_losses);
         let overrides = overrides.iter().map(|(check, reason)| format!("{check}={reason}"));
         command.option("--override", overrides);
@@ -144,7 +169,11 @@ impl Plan {
             self.requested.clone().unwrap_or_else(|| self.inferred_options());
         let repeat = |it: &Override| (it.gate.clone(), it.reason.clone());
         let hosts = self.hosts.iter().filter(|it| !it.already_done).map(|it| &it.host);
-        let target = if self.restart { String::new() } else { self.target.to_string() };
+        let target = if self.restart || self.is_rollback() {
+            String::new()
+        } else {
+            self.target.to_string()
+        };
         PlanRequest {
             mode: mode.unwrap_or(UpgradeMode::Native),
             mode_of_hosts: mode.is_none(),
@@ -157,6 +186,10 @@ impl Plan {
             allow_kill,
             pause_after: self.pause_after,
             restart: self.restart_of(hosts),
+            rollback: self
+                .rollback
+                .as_ref()
+                .map(|it| RollbackConsent::template(it.vendor_reference.is_some())),
             schedule: Schedule { first: None, ..self.schedule.clone() },
             ..PlanRequest::new(self.cluster.clone(), target)
         }

@@ -65,6 +65,10 @@ impl RolloutDecider<'_> {
             format!(
                 "find the cause in its log, and start it if it is down. If no changed setting is at fault, `grayfin rollout resume {id}`; otherwise `grayfin rollout abort {id}`, and undo the change"
             )
+        } else if self.rollout.plan.is_rollback() {
+            format!(
+                "find the cause in its log. The older version may have damaged its files: `grayfin rollout abort {id}`, and upgrade to a version with the fix. Only if the rollback is not at fault: start it, then `grayfin rollout resume {id}`"
+            )
         } else {
             format!(
                 "find the cause in its log, and start it if it is down. If the new version is not at fault, `grayfin rollout resume {id}`; otherwise `grayfin rollout abort {id}` leaves the other hosts on the old version"

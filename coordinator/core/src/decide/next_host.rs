@@ -105,7 +105,10 @@ impl RolloutDecider<'_> {
     /// Taken before anything is written, so that it shows the cluster without Grayfin's influence.
     pub(crate) fn take_baseline(&mut self) {
         let input = self.gate_input(GatePhase::Grant, None);
-        if input.has_failed_replicas() {
+        // The chunks that an earlier attempt has lost must not count as lacking before.
+        let is_second_attempt = input.rollback.is_some()
+            && self.state.unsoaked_rollbacks(input.cluster).next().is_some();
+        if input.has_failed_replicas() || is_second_attempt {
             self.inherit_baseline();
             return;
         }
@@ -156,7 +159,12 @@ impl RolloutDecider<'_> {
         let (state, cluster) = (self.state, &self.rollout.cluster);
         let failed =
             state.failed_hosts(cluster).filter_map(|it| state.rollouts.get(&it.failure.rollout));
-        let since_ms = failed.map(|it| it.started_ms).min().unwrap_or(u64::MAX);
+        let attempts = state.rollouts.values().filter(|it| {
+            it.cluster == *cluster
+                && it.plan.is_rollback()
+                && it.plan.target == self.rollout.plan.target
+        });
+        let since_ms = failed.chain(attempts).map(|it| it.started_ms).min().unwrap_or(u64::MAX);
         let earlier = state
             .rollouts
             .values()

@@ -138,7 +138,7 @@ pub(super) fn groups_caught_up(input: &GateInput<'_>) -> GateResult {
 }
 
 /// Every chunk keeps a current, uncorrupted replica on a live node of another host. A host on which nothing runs takes
-/// no replica away: it may even have the missing one, which only its upgrade may bring back.
+/// no replica away: it may even have the missing one, which only its upgrade may bring back. A rollback could damage it.
 pub(super) fn replica_elsewhere(input: &GateInput<'_>) -> GateResult {
     let (chunks, alive) = (input.chunks()?, input.live_nodes()?);
     let placed = chunks.placed_count();
@@ -154,7 +154,10 @@ pub(super) fn replica_elsewhere(input: &GateInput<'_>) -> GateResult {
         |host: &HostId| input.is_repair(host) && !input.is_overridden(Gate::NodesUp.name());
     let runs = |(host, own): &(&HostId, BTreeSet<NodeAlias>)| {
         let ended = input.exited_nodes(host);
-        own.is_empty() || needs_consent(host) || own.iter().any(|node| !ended.contains_key(node))
+        own.is_empty()
+            || input.rollback.is_some()
+            || needs_consent(host)
+            || own.iter().any(|node| !ended.contains_key(node))
     };
     let (hosts, nodes): (Vec<&HostId>, Vec<BTreeSet<NodeAlias>>) =
         outage_hosts(input, &mut verdict).into_iter().filter(runs).unzip();
@@ -162,7 +165,11 @@ pub(super) fn replica_elsewhere(input: &GateInput<'_>) -> GateResult {
     {
         let mut remedy = "copy a replica to another host (`copyReplicas`), or start the data nodes that are down; this has no override".to_owned();
         let can_stop = can_stop_remaining(input, host, &alive, &loss);
-        if can_stop && needs_consent(host) {
+        if input.rollback.is_some() && input.has_exited_data_nodes(host) {
+            remedy = format!(
+                "start the data nodes that are down, or upgrade to a version with the fix. A rollback could damage the only copy on `{host}`, so this has no override"
+            );
+        } else if can_stop && needs_consent(host) {
             let (commands, warning) =
                 (input.override_commands(Gate::NodesUp), last_copy_warning(input, host));
             remedy = format!(

@@ -51,7 +51,7 @@ pub(super) fn override_verdict(input: &GateInput<'_>, gate: Gate) -> String {
         .failed_version(input.cluster, input.target)
         .filter(|_| !input.is_overridden(consent));
     let failed_in = input.rollout.map(|it| &it.id).or_else(|| recorded.map(|it| &it.rollout));
-    let Some(rollout) = failed_in.filter(|_| !input.restart) else {
+    let Some(rollout) = failed_in.filter(|_| input.is_upgrade()) else {
         return format!("To continue in spite of it: {}", input.start_commands(&request));
     };
     let commands = input.start_commands(&request.with_override(&format!("{consent}@{rollout}")));
@@ -61,9 +61,12 @@ pub(super) fn override_verdict(input: &GateInput<'_>, gate: Gate) -> String {
 /// Those of the hosts on the target that must pass a soak before another host is stopped.
 pub(crate) fn hosts_to_soak(input: &GateInput<'_>, upgraded: &[HostId]) -> Vec<HostId> {
     let upgrades = input.state.upgrades_to(input.cluster, input.target);
-    let must_soak = |host: &&HostId| {
-        input.is_failed_host(host) || !input.hosts.is_empty() && !has_soaked(&upgrades, host)
+    let is_unproven = |host: &HostId| match input.rollback {
+        Some(_) => input.state.rolled_back_from(input.cluster, host).is_some(),
+        None => !has_soaked(&upgrades, host),
     };
+    let must_soak =
+        |host: &&HostId| input.is_failed_host(host) || !input.hosts.is_empty() && is_unproven(host);
     upgraded.iter().filter(must_soak).cloned().collect()
 }
 

@@ -9,6 +9,7 @@ use grayfin_types::{
     ids::NodeRole,
     plan::{CanarySpec, MaintenanceTurn, Override, Plan, PlanRequest, Policy, Schedule},
     reason::{Observed, Reason},
+    rollback::RollbackConsent,
     rollout::HostPhase,
     rule::check_rule,
     text::format_duration,
@@ -68,6 +69,7 @@ pub struct GateInput<'a> {
     pub turn: Option<&'a MaintenanceTurn>,
     /// A rolling restart, in which nothing is upgraded either.
     pub restart: bool,
+    pub rollback: Option<&'a RollbackConsent>,
     pub schedule: &'a Schedule,
     /// The rollout; none before the start.
     pub rollout: Option<&'a Rollout>,
@@ -76,6 +78,14 @@ pub struct GateInput<'a> {
 }
 
 impl<'a> GateInput<'a> {
+    pub(crate) const fn replaces_software(&self) -> bool {
+        self.turn.is_none() && !self.restart
+    }
+
+    pub(crate) const fn is_upgrade(&self) -> bool {
+        self.replaces_software() && self.rollback.is_none()
+    }
+
     pub(crate) fn is_overridden(&self, check: &str) -> bool {
         self.overrides.iter().any(|it| it.gate == check)
     }
@@ -125,6 +135,7 @@ impl<'a> GateInput<'a> {
             canary: &plan.canary,
             turn: plan.turn.as_ref(),
             restart: plan.restart,
+            rollback: plan.rollback.as_ref(),
             schedule: &plan.schedule,
             rollout: Some(rollout),
             request: None,

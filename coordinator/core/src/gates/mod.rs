@@ -16,6 +16,7 @@ pub mod proofs;
 pub(crate) mod repair;
 mod replicas;
 pub(crate) mod restart;
+pub(crate) mod rollback;
 mod schedule;
 pub(crate) mod serving;
 pub(crate) mod site_check;
@@ -121,7 +122,9 @@ pub fn evaluate_all(input: &GateInput<'_>) -> Vec<Finding> {
     let counts = |gate: &Gate| match gate.spec().scope {
         GateScope::All => true,
         GateScope::Rollouts => input.turn.is_none(),
-        GateScope::Upgrades => input.turn.is_none() && !input.restart,
+        GateScope::Software => input.replaces_software(),
+        GateScope::Upgrades => input.is_upgrade(),
+        GateScope::Rollbacks => input.rollback.is_some(),
         GateScope::Restarts => input.restart,
         GateScope::SiteCheck => input.rollout.is_some_and(|it| it.plan.site_check),
         GateScope::FirstHost => input.schedule.first.is_some(),
@@ -366,7 +369,10 @@ struct GateSpec {
 enum GateScope {
     All,
     Rollouts,
+    /// Upgrades and rollbacks.
+    Software,
     Upgrades,
+    Rollbacks,
     Restarts,
     /// Rollouts with `--first`.
     FirstHost,
@@ -405,7 +411,7 @@ impl GateSpec {
         Self { scope: GateScope::Rollouts, ..self }
     }
 
-    /// Skipped for a restart too: it concerns the new software.
+    /// Skipped for a restart and a rollback too: it concerns a newer version.
     const fn for_upgrades(self) -> Self {
         Self { scope: GateScope::Upgrades, ..self }
     }
@@ -505,7 +511,7 @@ gates! {
         => row("latency", "S7", &[Grant, After], latency::latency).overridable().for_rollouts(),
     /// Every old node that answered queries before still does.
     OldNodesServe: "the old nodes still answer queries"
-        => row("old-nodes-serve", "S7", &[Grant], old_nodes::old_nodes_serve).for_upgrades(),
+        => row("old-nodes-serve", "S7", &[Grant], old_nodes::old_nodes_serve).only(GateScope::Software),
     /// The site's own command has passed since the last host came up.
     SiteCheck: "the site check passes"
         => row("site-check", "S7", &[Grant, After], site_check::site_check).overridable().only(GateScope::SiteCheck),
@@ -547,22 +553,25 @@ gates! {
         => row("compat", "S12", &[Start], software::compat).for_upgrades(),
     /// No setting is known to keep the target from starting.
     StartBlockers: "nothing known keeps the new version from starting"
-        => row("start-blockers", "S5", &[Start], software::start_blockers).overridable().for_upgrades(),
+        => row("start-blockers", "S5", &[Start], software::start_blockers).overridable().only(GateScope::Software),
     /// The target is not older than what is installed.
     Downgrade: "the new version is not older"
         => row("downgrade", "S12", &[Start], software::downgrade).for_upgrades(),
+    /// Only the fourth number changes, and the vendor has confirmed a rollback of more than one host.
+    Rollback: "a rollback may be attempted"
+        => row("rollback", "S12", &[Start], rollback::rollback).only(GateScope::Rollbacks),
     /// The target has the installed variant.
     Variant: "the package fits the installed build"
-        => row("variant", "S5", &[Start], software::variant).for_upgrades(),
+        => row("variant", "S5", &[Start], software::variant).only(GateScope::Software),
     /// The package is present, intact and the same everywhere.
     Package: "every host has the same complete package"
-        => row("package", "S5", &[Start], software::package).for_upgrades(),
+        => row("package", "S5", &[Start], software::package).only(GateScope::Software),
     /// There is disk space for backup, upgrade and ledger.
     Room: "there is enough disk space"
         => row("room", "S5", &[Start], software::disk_space).overridable().for_rollouts(),
     /// Installed plugins match the target.
     Plugins: "the plugins fit the new version"
-        => row("plugins", "S5", &[Start], plugins::plugins).overridable().for_upgrades(),
+        => row("plugins", "S5", &[Start], plugins::plugins).overridable().only(GateScope::Software),
     /// A restart changes no node's executable, address, home, state directories or Raft groups.
     SameNodes: "every node keeps its address, directories and Raft groups"
         => row("same-nodes", "S14", &[Start], restart::same_nodes).only(GateScope::Restarts),

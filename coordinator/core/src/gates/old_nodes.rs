@@ -16,8 +16,9 @@ pub(crate) fn newly_failing<'a>(input: &GateInput<'a>) -> impl Iterator<Item = P
 
 pub(super) fn old_nodes_serve(input: &GateInput<'_>) -> GateResult {
     let mut verdict = GateVerdict::default();
-    let mixed =
-        input.rollout.filter(|it| it.plan.is_upgrade() && it.upgraded_hosts().next().is_some());
+    let mixed = input
+        .rollout
+        .filter(|it| it.plan.replaces_software() && it.upgraded_hosts().next().is_some());
     let Some(rollout) = mixed else { return Ok(verdict) };
     let is_accepted = |alias| {
         rollout.accepted_old_nodes.contains(alias) || input.is_overridden_for(Gate::Serves, alias)
@@ -27,15 +28,23 @@ pub(super) fn old_nodes_serve(input: &GateInput<'_>) -> GateResult {
     let streaks = nodes.iter().filter_map(|node| node.now.failing());
     let Some(streak) = streaks.max_by_key(|streak| streak.lasted_ms) else { return Ok(verdict) };
     let names: Vec<&str> = nodes.iter().map(|node| node.alias.as_str()).collect();
-    let evidence = format!(
-        "not upgraded yet, and queries fail that worked before the first host: {}",
-        streak.error
-    );
+    let (error, is_rollback) = (&streak.error, rollout.plan.is_rollback());
+    let evidence = if is_rollback {
+        format!("not rolled back, and queries fail that worked before the first host: {error}")
+    } else {
+        format!("not upgraded yet, and queries fail that worked before the first host: {error}")
+    };
     if has_lasted(input, streak) {
         let id = &rollout.id;
-        let remedy = format!(
-            "see the log. If the versions do not work side by side, finishing may be the cure: `grayfin rollout resume {id}` upgrades these nodes next. `grayfin rollout abort {id}` leaves the versions mixed"
-        );
+        let remedy = if is_rollback {
+            format!(
+                "see the log. Damage may be spreading: `grayfin rollout abort {id}`, and ask the vendor. Only if the rollback is not at fault: `grayfin rollout resume {id}`"
+            )
+        } else {
+            format!(
+                "see the log. If the versions do not work side by side, finishing may be the cure: `grayfin rollout resume {id}` upgrades these nodes next. `grayfin rollout abort {id}` leaves the versions mixed"
+            )
+        };
         verdict.block(Reason::new(Code::OldNodeFails, names.join(", "), evidence, remedy));
     } else {
         let remedy = "see the log. If this lasts, the rollout halts, and you choose";

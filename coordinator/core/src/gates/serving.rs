@@ -78,7 +78,7 @@ fn upgraded_nodes(input: &GateInput<'_>) -> BTreeSet<NodeAlias> {
     if let Some(rollout) = input.rollout {
         return rollout.upgraded_nodes().map(|spec| spec.alias.clone()).collect();
     }
-    let hosts = input.state.hosts_of(input.cluster).filter(|_| !input.restart);
+    let hosts = input.state.hosts_of(input.cluster).filter(|_| input.is_upgrade());
     let done = hosts.filter(|it| !input.hosts.contains(&it.host));
     done.flat_map(|it| input.nodes_of(&it.host).unwrap_or_default()).collect()
 }
@@ -168,7 +168,7 @@ pub(super) fn serves(input: &GateInput<'_>) -> GateResult {
                 "queries through this {} fail, as they did before the rollout: {}",
                 node.role, streak.error
             )
-        } else if input.restart {
+        } else if !input.is_upgrade() {
             format!("queries through this restarted {} fail: {}", node.role, streak.error)
         } else {
             format!("queries through this upgraded {} fail: {}", node.role, streak.error)
@@ -216,6 +216,12 @@ pub(super) fn failure_remedy(input: &GateInput<'_>, gate: Gate) -> String {
         return format!(
             "see its log. If a changed setting is at fault, undo it, abort, and restart that host again. To continue in spite of it: {}",
             input.override_commands(gate)
+        );
+    }
+    if input.rollback.is_some() {
+        let commands = override_verdict(input, gate);
+        return format!(
+            "see its log. If the older version is at fault, abort, and upgrade to a version with the fix. {commands}"
         );
     }
     format!(

@@ -18,11 +18,12 @@ use crate::{
         known_problems::{self, is_major_change},
         proofs::{self, PathEvidence},
     },
+    rollback::is_same_release,
     state::{PackageRecord, State},
     view::View,
 };
 
-/// Whether an installation could be upgraded to a package; `None` before any facts about it have arrived.
+/// Whether an installation could be upgraded or rolled back to a package; `None` before any facts about it have arrived.
 pub(crate) fn is_needed(
     state: &State,
     view: &View,
@@ -36,8 +37,13 @@ pub(crate) fn is_needed(
     let Ok(from) = host_version(state, host, facts) else { return Some(true) };
     // A plugin archive serves every patch of its release.
     let is_for_patch = parse_name(file).is_none() && from.release() == target.release();
+    let is_for_rollback = is_same_release(&from, &target)
+        && from.numbers() > target.numbers()
+        && state.upgrade_record(cluster).is_some_and(|it| is_target(&it.previous, &target));
+    // A host that is left down gets its own version installed again.
+    let is_for_repair = is_target(&from, &target) && state.is_left_down(cluster, host);
     Some(
-        (from.numbers() < target.numbers() || is_for_patch)
+        (from.numbers() < target.numbers() || is_for_patch || is_for_rollback || is_for_repair)
             && !is_major_change(&from, &target)
             && target.is_successor_variant(&from, platform == Platform::Arm64),
     )
@@ -156,7 +162,7 @@ fn downgrade_reason(
 ) -> Option<Reason> {
     let target = input.target;
     if from.numbers() <= target.numbers() {
-        return None;
+        return super::rollback::hidden_downgrade(input, host);
     }
     let evidence = format!("it runs {from}, and {target} is older");
     let remedy = if from.release() == target.release() {

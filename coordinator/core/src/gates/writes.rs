@@ -73,7 +73,7 @@ pub(super) fn accepts_writes(input: &GateInput<'_>) -> GateResult {
             continue;
         };
         let Some(streak) = &results.failure else { continue };
-        let evidence = if input.restart {
+        let evidence = if input.restart || input.rollback.is_some() {
             format!("writes through this restarted data node fail: {}", streak.error)
         } else {
             format!("writes through this upgraded data node fail: {}", streak.error)

@@ -10,7 +10,7 @@ use grayfin_types::{
 
 use crate::{
     gates::{GateInput, repair, serving},
-    plan::overrides,
+    plan::{overrides, rollback},
 };
 
 const CLIENTS: &str = "clients that know only one node fail while its host is down: let them connect with `highAvailability` on, and with data nodes of several hosts in `highAvailabilitySites`";
@@ -30,6 +30,7 @@ pub(super) fn describe(input: &GateInput<'_>, plan: Option<&Plan>) -> Vec<String
     let mut notes: Vec<String> = failed_hosts.map(|it| it.failure.describe()).collect();
     let hung = repair::hung_failed_nodes(input).into_iter();
     notes.extend(hung.map(|why| format!("{}: {}; {}", why.subject, why.evidence, why.remedy)));
+    notes.extend(rollback::warnings(input));
     notes.extend(plan.and_then(mixed_note));
     notes.extend(plan.and_then(soak_note));
     notes.extend(serving::failing_before_note(input));
@@ -37,12 +38,12 @@ pub(super) fn describe(input: &GateInput<'_>, plan: Option<&Plan>) -> Vec<String
     notes.extend(setting_notes(input));
     notes.push(CLIENTS.to_owned());
     notes.extend(tied_unit_notes(input));
-    let Ok(facts) = input.cluster_facts() else { return notes };
-    if !facts.zones.is_empty() {
-        notes.push(ZONES.to_owned());
+    if let Ok(facts) = input.cluster_facts() {
+        notes.extend((!facts.zones.is_empty()).then(|| ZONES.to_owned()));
+        notes.extend(compute_group_notes(input));
+        notes.extend(raft_progress_notes(facts));
     }
-    notes.extend(compute_group_notes(input));
-    notes.extend(raft_progress_notes(facts));
+    notes.extend(plan.into_iter().flat_map(|plan| rollback::outlook(input, plan)));
     notes
 }
 

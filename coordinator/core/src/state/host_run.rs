@@ -519,6 +519,15 @@ impl HostRun {
         self.reported_bytes < REPORTS_MAX
     }
 
+    /// Whether the target has run here in this rollout, or may have.
+    pub(crate) fn has_started_target(&self) -> bool {
+        self.phase == HostPhase::Done
+            || matches!(
+                self.sequence,
+                Some(SequenceState::Up | SequenceState::Failed { first_start: true, .. })
+            )
+    }
+
     /// Returns whether it has come up on the new version, in this rollout or before.
     pub fn is_upgraded(&self) -> bool {
         let is_up = self.sequence == Some(SequenceState::Up)

@@ -12,6 +12,7 @@ pub mod joining;
 pub mod proofs;
 pub mod rollout;
 mod shared_map;
+mod upgrades;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -48,6 +49,7 @@ pub use rollout::{
     CanaryPhase, CanaryRun, CheckMoment, CheckVerdict, ReadBackRound, Rollout, StagingWatch,
     WriterStatus,
 };
+pub use upgrades::UpgradeRecord;
 
 /// The format version of [`State`]; a reader refuses a newer one.
 pub const STATE_VERSION: u32 = 1;
@@ -109,6 +111,9 @@ pub struct State {
     pub proofs: Proofs,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub failures: BTreeMap<ClusterId, ClusterFailures>,
+    /// Read it with [`Self::upgrade_record`].
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub upgrades: BTreeMap<ClusterId, UpgradeRecord>,
     /// Responses to operators' requests by request id, so that a retry is idempotent.
     pub requests: BTreeMap<String, Response>,
     /// Their order of arrival, oldest first.
@@ -143,6 +148,7 @@ impl Default for State {
             fleet: Fleet::default(),
             proofs: Proofs::default(),
             failures: BTreeMap::new(),
+            upgrades: BTreeMap::new(),
             requests: BTreeMap::new(),
             request_order: VecDeque::new(),
             request_digests: BTreeMap::new(),

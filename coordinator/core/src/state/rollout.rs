@@ -6,7 +6,6 @@ use grayfin_types::{
     ClusterId, Code, DdbVersion, HostId, NodeAlias, OrderNumber, RolloutId, Seq,
     cluster::{BaselineRef, UnsettledChunk},
     host::NodeSpec,
-    host_sequence::SequenceState,
     plan::{CanaryOrder, Plan, PlanRequest},
     reason::{Finding, Reason},
     rollout::{CanaryStatus, DataLoss, EngineRows, HostPhase, RolloutState, UnverifiedRows},
@@ -172,11 +171,14 @@ impl Rollout {
             .flat_map(|it| &it.nodes)
     }
 
-    /// Returns the hosts that are judged: those on the new version, or those that a restart has restarted.
+    /// Returns the hosts that are judged: those on the new version, or those that were restarted or rolled back.
     pub fn upgraded_hosts(&self) -> impl Iterator<Item = &HostRun> {
-        let is_unnamed =
-            |run: &HostRun| self.plan.restart && run.staging == StagingProgress::NotNeeded;
-        self.hosts.iter().filter(move |run| run.is_upgraded() && !is_unnamed(run))
+        let is_untouched = |run: &HostRun| {
+            (self.plan.restart || self.plan.is_rollback())
+                && run.staging == StagingProgress::NotNeeded
+                && !self.plan.soak_first.contains(&run.host)
+        };
+        self.hosts.iter().filter(move |run| run.is_upgraded() && !is_untouched(run))
     }
 
     /// Whether its verdicts outlive it. Not for a turn, nor for the rollout of an older coordinator, whose log is applied
@@ -210,11 +212,7 @@ impl Rollout {
     /// The version that this rollout has left on a host; `None` in the middle of its upgrade.
     pub fn installed_version(&self, host: &HostId) -> Option<&DdbVersion> {
         let run = self.host(host)?;
-        let has_started = matches!(
-            run.sequence(),
-            Some(SequenceState::Up | SequenceState::Failed { first_start: true, .. })
-        );
-        if run.is_upgraded() || has_started || self.plan.restart {
+        if run.is_upgraded() || run.has_started_target() || self.plan.restart {
             return Some(self.plan.target_of(host));
         }
         self.plan.host(host)?.from.as_ref().filter(|_| !run.may_be_down())

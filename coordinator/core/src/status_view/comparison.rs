@@ -124,7 +124,7 @@ fn control_row(rollout: &Rollout, now: &ProbeSnapshot) -> Option<ComparisonRow> 
     };
     let (before, now) = (middle(&before), Some(middle(&now)?));
     Some(ComparisonRow {
-        node: "old nodes".to_owned(),
+        node: if rollout.plan.is_rollback() { "other nodes" } else { "old nodes" }.to_owned(),
         before,
         now,
         result: String::new(),

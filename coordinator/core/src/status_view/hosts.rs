@@ -19,7 +19,7 @@ use crate::{
     operator_actions,
     permit::lost_promises,
     state::{HostRun, Rollout, StagingProgress, State},
-    status_view::{LeadersView, stop_advice, vouch_actions},
+    status_view::{LeadersView, rollback, stop_advice, vouch_actions},
     temporary_settings::outstanding_settings,
     turns,
     view::View,
@@ -109,13 +109,13 @@ fn describe_undo(step: Step) -> String {
 }
 
 /// Describes the current host of a halted rollout.
-pub(super) fn describe_halted(run: &HostStatus, restart: bool) -> String {
+pub(super) fn describe_halted(run: &HostStatus, is_no_upgrade: bool) -> String {
     let host = &run.host;
     match run.phase {
         HostPhase::Working { .. }
             if is_rolling_back(run.phase, run.sequence.as_ref(), RolloutState::Halted) =>
         {
-            if restart {
+            if is_no_upgrade {
                 format!("undoing the stop of {host}")
             } else {
                 format!("undoing the upgrade of {host}")
@@ -139,7 +139,7 @@ fn describe_failure(run: &HostStatus) -> String {
         Some(SequenceState::Failed { step, .. }) => format!("failed while {}", step.spec().wording),
         Some(SequenceState::Refused { .. }) => "failed a check, nothing was changed".to_owned(),
         Some(SequenceState::Undone { step, .. }) => {
-            format!("failed while {}, the old version runs again", step.spec().wording)
+            format!("failed while {}, and was undone", step.spec().wording)
         }
         Some(SequenceState::Up) => "is up, but not every check passes".to_owned(),
         Some(SequenceState::Running { .. } | SequenceState::Lent | SequenceState::Closed)
@@ -326,7 +326,7 @@ pub fn explain(state: &State, view: &View, id: &RolloutId, now_ms: u64) -> Optio
         waiting,
         gates: current_findings(state, view, rollout, next.as_ref().map(|(host, _)| host), now_ms),
         next,
-        way_back: describe_rollback(rollout, in_turn),
+        way_back: describe_rollback(state, rollout, in_turn),
         way_forward: in_turn
             .filter(|run| {
                 operator_actions::may_have_started_new(run) && rollout.plan.turn.is_none()
@@ -375,6 +375,7 @@ pub(crate) fn add_obstacles(
         waiting.extend(rollout.exits.values().filter(|exit| !is_named(rollout, exit)).cloned());
     }
     waiting.extend(stop_advice::for_halt(state, view, rollout, now_ms));
+    waiting.extend(rollback::for_halt(state, rollout));
     if rollout.state.is_final() {
         waiting.extend(broken_lock_obstacles(state, rollout));
         waiting.extend(failures::open_failures(state, rollout));
@@ -400,6 +401,8 @@ fn describe_current_host(rollout: &Rollout, run: &HostRun) -> String {
             let back = is_rolling_back(run.phase(), run.sequence(), rollout.state);
             let deed = match (rollout.plan.restart, back) {
                 (true, _) => "it is being restarted",
+                (false, true) if rollout.plan.is_rollback() => "its rollback is being undone",
+                (false, false) if rollout.plan.is_rollback() => "it is being rolled back",
                 (false, true) => "its upgrade is being undone",
                 (false, false) => "it is being upgraded",
             };
@@ -456,12 +459,28 @@ fn current_findings(
     gates::evaluate_all(&GateInput::for_rollout(state, view, rollout, moment, Some(host), now_ms))
 }
 
-fn describe_rollback(rollout: &Rollout, in_turn: Option<&HostRun>) -> String {
+fn describe_rollback(state: &State, rollout: &Rollout, in_turn: Option<&HostRun>) -> String {
     if rollout.plan.turn.is_some() {
         return "not needed: Grayfin changes nothing in a turn".to_owned();
     }
     if rollout.plan.restart {
         return "not needed: a restart replaces no software".to_owned();
+    }
+    if rollout.plan.is_rollback() {
+        return "this rollout is one. If it fails, end it, and upgrade to a version with the fix"
+            .to_owned();
+    }
+    if let Some(offer) = rollback::describe_offer(state, rollout) {
+        return match in_turn.filter(|run| {
+            !operator_actions::may_have_started_new(run)
+                || operator_actions::is_undo_impossible(run)
+        }) {
+            Some(run) => {
+                let here = describe_host_rollback(rollout, run);
+                format!("{here}. Hosts that are upgraded already: {offer}")
+            }
+            None => offer,
+        };
     }
     let done: Vec<String> = rollout
         .hosts

@@ -154,6 +154,7 @@ fn build_status(
         by: rollout.by.clone(),
         turn: rollout.plan.turn.clone(),
         restart: rollout.plan.restart,
+        rollback: rollout.plan.is_rollback(),
         change: rollout.plan.schedule.change.clone(),
         started_ms: rollout.started_ms.saturating_add_signed(rollout.jumped_ms),
         ended_ms: rollout.ended_ms,

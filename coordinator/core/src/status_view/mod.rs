@@ -7,6 +7,7 @@ mod comparison;
 pub mod hosts;
 pub mod impact;
 pub mod lists;
+mod rollback;
 mod stop_advice;
 
 use grayfin_types::{
@@ -225,7 +226,10 @@ fn headline(status: &RolloutStatus) -> String {
             None => "choosing the next host".to_owned(),
         },
         RolloutState::Halted => match turn {
-            Some((_, run)) => format!("halted, {}", hosts::describe_halted(run, status.restart)),
+            Some((_, run)) => format!(
+                "halted, {}",
+                hosts::describe_halted(run, status.restart || status.rollback)
+            ),
             None if status.hosts.iter().any(|run| run.phase == HostPhase::Waiting) => {
                 "halted while preparing the hosts".to_owned()
             }
@@ -276,10 +280,15 @@ fn staging_headline(ready: usize, all: usize) -> String {
 
 fn activity_phrase(run: &HostStatus, status: &RolloutStatus) -> &'static str {
     if is_rolling_back(run.phase, run.sequence.as_ref(), status.state) {
-        return if status.restart { "undoing the stop of" } else { "undoing the upgrade of" };
+        return if status.restart || status.rollback {
+            "undoing the stop of"
+        } else {
+            "undoing the upgrade of"
+        };
     }
     match run.phase {
         HostPhase::Granting if status.restart => "about to restart",
+        HostPhase::Granting if status.rollback => "about to roll back",
         HostPhase::Granting => "about to upgrade",
         HostPhase::Recovering => "checking the cluster after",
         HostPhase::Closing => "finishing",
@@ -291,6 +300,8 @@ fn activity_phrase(run: &HostStatus, status: &RolloutStatus) -> &'static str {
         | HostPhase::Failed => {
             if status.restart {
                 "restarting"
+            } else if status.rollback {
+                "rolling back"
             } else {
                 "upgrading"
             }
@@ -613,15 +624,23 @@ fn available_actions(state: &State, rollout: &Rollout) -> Vec<OperatorAction> {
             "break the lock: the new agent of its host does not know it"
         } else if lent {
             "only if the tool is gone: wait for the nodes, and end the turn"
-        } else if operator_actions::has_failed_target(state, rollout) {
+        } else if operator_actions::has_failed_target(state, rollout)
+            || crate::rollback::has_failed(state, rollout)
+        {
             "upgrade to a version with the fix"
         } else {
             "start again; finished hosts are skipped"
         };
-        let action = |command| OperatorAction { command, effect: effect.to_owned() };
-        return commands.into_iter().map(action).collect();
+        let effects = [effect, "attempt a rollback, at a risk to your data"].map(str::to_owned);
+        return commands
+            .into_iter()
+            .zip(effects)
+            .map(|(command, effect)| OperatorAction { command, effect })
+            .collect();
     }
-    let effects = verbs.into_iter().map(|verb| describe_effect(verb, rollout));
+    let effects = verbs.into_iter().map(|verb| {
+        rollback::describe_effect(verb, rollout).unwrap_or_else(|| describe_effect(verb, rollout))
+    });
     let both = commands.into_iter().zip(effects);
     both.map(|(command, effect)| OperatorAction { command, effect }).collect()
 }
@@ -645,7 +664,7 @@ pub(super) fn vouch_actions(
 
 fn is_version_suspect(rollout: &Rollout) -> bool {
     let is_verdict = |why: &Reason| why.code.is_version_fault() && !spares_version(rollout, why);
-    rollout.plan.is_upgrade() && rollout.halted.as_ref().is_some_and(is_verdict)
+    rollout.plan.replaces_software() && rollout.halted.as_ref().is_some_and(is_verdict)
 }
 
 fn describe_effect(verb: RolloutAction, rollout: &Rollout) -> String {

@@ -5,6 +5,7 @@ use grayfin_types::{
     ClusterId, HostId,
     fleet::RolloutOptions,
     plan::{self, CanarySpec, PlanRequest, RecoveryPolicy, Schedule, StartTime, UpgradeMode},
+    rollback::RollbackConsent,
 };
 
 use crate::cli::{
@@ -19,11 +20,21 @@ use crate::cli::{
 pub(crate) struct PlanArgs {
     /// The new version, e.g. `2.00.8.12`
     #[arg(long, value_name = "VERSION", value_parser = parse_version)]
-    #[arg(required_unless_present = "restart")]
+    #[arg(required_unless_present_any = ["restart", "rollback"])]
     to: Option<String>,
     /// A rolling restart instead of an upgrade
     #[arg(long, conflicts_with_all = ["to", "mode", "accept_compat_risk", "accept_proof"])]
     restart: bool,
+    /// A rollback instead of an upgrade
+    #[arg(long, conflicts_with_all = ["to", "mode", "accept_compat_risk", "accept_proof", "restart", "hosts"])]
+    pub(super) rollback: bool,
+    /// With `--rollback`: where the vendor has confirmed it
+    #[arg(long, value_name = "REFERENCE", conflicts_with_all = ["to", "restart"])]
+    vendor_confirmed: Option<String>,
+    #[arg(skip)]
+    rollback_reason: String,
+    #[arg(skip)]
+    pub(super) confirm: Option<String>,
     /// With `--restart`: only this host; may be repeated
     #[arg(long = "host", value_name = "HOST", conflicts_with = "to")]
     hosts: Vec<HostId>,
@@ -51,8 +62,38 @@ pub(crate) struct RestartArgs {
 impl RestartArgs {
     pub(crate) fn to_plan_args(&self) -> PlanArgs {
         let Self { hosts, run, cluster } = self.clone();
-        let terms = RolloutOptionArgs { accept_compat_risk: None, accept_proof: false, run };
-        PlanArgs { to: None, restart: true, hosts, terms, mode: None, cluster }
+        PlanArgs { restart: true, hosts, ..PlanArgs::new(run, cluster) }
+    }
+}
+
+/// The same for `rollout rollback`.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct RollbackArgs {
+    /// Accept that the older version may damage data; `grayfin help rollback` says how
+    #[arg(long, value_name = "REASON", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    accept_rollback_risk: String,
+    /// The ticket or mail in which the vendor confirms compatibility level 5; needed for more than one host
+    #[arg(long, value_name = "REFERENCE")]
+    vendor_confirmed: Option<String>,
+    /// For scripts: the cluster's name, which you would otherwise type
+    #[arg(long, value_name = "CLUSTER")]
+    confirm: Option<String>,
+    #[command(flatten)]
+    run: RunArgs,
+    #[command(flatten)]
+    cluster: ClusterArgs,
+}
+
+impl RollbackArgs {
+    pub(crate) fn to_plan_args(&self) -> PlanArgs {
+        let Self { accept_rollback_risk, vendor_confirmed, confirm, run, cluster } = self.clone();
+        PlanArgs {
+            rollback: true,
+            vendor_confirmed,
+            rollback_reason: accept_rollback_risk,
+            confirm,
+            ..PlanArgs::new(run, cluster)
+        }
     }
 }
 
@@ -148,6 +189,22 @@ enum PauseAfter {
 pub(super) const START: &str = "rollout start";
 
 impl PlanArgs {
+    const fn new(run: RunArgs, cluster: ClusterArgs) -> Self {
+        let terms = RolloutOptionArgs { accept_compat_risk: None, accept_proof: false, run };
+        Self {
+            to: None,
+            restart: false,
+            rollback: false,
+            vendor_confirmed: None,
+            rollback_reason: String::new(),
+            confirm: None,
+            hosts: Vec::new(),
+            terms,
+            mode: None,
+            cluster,
+        }
+    }
+
     /// Builds the request. `verb` is the command, for the hint shown if the cluster must be named.
     pub(crate) async fn to_request(
         &self,
@@ -201,8 +258,15 @@ pub(super) fn build_request(args: &PlanArgs, cluster: ClusterId) -> PlanRequest 
         recovery,
         allow_kill,
     } = args.terms.to_options();
+    // `start` has the operator confirm the name before it sends this.
+    let rollback = args.rollback.then(|| RollbackConsent {
+        reason: args.rollback_reason.clone(),
+        confirm: cluster.to_string(),
+        vendor_reference: args.vendor_confirmed.clone(),
+    });
     PlanRequest {
         cluster,
+        rollback,
         target: args.to.clone().unwrap_or_default(),
         mode: match args.mode {
             None | Some(Mode::Native) => UpgradeMode::Native,

@@ -169,6 +169,7 @@ mod pasting {
     enum Verb {
         Start(PlanArgs),
         Restart(RestartArgs),
+        Rollback(RollbackArgs),
     }
 
     /// `words` begin with `rollout`.
@@ -177,6 +178,7 @@ mod pasting {
         {
             Verb::Start(args) => args,
             Verb::Restart(args) => args.to_plan_args(),
+            Verb::Rollback(args) => args.to_plan_args(),
         };
         let mut request = build_request(&args, args.cluster.cluster.clone().unwrap());
         if let Some(time) = &mut request.schedule.not_before {
@@ -291,6 +293,27 @@ mod pasting {
             request.overrides.push(("host-checks".to_owned(), "REASON".to_owned()));
             assert_eq!(paste(&remedy, language, width), request, "seed {seed}");
         }
+    }
+
+    #[test]
+    fn a_printed_rollback_parses_back() {
+        let words = [
+            "rollout",
+            "rollback",
+            "trade",
+            "--accept-rollback-risk=it's late",
+            "--vendor-confirmed=工单 7",
+            "--soak=5m",
+        ];
+        let request = parse(&words.map(str::to_owned));
+        assert_eq!(
+            paste(&request.replace_commands(&"4f1c".parse().unwrap()), Language::Chinese, 40),
+            request
+        );
+        assert_eq!(
+            request.dry_run_command("plan"),
+            "grayfin plan trade --rollback --soak 5m --vendor-confirmed '工单 7'"
+        );
     }
 
     #[test]

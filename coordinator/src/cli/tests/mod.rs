@@ -128,6 +128,7 @@ pub(crate) fn status() -> RolloutStatus {
         stale: false,
         turn: None,
         restart: false,
+        rollback: false,
         change: None,
         situation: None,
     }

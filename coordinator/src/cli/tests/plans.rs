@@ -100,6 +100,7 @@ pub(crate) fn sample_plan() -> Plan {
         canary: CanarySpec::New { rows_per_second: 100 },
         turn: None,
         restart: false,
+        rollback: None,
         site_check: false,
         plugins: Vec::new(),
         schedule: grayfin_types::plan::Schedule::default(),

@@ -84,6 +84,7 @@ fn ask_with(
         facts,
         gone: &gone,
         runs: true,
+        is_rollback: false,
         hosts,
         fact_age_max_ms: 15_000,
         capacity_overridden,
@@ -184,21 +185,23 @@ fn a_host_of_which_nothing_runs_takes_no_replica_away() {
     assert_eq!(ask(&facts, &HOST), Err(Code::ReplicaAtRisk), "if one of them runs after all");
     let gone: BTreeSet<NodeAlias> = HOST.map(alias).into();
     let hosts = hosts();
-    let judged = |facts: &ClusterFacts| {
+    let judged = |facts: &ClusterFacts, is_rollback| {
         let question = GuardInput {
             facts,
             gone: &gone,
             runs: false,
+            is_rollback,
             hosts: &hosts,
             fact_age_max_ms: 15_000,
             capacity_overridden: false,
         };
         check_safety(&question).map_err(|refusal| refusal.code)
     };
-    let words = judged(&facts).unwrap();
+    assert_eq!(judged(&facts, true), Err(Code::ReplicaAtRisk), "a rollback could damage it");
+    let words = judged(&facts, false).unwrap();
     assert!(words.starts_with("2 of 3 controllers and 2 of 3 data nodes stay"), "{words}");
     node(&mut facts, "c3").up = false;
-    assert_eq!(judged(&facts), Err(Code::QuorumAtRisk), "all else counts as ever");
+    assert_eq!(judged(&facts, false), Err(Code::QuorumAtRisk), "all else counts as ever");
 }
 
 #[test]

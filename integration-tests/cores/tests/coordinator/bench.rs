@@ -102,6 +102,7 @@ impl Bench {
             canary: &self.canary,
             turn: None,
             restart: false,
+            rollback: None,
             schedule: &grayfin_types::plan::Schedule::default(),
             rollout: None,
         };

@@ -12,9 +12,10 @@ use grayfin_types::{
 
 use crate::{
     failures::{FIX, problems},
-    model::{Model, NEW, alias, host, version},
+    model::{Model, NEW, OLD, alias, host, version},
     printed_commands::overriding,
     probes::{FAST, ReadProber, WriteProber},
+    rollback::rollback,
     serving::{CANARY, behave},
     world::{Dice, World, request},
 };
@@ -41,6 +42,7 @@ struct Scenario {
     bad_versions: Vec<&'static str>,
     fixes: Vec<&'static str>,
     has_begun: bool,
+    prefers_rollback: bool,
     request: PlanRequest,
 }
 
@@ -55,7 +57,7 @@ fn availability(model: &Model) -> (bool, BTreeSet<String>) {
 }
 
 impl Scenario {
-    fn new(defect: Defect, role: &str, count: usize, seed: u64) -> Self {
+    fn new(defect: Defect, role: &str, count: usize, seed: u64, prefers_rollback: bool) -> Self {
         let mut dice = Dice(seed);
         // Two of three hosts would be a lost majority.
         let mut world = World::new(if count == 2 { 5 } else { 3 });
@@ -69,12 +71,24 @@ impl Scenario {
             .collect();
         let (bad_versions, fixes) = if seed.is_multiple_of(2) {
             (vec![NEW], vec![FIX])
+        } else if prefers_rollback {
+            (vec![NEW, OLD], vec![FIX])
         } else {
             (vec![NEW, FIX], vec![FIX, SECOND_FIX])
         };
         let request = request(CANARY);
         assert!(world.start(&request).ready);
-        Self { world, dice, defect, nodes, bad_versions, fixes, has_begun: false, request }
+        Self {
+            world,
+            dice,
+            defect,
+            nodes,
+            bad_versions,
+            fixes,
+            has_begun: false,
+            prefers_rollback,
+            request,
+        }
     }
 
     fn step(&mut self) {
@@ -98,7 +112,7 @@ impl Scenario {
         if self.defect == Defect::NeverStarts {
             last.fails_in.clone_from(&bad);
         }
-        self.has_begun |= bad.contains(&last.version);
+        self.has_begun |= last.version == version(NEW);
         let (mut affected, now_ms) = (self.nodes.clone(), world.now_ms);
         affected.retain(|name| {
             self.has_begun && bad.contains(&world.model.node_mut(name.as_str()).version)
@@ -132,7 +146,11 @@ impl Scenario {
     fn operate(&mut self) {
         let screen = self.world.screen();
         let offers = |text: &str| screen.actions.iter().any(|it| it.command.contains(text));
-        if offers("rollout start") {
+        if offers("rollout rollback ") && self.prefers_rollback {
+            self.world.model.target = OLD;
+            return self.start(rollback(offers("--vendor-confirmed").then_some("T-1")));
+        }
+        if offers("rollout start") || offers("rollout rollback ") {
             return self.start_fix();
         }
         let hung = screen.waits.iter().find(|it| it.code == Code::NodeHung);
@@ -141,7 +159,11 @@ impl Scenario {
         }
         let needs_consent =
             screen.waits.iter().any(|it| it.remedy.contains("--override nodes-up="));
-        let action = if offers("--leave-down") && self.dice.roll(3) > 0 {
+        let action = if self.world.rollout_state() == Some(RolloutState::Paused)
+            && screen.waits.len() == 1
+        {
+            ControlAction::Resume
+        } else if offers("--leave-down") && self.dice.roll(3) > 0 {
             ControlAction::LeaveDown
         } else if offers("abort") && (!offers("watch") || hung.is_some() || needs_consent) {
             ControlAction::Abort
@@ -165,8 +187,16 @@ impl Scenario {
             self.world.state.failed_version(&self.request.cluster, &version(it)).is_some()
         };
         let fix = *self.fixes.iter().find(|it| !has_failed(it)).expect("a good version is blamed");
-        (self.world.model.target, self.request.target) = (fix, fix.to_owned());
+        self.world.model.target = fix;
+        self.start(PlanRequest { target: fix.to_owned(), ..request(CANARY) });
+    }
+
+    fn start(&mut self, next: PlanRequest) {
+        self.request = PlanRequest { overrides: self.request.overrides.clone(), ..next };
         let response = self.world.start_next(&self.request);
+        // Only an upgrade may touch a last copy.
+        self.prefers_rollback &=
+            failures(&response.findings).iter().all(|it| it.code != Code::ReplicaAtRisk);
         response.preflight.unwrap().notes.iter().for_each(|note| self.end_processes(note));
         // A node that began to fail after the abort is not recorded, and last copies are never excused.
         for why in failures(&response.findings)
@@ -193,14 +223,26 @@ impl Scenario {
 
 #[test]
 fn the_offered_actions_lead_from_every_defect_to_a_healthy_cluster() {
+    assert_eq!(play_every_defect(false), 0);
+}
+
+/// In every other run the older version has the defect too.
+#[test]
+fn so_they_do_for_an_operator_who_prefers_a_rollback() {
+    assert!(play_every_defect(true) >= 15);
+}
+
+/// Returns how many runs have ended on the old version.
+fn play_every_defect(prefers_rollback: bool) -> usize {
+    let mut rollbacks = 0;
     let of_processes = [Defect::NeverStarts, Defect::Crashes, Defect::CrashLoop, Defect::Hangs];
     let cases = of_processes.into_iter().flat_map(|it| [(it, "ctl"), (it, "node")]);
     let cases = cases.chain([(Defect::FailsQueries, "node"), (Defect::RefusesWrites, "node")]);
     let runs = cases.flat_map(|case| [1, 1, 2, 2].map(|count| (case, count)));
     for (seed, ((defect, role), count)) in (0..).zip(runs) {
-        let mut scenario = Scenario::new(defect, role, count, seed);
+        let mut scenario = Scenario::new(defect, role, count, seed, prefers_rollback);
         let is_healthy = scenario.reaches_health();
-        let Scenario { world, fixes, request, .. } = scenario;
+        let Scenario { world, bad_versions, request, .. } = scenario;
         let case = format!("seed {seed}: {defect:?} of {count} {role}");
         assert!(
             is_healthy,
@@ -213,9 +255,17 @@ fn the_offered_actions_lead_from_every_defect_to_a_healthy_cluster() {
                 .model
                 .nodes
                 .iter()
-                .all(|it| it.answers && it.version == version(fixes.last().unwrap())),
+                .all(|it| it.answers && it.version == version(world.model.target)),
             "{case}"
         );
-        assert_eq!((problems(&world), world.agents[&host(1)].runs), (vec![], 1), "{case}");
+        let is_rolled_back = world.model.target == OLD;
+        assert!(!bad_versions.contains(&world.model.target), "{case}");
+        assert_eq!(
+            (problems(&world), world.agents[&host(1)].runs),
+            (vec![], u32::from(!is_rolled_back)),
+            "{case}"
+        );
+        rollbacks += usize::from(is_rolled_back);
     }
+    rollbacks
 }

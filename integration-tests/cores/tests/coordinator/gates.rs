@@ -23,7 +23,9 @@ use crate::{
 fn a_healthy_cluster_passes_every_gate() {
     let bench = Bench::new(3);
     // The bench plans an upgrade.
-    for gate in Gate::for_phase(GatePhase::Start).filter(|gate| *gate != Gate::SameNodes) {
+    for gate in Gate::for_phase(GatePhase::Start)
+        .filter(|gate| ![Gate::SameNodes, Gate::Rollback].contains(gate))
+    {
         bench.goes(gate);
     }
 }
@@ -56,6 +58,7 @@ fn gates_that_judge_by_facts_hold_when_these_are_missing_or_stale() {
         Gate::ServingElsewhere,
         Gate::FailedVersion,
         Gate::OldNodesServe,
+        Gate::Rollback,
     ];
     let stale = after_a_while(3, 60_000);
     let mut missing = Bench::new(3);

@@ -52,6 +52,7 @@ mod reports;
 mod requests;
 mod restarts;
 mod restored;
+mod rollback;
 mod rollout;
 mod schedule;
 mod serving;

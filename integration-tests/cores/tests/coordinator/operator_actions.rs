@@ -271,7 +271,7 @@ fn explain_answers_in_every_trouble() {
         let (next, reason) = told.next.unwrap_or_else(|| panic!("{trouble:?}: nobody is next"));
         assert!(next == host(2) && !reason.is_empty(), "{trouble:?}: {next} {reason}");
         let back = match trouble {
-            _ if is_started(trouble) => "no: ",
+            _ if is_started(trouble) => "possible to 2.00.8.10, at the risk",
             Trouble::Sequence(Fault::Fail(_)) => "yes: ",
             _ => "not needed: ",
         };
@@ -397,13 +397,12 @@ fn after_the_first_start_the_refusal_says_what_remains_node_by_node() {
     let Response::Refused { why, .. } = world.control(ControlAction::RollbackHost) else {
         panic!()
     };
-    for part in ["`ctl2`: ", "rebuilt from the leading DolphinDB controller", "`node2`: ", "retry"]
-    {
+    for part in ["`ctl2`: ", "rebuild it from the leader", "`node2`: ", "retry"] {
         assert!(why.contains(part), "{part}: {why}");
     }
     let explained = explain(&world.state, &world.view, &world.id, world.now_ms).unwrap();
     assert_eq!(explained.way_forward.len(), 3, "{:?}", explained.way_forward);
-    assert!(explained.way_back.starts_with("no: "));
+    assert!(explained.way_back.starts_with("possible to "));
 }
 
 #[test]
@@ -437,7 +436,7 @@ fn explain_answers_what_holds_who_is_next_and_whether_there_is_a_way_back() {
     assert_eq!(world.control(ControlAction::Resume), Response::Done);
     world.until("db2 is done and db3 in turn", |w| w.held() == Some(host(3)));
     let explained = ask(&world);
-    assert!(explained.way_back.contains("db2 runs"), "{}", explained.way_back);
+    assert!(explained.way_back.contains("upgraded already: possible to"), "{}", explained.way_back);
     assert!(explained.next.unwrap().1.contains("now"));
     world.finish(RolloutState::Succeeded);
 }

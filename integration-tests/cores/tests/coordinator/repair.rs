@@ -28,7 +28,7 @@ use crate::{
     world::{World, enrol, request},
 };
 
-fn halt(mut world: World) -> World {
+pub(crate) fn halt(mut world: World) -> World {
     world.model.node_mut("node2").fails_in = vec![version(NEW)];
     assert!(world.start(&request(CANARY)).ready);
     world.until_halted();
@@ -52,7 +52,7 @@ fn restart_of(hosts: &[usize]) -> PlanRequest {
 }
 
 #[track_caller]
-fn succeed(world: &mut World, request: &PlanRequest) {
+pub(crate) fn succeed(world: &mut World, request: &PlanRequest) {
     let response = world.start_next(request);
     assert!(response.ready, "{:?}", failures(&response.findings));
     world.finish(RolloutState::Succeeded);

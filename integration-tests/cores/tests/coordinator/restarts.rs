@@ -92,7 +92,7 @@ fn mixed_versions_are_refused() {
     assert!(failures(&answer.findings)[0].remedy.contains(&format!("trade --to {NEW}`")));
 }
 
-fn facts(world: &mut World) -> &mut HostFacts {
+pub(crate) fn facts(world: &mut World) -> &mut HostFacts {
     let seen = world.view.hosts.get_mut(&host(2)).unwrap().facts.values_mut().next().unwrap();
     &mut std::sync::Arc::make_mut(seen).value
 }

@@ -50,6 +50,7 @@ questions! {
     ZONE_FACTOR = "zone-factor", "`getConfig` tells `ZONE.dfsReplicationFactor`";
     SHARK_NAMED = "shark-named", "a package for graphics processors says so in its name";
     TWO_VERSIONS = "two-versions", "members of a streaming Raft group understand each other across the two versions";
+    OLDER_PATCH = "older-patch", "an older patch starts on the files of a newer one, and finds all rows";
 }
 
 /// The shortest that a server takes.
@@ -59,10 +60,10 @@ pub(super) const RECOVERY_WAIT: Duration = Duration::from_secs(60);
 pub(super) const SUBSCRIBING: &str = "subPort=8950";
 
 /// For a node to end or to start.
-const NODE_LIMIT: Duration = Duration::from_mins(2);
+pub(super) const NODE_LIMIT: Duration = Duration::from_mins(2);
 
 /// What does not happen within this time is taken not to happen.
-const WATCHED: Duration = Duration::from_secs(15);
+pub(super) const WATCHED: Duration = Duration::from_secs(15);
 
 type CheckResult = anyhow::Result<(bool, String)>;
 
@@ -143,7 +144,7 @@ pub(super) async fn check_running_cluster(lab: &Lab, trial: &mut Trial) {
 }
 
 /// The process of a node, also if its arguments do not name it: each host has one of each role.
-fn process(lab: &Lab, node: &Node) -> anyhow::Result<processes::ProcessId> {
+pub(super) fn process(lab: &Lab, node: &Node) -> anyhow::Result<processes::ProcessId> {
     let server = lab.paths().server(&lab.host(node.host)?.name, lab.cluster());
     let is_node = |pid: &i32| {
         let mode = processes::arguments(*pid).into_iter().skip_while(|it| it != "-mode").nth(1);

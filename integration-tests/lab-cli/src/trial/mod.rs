@@ -5,6 +5,7 @@
 mod assumptions;
 mod probes;
 mod record;
+mod rollback;
 
 use std::time::Duration;
 
@@ -110,6 +111,9 @@ async fn run_scenario(lab: &Lab, trial: &mut Trial, is_alone: bool) {
     trial.record_error("list the directories", listed);
     let talked = probes::record_upgrade_dialogue(lab, trial).await;
     trial.record_error("run upgrade.sh on a copy", talked);
+    // Last: it may leave a host down.
+    trial
+        .record_answer(&assumptions::OLDER_PATCH, Box::pin(rollback::check_older_patch(lab)).await);
 }
 
 /// The rollout. It pauses after its first host, for the question about two versions.

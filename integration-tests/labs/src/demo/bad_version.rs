@@ -1,4 +1,5 @@
-//! `cargo demo --bad-version`: the new version starts well and fails every query. Grayfin must halt after one host.
+//! `cargo demo --bad-version`: the new version starts well and fails every query. Grayfin must halt after one host,
+//! and roll it back on command.
 
 use anyhow::{Context, ensure};
 use grayfin_types::{
@@ -7,8 +8,11 @@ use grayfin_types::{
 };
 use standin::{config::Role, faults::Kind};
 
-use super::{FROM, TO, Verdict, site};
+use super::{TO, Verdict, checks, print_line, run_rollout, site};
 use crate::{Lab, observer::Report};
+
+/// An older patch of the bad version.
+pub(super) const FROM: &str = "2.00.8.10";
 
 /// Makes `loadTable` fail on every data node, once that node is upgraded.
 pub(super) fn inject_fault(lab: &Lab) -> anyhow::Result<()> {
@@ -30,8 +34,42 @@ pub(super) async fn check_all(
     verdict.claim("the rollout halted, and names the node", check_halted(status, &failing));
     verdict.claim("only one host was stopped (observer)", check_one_host_stopped(lab, seen));
     verdict.claim("the other hosts run the old version", check_old_version(lab, first).await);
-    verdict.claim("their data nodes answer with all rows", check_serving(lab, &failing).await);
+    verdict
+        .claim("their data nodes answer with all rows", check_serving(lab, Some(&failing)).await);
     verdict.claim("the canary still writes", check_writing(lab, status).await);
+    Ok(())
+}
+
+/// Types what the halt has offered.
+pub(super) async fn roll_back(
+    lab: &Lab,
+    halted: &RolloutStatus,
+    verdict: &mut Verdict,
+) -> anyhow::Result<()> {
+    let (id, name) = (halted.id.as_str(), &lab.cluster().name);
+    print_line(&format!("4. grayfin rollout abort {id}"));
+    lab.steer("abort", id).await?;
+    let aborted = lab.wait_state(id, RolloutState::Aborted).await?;
+    verdict.claim("the canary lost no acknowledged row", checks::check_canary(&aborted));
+
+    print_line(&format!(
+        "5. grayfin rollout rollback {name} --accept-rollback-risk demo --confirm {name} --yes --watch"
+    ));
+    print_line(
+        "   here the older patch starts on the newer files; no real server has confirmed that",
+    );
+    lab.cluster()
+        .nodes
+        .iter()
+        .try_for_each(|node| lab.inject_fault(node.alias(), Kind::ReadNewerPatch, ""))?;
+    let command = ["rollback", name, "--accept-rollback-risk", "demo", "--confirm", name];
+    let (status, seen) = run_rollout(lab, &command, false, verdict).await?;
+    verdict.claim("only one host was stopped (observer)", check_one_host_stopped(lab, &seen));
+    verdict
+        .claim("every node answers with the old version", checks::check_versions(lab, FROM).await);
+    verdict.claim("every data node answers with all rows", check_serving(lab, None).await);
+    verdict.claim("the canary lost no acknowledged row", checks::check_canary(&status));
+    verdict.claim("data, jobs and stream tables are there again", site::verify_contents(lab).await);
     Ok(())
 }
 
@@ -64,10 +102,11 @@ async fn check_old_version(lab: &Lab, first: u8) -> anyhow::Result<String> {
     Ok(names.join(", "))
 }
 
-async fn check_serving(lab: &Lab, failing: &str) -> anyhow::Result<String> {
+async fn check_serving(lab: &Lab, failing: Option<&str>) -> anyhow::Result<String> {
     let mut aliases = Vec::new();
-    for node in lab.cluster().with_role(Role::DataNode).filter(|node| node.alias() != failing) {
-        site::verify_rows(lab, node.alias()).await?;
+    for node in lab.cluster().with_role(Role::DataNode).filter(|node| Some(node.alias()) != failing)
+    {
+        site::verify_databases(lab, node.alias(), "").await?;
         aliases.push(node.alias());
     }
     Ok(aliases.join(", "))

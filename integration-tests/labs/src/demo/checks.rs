@@ -114,7 +114,7 @@ fn check_restarted(lab: &Lab, seen: &Report) -> anyhow::Result<String> {
     Ok(format!("{} nodes", lab.cluster().nodes.len()))
 }
 
-async fn check_versions(lab: &Lab, target: &str) -> anyhow::Result<String> {
+pub(super) async fn check_versions(lab: &Lab, target: &str) -> anyhow::Result<String> {
     let versions = lab.versions().await?;
     for (alias, version) in &versions {
         ensure!(version == target, "`{alias}` answers {version}");
@@ -122,7 +122,7 @@ async fn check_versions(lab: &Lab, target: &str) -> anyhow::Result<String> {
     Ok(format!("{} nodes on {target}", versions.len()))
 }
 
-fn check_canary(status: &RolloutStatus) -> anyhow::Result<String> {
+pub(super) fn check_canary(status: &RolloutStatus) -> anyhow::Result<String> {
     let c = &status.canary;
     ensure!(c.lost == 0, "{} of {} are missing: {:?}", c.lost, c.acknowledged, c.lost_examples);
     ensure!(

@@ -58,7 +58,7 @@ pub struct Arguments {
     /// Factor on the stand-in's times; 1 is the documented timing.
     #[arg(long, default_value_t = 0.1, conflicts_with = "server")]
     pub time_scale: f64,
-    /// Upgrade to a version whose data nodes fail every query, and see Grayfin halt after one host.
+    /// Upgrade to a version whose data nodes fail every query, see Grayfin halt after one host, and roll that host back.
     #[arg(long, conflicts_with = "server")]
     pub bad_version: bool,
     /// Leave out the controls at the end.
@@ -155,8 +155,9 @@ pub async fn run(arguments: &Arguments) -> anyhow::Result<bool> {
 async fn run_once(arguments: &Arguments) -> anyhow::Result<Outcome> {
     let temporary = crate::lab::temp_lab_dir("grayfin-demo-")?;
     let folder = arguments.dir.clone().unwrap_or_else(|| temporary.path().join("lab"));
+    let from = if arguments.bad_version { bad_version::FROM } else { FROM };
     let mut options = Options {
-        version: FROM.to_owned(),
+        version: from.to_owned(),
         hosts: 4,
         time_scale: arguments.time_scale,
         web: arguments.web,
@@ -164,7 +165,7 @@ async fn run_once(arguments: &Arguments) -> anyhow::Result<Outcome> {
         ..Options::default()
     };
     site::configure(&mut options);
-    print_line(&format!("1. bringing up 4 hosts with 3 controllers and 4 data nodes on {FROM} …"));
+    print_line(&format!("1. bringing up 4 hosts with 3 controllers and 4 data nodes on {from} …"));
     let lab = match Box::pin(Lab::up(&folder, &options)).await {
         Ok(lab) => lab,
         Err(error) => return excuse_if_late(error),
@@ -223,13 +224,18 @@ async fn run_scenario(
         ));
         bad_version::inject_fault(lab)?;
     }
-    let (status, seen) = run_rollout(lab, arguments.bad_version, verdict).await?;
+    lab.wait_ready(TO, &["--rate", CANARY_RATE]).await?;
+    let name = &lab.cluster().name;
+    print_line(&format!("2. grayfin rollout start {name} --to {TO} --yes --watch --until-halt"));
+    let (status, seen) =
+        run_rollout(lab, &["start", name, "--to", TO], arguments.bad_version, verdict).await?;
     if arguments.web {
         wait_for_enter("continue with the checks; the page ends with the demo").await;
     }
     print_line("3. checking what came of it, without asking Grayfin where it can be done …");
     if arguments.bad_version {
-        return bad_version::check_all(lab, &status, &seen, verdict).await;
+        bad_version::check_all(lab, &status, &seen, verdict).await?;
+        return bad_version::roll_back(lab, &status, verdict).await;
     }
     checks::check_all(lab, &status, &seen, TO, verdict).await;
     verdict.claim("the site's own files are as they were", checks::check_untouched(lab, &files));
@@ -263,29 +269,14 @@ fn print_tally(verdict: &Verdict) {
 /// Runs the rollout while the observer watches.
 async fn run_rollout(
     lab: &Lab,
+    command: &[&str],
     expects_halt: bool,
     verdict: &mut Verdict,
 ) -> anyhow::Result<(RolloutStatus, Report)> {
-    let name = lab.cluster().name.clone();
-    lab.wait_ready(TO, &["--canary", "new", "--rate", CANARY_RATE]).await?;
-    print_line(&format!("2. grayfin rollout start {name} --to {TO} --yes --watch --until-halt"));
     let observer = lab.observer()?;
-    let arguments = [
-        "rollout",
-        "start",
-        &name,
-        "--to",
-        TO,
-        "--yes",
-        "--watch",
-        "--until-halt",
-        "--canary",
-        "new",
-        "--rate",
-        CANARY_RATE,
-        "--lang",
-        Language::current_language().code(),
-    ];
+    let language = Language::current_language().code();
+    let options = ["--yes", "--watch", "--until-halt", "--rate", CANARY_RATE, "--lang", language];
+    let arguments = [&["rollout"], command, &options].concat();
     let mut out = String::new();
     let code = lab.stream(&arguments, ROLLOUT_LIMIT, |line| {
         print_line(&format!("   | {line}"));
@@ -295,7 +286,7 @@ async fn run_rollout(
     let code = code.await?;
     let seen = observer.stop();
     let all: Vec<RolloutStatus> = lab.cli_json(&["rollout", "list", "--json"]).await?;
-    let Some(status) = all.into_iter().next() else {
+    let Some(status) = all.into_iter().find(|it| out.contains(it.id.as_str())) else {
         let done = CliOutput { code, out, err: String::new() };
         let text = format!("no rollout began: {}", combined_output(&done));
         return Err(if done.is_transient_refusal() {

@@ -72,20 +72,27 @@ pub async fn populate(lab: &Lab) -> anyhow::Result<()> {
     let table = "haStreamTable(2, table(1:0, `time`id, [TIMESTAMP, INT]), `orders, 10000)";
     let client = lab.ddb(first.alias())?;
     client.run(table).await?;
-    for (database, make, rows) in DATA {
-        client.run(make).await?;
-        let insert = format!("tableInsert(loadTable(\"{database}\", \"rows\"), {rows})");
-        client.run(&insert).await?;
-    }
+    create_databases(lab, first.alias(), "").await?;
     verify_contents(lab).await.map(drop)
 }
 
-/// Counts the rows of both databases through one node.
-pub(super) async fn verify_rows(lab: &Lab, alias: &str) -> anyhow::Result<()> {
+/// Creates and fills both databases, with a suffix to their names.
+pub async fn create_databases(lab: &Lab, alias: &str, suffix: &str) -> anyhow::Result<()> {
+    let client = lab.ddb(alias)?;
+    for (database, script, rows) in DATA {
+        let name = format!("{database}{suffix}");
+        client.run(&script.replace(database, &name)).await?;
+        client.run(&format!("tableInsert(loadTable(\"{name}\", \"rows\"), {rows})")).await?;
+    }
+    Ok(())
+}
+
+/// Counts their rows through one node.
+pub async fn verify_databases(lab: &Lab, alias: &str, suffix: &str) -> anyhow::Result<()> {
     for (database, _, _) in DATA {
-        let query = format!("exec count(*) from loadTable(\"{database}\", \"rows\")");
+        let query = format!("exec count(*) from loadTable(\"{database}{suffix}\", \"rows\")");
         let count = lab.ddb(alias)?.number(&query).await?;
-        ensure!(count == 10, "`{database}` has {count} of 10 rows");
+        ensure!(count == 10, "`{database}{suffix}` has {count} of 10 rows");
     }
     Ok(())
 }
@@ -94,7 +101,7 @@ pub(super) async fn verify_rows(lab: &Lab, alias: &str) -> anyhow::Result<()> {
 pub async fn verify_contents(lab: &Lab) -> anyhow::Result<String> {
     let mut found = 0;
     let first = lab.cluster().with_role(Role::DataNode).next().context("a data node")?;
-    verify_rows(lab, first.alias()).await?;
+    verify_databases(lab, first.alias(), "").await?;
     for node in lab.cluster().with_role(Role::DataNode) {
         for (thing, query) in THINGS {
             if thing.contains("orders") && !GROUP.contains(node.alias()) {

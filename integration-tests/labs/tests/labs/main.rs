@@ -112,6 +112,7 @@ mod replaced;
 mod restartability;
 mod restarts;
 mod restored;
+mod rollback;
 mod scale;
 mod services;
 mod site_check;

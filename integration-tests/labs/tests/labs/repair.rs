@@ -18,7 +18,7 @@ use crate::{
 const FIX: &str = "2.00.9.4";
 
 /// Starts that are given up soon.
-fn options() -> Options {
+pub(crate) fn options() -> Options {
     let policy_cfg = ["start_attempts=1", "start_timeout_ms=30000", "backups_kept=1"]
         .map(str::to_owned)
         .to_vec();
@@ -26,7 +26,7 @@ fn options() -> Options {
 }
 
 /// Prints what a command says, and returns it on one line.
-async fn run(lab: &Lab, arguments: &[&str], code: i32) -> anyhow::Result<String> {
+pub(crate) async fn run(lab: &Lab, arguments: &[&str], code: i32) -> anyhow::Result<String> {
     let output = lab.cli(arguments).await?;
     let text = suite::combined_output(&output);
     suite::print_line(&format!("$ grayfin {}\n{text}", arguments.join(" ")));
@@ -91,9 +91,9 @@ pub(crate) async fn fail_to_start(lab: &Lab, role: Role) -> anyhow::Result<(Stri
     Ok((id, host))
 }
 
-/// Takes the fix away from the hosts, and adds it as an operator would.
-async fn add_fix(lab: &Lab) -> anyhow::Result<()> {
-    let name = Release::find(FIX).context("the fix is modelled")?.zip_name();
+/// Takes a package away from the hosts, and adds it as an operator would.
+pub(crate) async fn add_package(lab: &Lab, version: &str) -> anyhow::Result<()> {
+    let name = Release::find(version).context("the version is modelled")?.zip_name();
     let download = lab.paths().root().join(&name);
     let copies: Vec<_> = lab
         .topology()
@@ -106,7 +106,7 @@ async fn add_fix(lab: &Lab) -> anyhow::Result<()> {
     let path = download.display().to_string();
     let output = tokio::time::timeout(NOTICE_LIMIT, lab.cli(&["package", "add", &path])).await??;
     ensure!(
-        output.code == Some(0) && copies.iter().all(|it| it.exists()),
+        output.code == Some(0) && (version == FROM || copies.iter().all(|it| it.exists())),
         "{}",
         suite::combined_output(&output)
     );
@@ -116,7 +116,7 @@ async fn add_fix(lab: &Lab) -> anyhow::Result<()> {
 /// The first host halts, gets the fix meanwhile, and loses all its processes after the abort.
 async fn fail_first_host(lab: &Lab) -> anyhow::Result<u8> {
     let (id, host) = fail_to_start(lab, Role::DataNode).await?;
-    add_fix(lab).await?;
+    add_package(lab, FIX).await?;
     leave_down(lab, &id, 0).await?;
     for node in
         lab.cluster().nodes.iter().filter(|node| node.host == host && node.role != Role::DataNode)
@@ -201,7 +201,7 @@ async fn a_data_node_that_never_starts_gets_the_fix_while_the_official_client_wr
             ensure!(run(lab, &["explain", &id, "--lang", language], 0).await?.contains("GF0610"));
             run(lab, &["rollout", "status", &id, "--lang", language], 0).await?;
         }
-        add_fix(lab).await?;
+        add_package(lab, FIX).await?;
         roll_out_fix(lab).await?;
         client.rows(5).await?;
         let rows = client.finish().await?;

@@ -30,16 +30,16 @@ fn trial(folder: &Path, [old, new]: [PathBuf; 2], more: &[&str]) -> anyhow::Resu
     Ok(Some(trial))
 }
 
-fn of_stand_in() -> anyhow::Result<[PathBuf; 2]> {
+fn of_stand_in(versions: [&str; 2]) -> anyhow::Result<[PathBuf; 2]> {
     let packages = Packages::ensure(&Binaries::ensure()?)?;
-    Ok(VERSIONS.map(|version| packages.zip(&Release::find(version).expect("it is modelled"))))
+    Ok(versions.map(|version| packages.zip(&Release::find(version).expect("it is modelled"))))
 }
 
 #[test]
 #[ignore = "a whole lab: `cargo lab suite` runs it"]
 fn our_beliefs_are_what_the_stand_in_shows() -> anyhow::Result<()> {
     let folder = lab::temp_lab_dir("grayfin-")?;
-    let Some(trial) = trial(folder.path(), of_stand_in()?, &[])? else { return Ok(()) };
+    let Some(trial) = trial(folder.path(), of_stand_in(VERSIONS)?, &[])? else { return Ok(()) };
     ensure!(trial.failures.is_empty() && trial.compare() == (vec![], vec![]), "{}", trial.replay());
     Ok(())
 }
@@ -48,7 +48,9 @@ fn our_beliefs_are_what_the_stand_in_shows() -> anyhow::Result<()> {
 #[ignore = "a whole lab: `cargo lab suite` runs it"]
 fn one_host_shows_all_but_the_upgrade() -> anyhow::Result<()> {
     let folder = lab::temp_lab_dir("grayfin-")?;
-    let Some(trial) = trial(folder.path(), of_stand_in()?, &["--one-host"])? else { return Ok(()) };
+    let Some(trial) = trial(folder.path(), of_stand_in(VERSIONS)?, &["--one-host"])? else {
+        return Ok(());
+    };
     ensure!(trial.failures.is_empty() && trial.compare().0.is_empty(), "{}", trial.replay());
     ensure!(trial.questions["outlives-agent"].holds == Some(true), "{}", trial.replay());
     Ok(())
@@ -70,5 +72,34 @@ fn the_second_package_contradicts_what_its_kept_trial_does() -> anyhow::Result<(
     )?;
     let outcome = |it: &Trial| (it.failures.len(), it.compare().0.len());
     ensure!(outcome(&trial) == outcome(&kept), "{}", trial.replay());
+    Ok(())
+}
+
+#[test]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+#[expect(clippy::disallowed_methods, reason = "this test has no runtime")]
+fn one_host_shows_whether_an_older_patch_starts() -> anyhow::Result<()> {
+    for starts in [true, false] {
+        let folder = lab::temp_lab_dir("grayfin-")?;
+        let (path, packages) = (folder.path().to_owned(), of_stand_in(["3.00.5", "3.00.5.1"])?);
+        let running = std::thread::spawn(move || {
+            trial(&path, packages, &["--one-host", "--dir", &path.display().to_string()])
+        });
+        while starts && !running.is_finished() && accept_newer_files(folder.path()).is_err() {
+            std::thread::sleep(std::time::Duration::from_millis(200));
+        }
+        let Some(trial) = running.join().expect("it does not panic")? else { return Ok(()) };
+        ensure!(trial.questions["older-patch"].holds == Some(starts), "{}", trial.replay());
+    }
+    Ok(())
+}
+
+/// Fails until the trial's nodes have started.
+fn accept_newer_files(folder: &Path) -> anyhow::Result<()> {
+    for alias in ["node43", "HActl43"] {
+        let home = folder.join("lab/host43/ddb/server/clusterDemo/data").join(alias);
+        ensure!(home.exists());
+        standin::faults::Faults::for_home(home).set(standin::faults::Kind::ReadNewerPatch, "")?;
+    }
     Ok(())
 }

@@ -104,15 +104,14 @@ impl Mark {
     }
 
     pub fn to_left_down(self) -> LeftDown {
-        let Plan { cluster, target, restart, .. } =
-            plan(cluster_of(self.rollout), std::iter::empty());
+        let Plan { cluster, target, .. } = plan(cluster_of(self.rollout), std::iter::empty());
         let failure = SequenceKind::Failed { first_start: true }.to_state();
         LeftDown {
             cluster,
             token: Token(self.token.into()),
             rollout: rollout(self.rollout),
             target,
-            restart,
+            is_upgrade: true,
             nodes: Vec::new(),
             failure,
         }

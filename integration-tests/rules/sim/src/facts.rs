@@ -284,6 +284,7 @@ pub fn guard(
         facts: &facts,
         gone: &gone,
         runs: cluster.any_running(host),
+        is_rollback: false,
         hosts: &hosts,
         fact_age_max_ms: 1_000,
         capacity_overridden: false,

@@ -57,13 +57,17 @@ pub enum Kind {
     /// A member of a Raft group of stream tables that was away fetches what it missed one entry at a time, each after
     /// so many milliseconds.
     SlowCatchUp,
+    /// Starts on the files of a newer patch of its release. Without this it refuses them.
+    ReadNewerPatch,
+    /// A data node loses its list of chunks at the start if its version is the argument.
+    LoseChunks,
     /// The [switches](crate::quirks) that the argument lists are on.
     Quirks,
 }
 
 impl Kind {
     /// All kinds.
-    pub const ALL: [Self; 16] = [
+    pub const ALL: [Self; 18] = [
         Self::Hang,
         Self::SlowStop,
         Self::IgnoreSigterm,
@@ -79,6 +83,8 @@ impl Kind {
         Self::DropAckedRow,
         Self::StrangeAnswer,
         Self::SlowCatchUp,
+        Self::ReadNewerPatch,
+        Self::LoseChunks,
         Self::Quirks,
     ];
 
@@ -101,6 +107,8 @@ impl Kind {
             Self::DropAckedRow => "drop_acked_row",
             Self::StrangeAnswer => "strange_answer",
             Self::SlowCatchUp => "slow_catch_up",
+            Self::ReadNewerPatch => "read_newer_patch",
+            Self::LoseChunks => "lose_chunks",
             Self::Quirks => "quirks",
         }
     }

@@ -60,6 +60,10 @@ impl Version {
         self.parts >= parts
     }
 
+    pub(crate) fn is_same_release(&self, other: &Self) -> bool {
+        self.parts.first_chunk::<3>() == other.parts.first_chunk()
+    }
+
     /// Servers from 2.00.9 on run a request that a client sent twice only once.
     #[must_use]
     pub fn deduplicates_requests(&self) -> bool {

@@ -89,6 +89,9 @@ async fn start_logged(
         configured.settings.clone(),
         (configured.ha, configured.controllers.clone()),
     ));
+    if shared.faults.get(Kind::ReadNewerPatch).is_some() {
+        store::lines::accept_newer_patch();
+    }
     let (failures, failed) = mpsc::unbounded_channel();
     let ready = Arc::new(AtomicBool::new(false));
     let brain = match options.mode {

@@ -3,12 +3,21 @@
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::Error;
 use crate::version::Version;
+
+/// A process is one node, so this holds for all its files.
+static READS_NEWER_PATCH: AtomicBool = AtomicBool::new(false);
+
+/// See [`crate::faults::Kind::ReadNewerPatch`].
+pub(crate) fn accept_newer_patch() {
+    READS_NEWER_PATCH.store(true, Ordering::Relaxed);
+}
 
 /// The first line of every file.
 #[derive(serde::Serialize, serde::Deserialize)]
@@ -64,7 +73,8 @@ pub(crate) fn read<T: DeserializeOwned>(
     let mut rest = whole.split('\n');
     let head: Head = rest.next().and_then(decode).ok_or_else(|| damaged("incomplete file"))?;
     let version: Version = head.version.parse().map_err(|_| damaged("a file without a version"))?;
-    if version > *own {
+    let is_compatible = version.is_same_release(own) && READS_NEWER_PATCH.load(Ordering::Relaxed);
+    if version > *own && !is_compatible {
         let (found, own) = (version, own.clone());
         return Err(Error::TooNew { path: path.to_owned(), found, own });
     }

@@ -1,7 +1,7 @@
 //! What a node keeps on disk and starts from.
 //!
 //! Every file begins with a line that names the version that wrote it. A newer version rewrites
-//! the files in its own form when it first starts; an older version refuses them.
+//! the files in its own form when it first starts; an older version refuses them, unless a fault says otherwise.
 
 pub(crate) mod chunk_file;
 pub(crate) mod extra_state;

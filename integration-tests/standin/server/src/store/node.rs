@@ -121,6 +121,13 @@ impl NodeStore {
         Ok(Opened { store, upgraded_from: from.filter(|v| v != version), replayed, undecided })
     }
 
+    /// Replaces the list of chunks by an empty one. Their files stay.
+    pub(crate) fn forget_chunks(dirs: &NodeDirs, version: &Version) -> Result<(), Error> {
+        let meta = dirs.chunk_meta.join("CHUNK_METADATA");
+        write_generation(&meta, newest_number(&meta)? + 1, version, true, &BTreeMap::new())
+            .map(drop)
+    }
+
     /// The chunks, as the model knows them.
     pub(crate) fn local_chunks(&self) -> Vec<LocalChunk> {
         self.chunks

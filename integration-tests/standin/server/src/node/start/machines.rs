@@ -152,6 +152,9 @@ pub(super) fn start_member(
     }
     if shared.role == Role::DataNode {
         let sync = shared.is_on("dataSync");
+        if shared.faults.get(crate::faults::Kind::LoseChunks) == Some(shared.version.to_string()) {
+            NodeStore::forget_chunks(&dirs, &shared.version)?;
+        }
         let opened = NodeStore::open(&dirs, &shared.version, sync, shared.scale)?;
         log_recovery(&shared.log, &opened);
         chunks = opened.store.local_chunks();

@@ -1,0 +1,80 @@
+//! The version that a cluster ran before its last upgrade. It outlives the rollouts (S12).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use grayfin_types::{ClusterId, DdbVersion, HostId, plan::Plan};
+use serde::{Deserialize, Serialize};
+
+use crate::state::{HostRun, Rollout, State};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UpgradeRecord {
+    /// The target of a rollback.
+    pub previous: DdbVersion,
+    /// The newest version that Grayfin has started since.
+    pub newest: DdbVersion,
+    /// The hosts that were locked for a rollback to `previous`, each with the newest version that it had run.
+    pub rolled_back: BTreeMap<HostId, DdbVersion>,
+    /// Those of them that have not passed a soak since. An acknowledgement is no substitute.
+    pub unsoaked: BTreeSet<HostId>,
+}
+
+impl UpgradeRecord {
+    /// The record once an upgrade has reached a host. A failed version is none to go back to.
+    pub(crate) fn after(earlier: Option<Self>, plan: &Plan) -> Option<Self> {
+        let is_good = |version: &&DdbVersion| {
+            version.numbers() < plan.target.numbers()
+                && !plan.failed_versions.iter().any(|it| it.has_same_numbers(version))
+        };
+        let oldest = plan.hosts.iter().filter_map(|host| host.from.as_ref()).filter(is_good).min();
+        let newest = plan.target.clone();
+        match earlier.filter(|it| oldest.is_none_or(|oldest| oldest.has_same_numbers(&it.previous)))
+        {
+            Some(record) => Some(Self { newest: newest.max(record.newest), ..record }),
+            None => Some(Self {
+                previous: oldest?.clone(),
+                newest,
+                rolled_back: BTreeMap::new(),
+                unsoaked: BTreeSet::new(),
+            }),
+        }
+    }
+
+    /// Whether a rollback of these hosts would bring the count, over all rollouts, beyond one.
+    pub(crate) fn needs_vendor(&self, hosts: &[HostId]) -> bool {
+        let Some(first) = hosts.first() else { return false };
+        hosts.iter().chain(self.rolled_back.keys()).any(|host| host != first)
+    }
+}
+
+impl State {
+    /// Older coordinators kept no record: there it follows from their last upgrade.
+    pub fn upgrade_record(&self, cluster: &ClusterId) -> Option<UpgradeRecord> {
+        self.upgrades.get(cluster).cloned().or_else(|| {
+            let has_upgraded = |it: &&Rollout| {
+                it.cluster == *cluster
+                    && it.plan.is_upgrade()
+                    && it.hosts.iter().any(HostRun::has_started_target)
+            };
+            let last =
+                self.rollouts.values().filter(has_upgraded).max_by_key(|it| it.started_ms)?;
+            UpgradeRecord::after(None, &last.plan)
+        })
+    }
+
+    pub(crate) fn unsoaked_rollbacks(
+        &self,
+        cluster: &ClusterId,
+    ) -> impl Iterator<Item = &HostId> + use<'_> {
+        self.upgrades.get(cluster).into_iter().flat_map(|record| &record.unsoaked)
+    }
+
+    /// The newest version that a host had run before its rollback.
+    pub(crate) fn rolled_back_from(
+        &self,
+        cluster: &ClusterId,
+        host: &HostId,
+    ) -> Option<&DdbVersion> {
+        self.upgrades.get(cluster)?.rolled_back.get(host)
+    }
+}
