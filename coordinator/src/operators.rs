@@ -74,7 +74,9 @@ impl OperatorService {
     async fn plan(&self, request: Request<Document>) -> Result<Document, Status> {
         let by = auth::require_viewer(&request)?;
         let wanted: PlanRequest = parse_document("PlanRequest", Some(request.get_ref()))?;
-        planning::plan(&self.ctx, wanted, by).await.map(documents::to_document_with_facts)
+        planning::preflight(&self.ctx, wanted, by, auth::is_operator(&request))
+            .await
+            .map(documents::to_document_with_facts)
     }
 
     async fn start(&self, request: Request<StartRequest>) -> Result<StartAnswer, Status> {

@@ -2,7 +2,9 @@
 
 use std::{sync::Arc, time::Duration};
 
-use grayfin_coordinator_core::{Cmd, Response, State, View, plan, requests, state::rollout};
+use grayfin_coordinator_core::{
+    Cmd, Response, State, View, plan, requests, site_check, state::rollout,
+};
 use grayfin_proto::{
     documents,
     v1::{StartAnswer, StartRequest},
@@ -76,6 +78,59 @@ pub(crate) async fn plan(
     judged.map_err(|e| Status::internal(format!("{}: a plan was not made: {e}", Code::Internal)))
 }
 
+/// A plan and the site check together must fit into the deadline of their request.
+const PREFLIGHT_MAX_MS: u64 = 52_000;
+
+/// A plan for a person: it also tries the site check, if the caller may have commands run.
+pub(crate) async fn preflight(
+    ctx: &Arc<CoordinatorContext>,
+    request: PlanRequest,
+    by: String,
+    is_operator: bool,
+) -> Result<PlanResponse, Status> {
+    let deadline_ms = monotonic_ms() + PREFLIGHT_MAX_MS;
+    let mut response = plan(ctx, request, by).await?;
+    if let Some(input) = response.plan.as_ref().and_then(site_check::for_preflight)
+        && let Some(config) = ctx.config.check(&input.cluster)
+    {
+        let left = Duration::from_millis(deadline_ms.saturating_sub(monotonic_ms()));
+        let result = if is_operator {
+            tokio::time::timeout(left, crate::site_check::run_once(config, &input))
+                .await
+                .map_err(|_| "not tried to its end, because a plan cannot wait that long")
+        } else {
+            Err("not tried, because a viewer's request runs no command")
+        };
+        plan::add_finding(
+            &mut response,
+            site_check::preflight_finding(&input.cluster, result.as_ref().map_err(|why| *why)),
+        );
+    }
+    if let Some(finding) = unknown_sections(ctx) {
+        plan::add_finding(&mut response, finding);
+    }
+    Ok(response)
+}
+
+/// A misspelt name would silently leave its cluster without its check or policy.
+fn unknown_sections(ctx: &CoordinatorContext) -> Option<Finding> {
+    let clusters = ctx.store.state().clusters();
+    let unknown = ctx.config.policies.keys().filter(|name| !clusters.contains(name));
+    let sections = Vec::from_iter(unknown.map(|name| format!("[cluster.{name}]"))).join(", ");
+    let note = format!(
+        "`{sections}` in coordinator.toml matches no cluster, and has no effect; `grayfin hosts` shows their names"
+    );
+    (!sections.is_empty()).then(|| Finding {
+        gate: CONFIGURATION.to_owned(),
+        rule: "S9".to_owned(),
+        decision: Decision::Pass,
+        overridden: None,
+        note: Some(note),
+    })
+}
+
+pub(crate) const CONFIGURATION: &str = "configuration";
+
 /// As `--not-before` takes it.
 pub(crate) fn format_start_time(at_ms: u64) -> Result<String, Status> {
     let at = i64::try_from(at_ms).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
@@ -101,7 +156,7 @@ pub(crate) async fn start(
     }
     drop(state);
     let digest = requests::start_digest(&request, &sha256_hex);
-    let answer = plan(ctx, request, by.name.clone()).await?;
+    let answer = Box::pin(preflight(ctx, request, by.name.clone(), true)).await?;
     let Some(plan) = answer.plan.clone().filter(|_| answer.ready) else {
         return Ok(start_answer(String::new(), answer));
     };

@@ -69,7 +69,7 @@ async fn repeat(ctx: Arc<CoordinatorContext>, input: CheckInput) {
     }
 }
 
-async fn run_once(config: &CheckConfig, input: &CheckInput) -> CheckResult {
+pub(crate) async fn run_once(config: &CheckConfig, input: &CheckInput) -> CheckResult {
     let environment = [
         ("GRAYFIN_CLUSTER", input.cluster.to_string()),
         ("GRAYFIN_ROLLOUT", input.rollout.to_string()),

@@ -16,7 +16,7 @@ import urllib.parse
 import urllib.request
 from typing import Any, List
 
-PASS, WAIT, HALT = 0, 1, 100
+PASS, WAIT, BROKEN, HALT = 0, 1, 2, 100
 
 
 def addresses(variable: str) -> str:
@@ -47,7 +47,7 @@ def main() -> int:
                 found = series(options.url, expression)
             except (OSError, ValueError, KeyError) as error:
                 print(f"Prometheus does not answer {expression}: {error}")
-                return WAIT
+                return BROKEN
             if found:
                 print(f"{expression} returns {json.dumps(found[0], ensure_ascii=False)}")
                 return verdict
@@ -56,4 +56,8 @@ def main() -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    try:
+        sys.exit(main())
+    except Exception as failure:  # noqa: BLE001 (Python's own exit code, 1, would mean "wait")
+        print(f"this check cannot run: {type(failure).__name__}: {failure}")
+        sys.exit(BROKEN)

@@ -4,21 +4,23 @@
 """A site check: runs your query through each node. Needs the vendor's client: `pip install dolphindb`.
 
 It halts if the query fails through a new node and works through an old one, or if no old node is left and it works
-through another new one. If it fails elsewhere too, it waits.
+through another new one. If it fails elsewhere too, it waits. A query that times out has failed.
 """
 
 import argparse
+import multiprocessing
 import os
 import sys
+import time
 from typing import Dict, List, Optional
 
-import dolphindb  # type: ignore
-
-PASS, WAIT, HALT = 0, 1, 100
+PASS, WAIT, BROKEN, HALT = 0, 1, 2, 100
 
 
 def run_query(site: str, login: List[str], query: str) -> Optional[str]:
     """Returns the error, if any. Without high availability, so that no other node answers instead."""
+    import dolphindb  # type: ignore
+
     host, port = site.rsplit(":", 1)
     session = dolphindb.session()
     try:
@@ -32,20 +34,33 @@ def run_query(site: str, login: List[str], query: str) -> Optional[str]:
     return None
 
 
+def run_everywhere(sites: List[str], login: List[str], query: str, timeout: float) -> Dict[str, str]:
+    """Returns the errors by site. The client cannot be interrupted, so each query has a process of its own."""
+    errors: Dict[str, str] = {}
+    # Before the clock starts, and once for all processes.
+    __import__("dolphindb")
+    with multiprocessing.Pool(max(len(sites), 1)) as pool:
+        results = [pool.apply_async(run_query, (site, login, query)) for site in sites]
+        deadline = time.monotonic() + timeout
+        for site, result in zip(sites, results):
+            result.wait(max(deadline - time.monotonic(), 0))
+            error = result.get() if result.ready() else f"no answer within {timeout:g} s"
+            if error is not None:
+                errors[site] = error
+    return errors
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--login-file", required=True, help="a file with USER:PASSWORD")
+    parser.add_argument("--timeout", type=float, default=20, help="seconds; less than `timeout_ms` of `[check]`")
     parser.add_argument("query", help="a script that throws if something is wrong; `assert` does")
     options = parser.parse_args()
     with open(options.login_file, encoding="utf-8-sig") as file:
         login = file.read().strip().split(":", 1)
 
     new, old = (os.environ[name].split() for name in ("GRAYFIN_NEW_NODES", "GRAYFIN_OLD_NODES"))
-    errors: Dict[str, str] = {}
-    for site in new + old:
-        error = run_query(site, login, options.query)
-        if error is not None:
-            errors[site] = error
+    errors = run_everywhere(new + old, login, options.query, options.timeout)
     if not errors:
         print(f"the query works through {len(new)} new and {len(old)} old nodes")
         return PASS
@@ -56,4 +71,8 @@ def main() -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    try:
+        sys.exit(main())
+    except Exception as failure:  # noqa: BLE001 (Python's own exit code, 1, would mean "wait")
+        print(f"this check cannot run: {type(failure).__name__}: {failure}")
+        sys.exit(BROKEN)

@@ -9,6 +9,8 @@ pub(crate) mod account;
 mod files;
 pub(crate) mod network;
 pub(crate) mod pending_settings;
+pub(crate) mod preloads;
+mod redirections;
 pub mod start_command;
 pub(crate) mod stop_script;
 
@@ -173,7 +175,7 @@ fn restart_problem(subject: &Path, detail: String) -> Problem {
 const START_KNOWN_MS: i64 = 2_000;
 
 /// Whether a file was modified after a process started; `None` if either time is unknown.
-fn changed_since(file: &Path, process: &ProcessIdentity) -> Option<bool> {
+pub(crate) fn changed_since(file: &Path, process: &ProcessIdentity) -> Option<bool> {
     let found = fs::metadata(file).ok().filter(fs::Metadata::is_file)?;
     let changed =
         found.mtime().saturating_mul(1_000).saturating_add(found.mtime_nsec() / 1_000_000);

@@ -8,13 +8,13 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use grayfin_types::host::PendingSetting;
+use grayfin_types::host::{PendingSetting, SettingCaveat};
 
 use crate::{
     checks::start_command::is_same_value,
     host::{
         config_files::{effective_settings, expand_alias, is_secret},
-        state_dirs::{NodeSource, state_locations},
+        state_dirs::{NodeSource, is_documented_default, state_locations},
     },
 };
 
@@ -22,6 +22,14 @@ use crate::{
 const VALUE_MAX: usize = 200;
 
 const MASKED: &str = "***";
+
+/// `getConfig` hides these even from administrators.
+const HIDDEN_KEYS: [&str; 4] = [
+    "clusterReplicationExecutionPassword",
+    "s3SecretAccessKey",
+    "oauthClientSecret",
+    "metricsToken",
+];
 
 /// Lists what differs between a running node and `lines`, which are in `place`. `arguments` is a command line that
 /// overrides them. Blocks while it resolves paths.
@@ -35,8 +43,12 @@ pub(crate) fn compare(
     let as_reported = |key: String| {
         node.config.keys().find(|it| it.eq_ignore_ascii_case(&key)).cloned().unwrap_or(key)
     };
-    let next = effective_settings(lines, alias).into_iter().filter(|(_, it)| !it.is_empty());
-    let next: BTreeMap<String, String> = next.map(|(key, it)| (as_reported(key), it)).collect();
+    let effective = |lines: &[(String, String)]| -> BTreeMap<String, String> {
+        let settings =
+            effective_settings(lines, alias).into_iter().filter(|(_, it)| !it.is_empty());
+        settings.map(|(key, it)| (as_reported(key), it)).collect()
+    };
+    let (next, first) = (effective(lines), effective(&Vec::from_iter(lines.iter().rev().cloned())));
     let is_argument = |key: &str| {
         arguments
             .iter()
@@ -49,30 +61,60 @@ pub(crate) fn compare(
     for key in keys.into_iter().filter(|key| !is_argument(key)) {
         let running = node.config.get(key).map(|value| expand_alias(value, alias));
         let (running, next) = (running.as_deref(), next.get(key).map(String::as_str));
-        if running.zip(next).is_some_and(|(running, next)| is_same_setting(node, running, next)) {
-            continue;
-        }
-        let mut changed = node.clone();
-        match next {
-            Some(value) => changed.config.insert(key.clone(), value.to_owned()),
-            None => changed.config.remove(key),
-        };
-        let after = resolved_locations(&changed);
-        // A new directory is no change: the node keeps what it has.
-        let moves = before.iter().any(|(part, path)| after.get(part) != Some(path));
-        let changes_identity = moves || is_identity_change(node, key, running, next);
-        if changes_identity || next.is_some() {
-            found.push(PendingSetting {
+        let first = first
+            .get(key)
+            .map(String::as_str)
+            .filter(|first| next.is_some_and(|last| !is_same_setting(node, first, last)));
+        let setting =
+            |running: Option<&str>, next: Option<&str>, changes_identity, caveat| PendingSetting {
                 node: node.spec.alias.clone(),
                 key: key.clone(),
                 running: running.map(|value| masked(key, value)),
                 next: next.map(|value| masked(key, value)),
                 place: place.to_owned(),
                 changes_identity,
-            });
+                caveat,
+            };
+        let caveat = first.map(|_| SettingCaveat::Repeated);
+        if is_hidden(key, running) {
+            found.extend(next.map(|_| setting(None, next, false, Some(SettingCaveat::Hidden))));
+        } else if running
+            .zip(next)
+            .is_some_and(|(running, next)| is_same_setting(node, running, next))
+        {
+            found.extend(first.map(|_| setting(running, running, false, caveat)));
+        } else if next.is_some() || !is_documented_default(node, key) {
+            let changes_identity = moves_state(node, &before, key, next)
+                || is_identity_change(node, key, running, next);
+            found.extend(
+                (changes_identity || next.is_some())
+                    .then(|| setting(running, next, changes_identity, caveat)),
+            );
         }
     }
     found
+}
+
+/// A server may leave a secret out, blank it or mask it.
+fn is_hidden(key: &str, running: Option<&str>) -> bool {
+    HIDDEN_KEYS.iter().any(|it| it.eq_ignore_ascii_case(key))
+        && running.is_none_or(|value| value.chars().all(|it| it == '*'))
+}
+
+/// A new directory is no move: the node keeps what it has.
+fn moves_state(
+    node: &NodeSource,
+    before: &BTreeMap<String, PathBuf>,
+    key: &str,
+    next: Option<&str>,
+) -> bool {
+    let mut changed = node.clone();
+    match next {
+        Some(value) => changed.config.insert(key.to_owned(), value.to_owned()),
+        None => changed.config.remove(key),
+    };
+    let after = resolved_locations(&changed);
+    before.iter().any(|(part, path)| after.get(part) != Some(path))
 }
 
 fn resolve(path: &Path) -> PathBuf {
@@ -159,6 +201,12 @@ mod tests {
             (DataNode, "workerNum=8 volumes=/no/n1/storage", "", None),
             (DataNode, "volumes=/no/n1/a,/v/n1", "volumes=a/,/v/<ALIAS>", None),
             (DataNode, "localSite=db1:8902:n1 home=/no/n1", "", None),
+            (DataNode, "persistenceDir=/p persistenceOffsetDir=/p", "persistenceDir=/p", None),
+            (DataNode, "recoverLogDir=/no/log/recoverLog", "", None),
+            (DataNode, "IMOLTPRedoFilePath=/no/n1/IMOLTP/im_oltp.redo", "", None),
+            (DataNode, "recoverLogDir=/ssd/log/recoverLog", "", Some(true)),
+            (DataNode, "volumes=/b", "volumes=/a volumes=/b", Some(false)),
+            (DataNode, "volumes=/a", "volumes=/a volumes=/b", Some(true)),
             (DataNode, "maxMemSize=32", "n%.maxmemsize=64", Some(false)),
             (DataNode, "", "startup=/new.dos", Some(false)),
             (DataNode, "", "persistenceDir=/p", Some(false)),
@@ -193,6 +241,33 @@ mod tests {
     fn the_command_line_overrides_the_file() {
         let found = |arguments| pending(NodeRole::Controller, "dfsMetaDir=/m", "", arguments);
         assert_eq!((found("-dfsMetaDir /m").len(), found("-mode controller").len()), (0, 1));
+    }
+
+    #[test]
+    fn only_a_directory_without_data_that_no_file_names_can_be_accepted() {
+        for (key, next, blocks) in [
+            ("persistenceOffsetDir", "", false),
+            ("persistenceOffsetDir", "persistenceOffsetDir=/b", true),
+            ("redoLogDir", "", true),
+            ("volumes", "", true),
+        ] {
+            let setting = pending(NodeRole::DataNode, &format!("{key}=/a"), next, "").remove(0);
+            let name = format!("n1/setting/{key}");
+            assert!(setting.blocks_stop(&[]));
+            assert_eq!(
+                (setting.remedy().contains(&name), setting.blocks_stop(&[name])),
+                (!blocks, blocks),
+                "{key}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_repeated_key_is_unapplied_only_if_its_last_line_is() {
+        let is_unapplied = |running| {
+            pending(NodeRole::DataNode, running, "workerNum=1 workerNum=2", "")[0].is_unapplied()
+        };
+        assert_eq!(["workerNum=1", "workerNum=2"].map(is_unapplied), [true, false]);
     }
 
     #[test]

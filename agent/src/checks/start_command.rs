@@ -9,7 +9,10 @@ use std::{
 use grayfin_types::{Code, host::Problem, ids::NodeRole};
 
 use crate::{
-    checks::{account::check_no_su, changed_since, restart_problem, why_not_runnable},
+    checks::{
+        account::check_no_su, changed_since, redirections::missing_output_dir, restart_problem,
+        why_not_runnable,
+    },
     config::Installation,
     files,
     host::{
@@ -112,6 +115,8 @@ pub(super) fn check_start_command(installation: &Installation, node: &RunningNod
     let works_in = Path::new(&node.process.working_directory);
     for script in command.iter().map(|word| folder.join(word)) {
         let Some(text) = read_script(&script) else { continue };
+        let missing = missing_output_dir(&text).filter(|_| !unit.is_some_and(may_create_dirs));
+        found.extend(missing.map(|why| restart_problem(&script, why)));
         let is_new = changed_since(&script, &node.process) == Some(true);
         let new = is_new.then(|| script_mismatch(&text, &runs_with)).flatten();
         let old = work_dir_mismatch(&text, folder, works_in).or_else(|| {
@@ -122,6 +127,15 @@ pub(super) fn check_start_command(installation: &Installation, node: &RunningNod
         found.extend(new.map(|why| modified_problem(node, &script, &why)));
     }
     found
+}
+
+fn may_create_dirs(unit: &UnitDefinition) -> bool {
+    let keys =
+        ["ExecStartPre", "LogsDirectory", "RuntimeDirectory", "StateDirectory", "CacheDirectory"];
+    unit.files
+        .iter()
+        .filter_map(|file| read_script(file))
+        .any(|text| keys.iter().any(|key| text.contains(key)))
 }
 
 /// The key in `agent.toml` of a node's start command.

@@ -186,6 +186,31 @@ pub(crate) fn state_locations(node: &NodeSource) -> BTreeMap<String, PathBuf> {
     all
 }
 
+/// Whether a node reports for this key one of the defaults that the manual names.
+pub(crate) fn is_documented_default(node: &NodeSource, key: &str) -> bool {
+    let Some(path) = dir_setting(node, key) else { return false };
+    let is_oltp_file =
+        |name| [node.home.join("IMOLTP").join(name), node.home.join(name)].contains(&path);
+    let is_derived = match key {
+        "persistenceOffsetDir" => dir_setting(node, "persistenceDir").as_ref() == Some(&path),
+        // Beside the node's log.
+        "recoverLogDir" => {
+            node.home.ancestors().any(|dir| dir.join("log/recoverLog") == path)
+                || dir_setting(node, "logFile")
+                    .is_some_and(|log| log.with_file_name("recoverLog") == path)
+        }
+        "IMOLTPRedoFilePath" => is_oltp_file("im_oltp.redo"),
+        "IMOLTPCheckpointFilePath" => is_oltp_file("im_oltp.ckp"),
+        _ => false,
+    };
+    let specs = WORKING_NODES.iter().chain(&DATA_NODES).filter(|(_, _, name, ..)| *name == key);
+    let bases = [node.home.clone(), node.home.join(node.spec.alias.as_str())];
+    is_derived
+        || specs
+            .flat_map(|(.., defaults, _)| *defaults)
+            .any(|default| bases.iter().any(|base| base.join(default) == path))
+}
+
 fn add_controller_parts(node: &NodeSource, parts: &mut Vec<BackupSource>) {
     let alias = node.spec.alias.as_str();
     let own = node.home.join(alias);

@@ -12,7 +12,10 @@ use std::{
 
 use crate::{
     files::{BLOCK, PathExt, open_file},
-    packages::{BINARY, StagedPackage, TOP},
+    packages::{
+        BINARY, StagedPackage, TOP,
+        plugins::{PLUGINS, plugin_libraries},
+    },
     process::launch::{
         is_complete, leading_number, read_dynstr, read_machine, required_glibc_minor,
     },
@@ -35,8 +38,12 @@ const DIGITS_MAX: usize = 8;
 /// Names the file of a package that needs a newer C library than this machine has: the binary, or a library next to it
 /// that it loads. `None` if there is none, or if that cannot be determined.
 pub fn libc_incompatibility(staged: &StagedPackage) -> Option<String> {
+    newer_libc_needed(loaded_files(staged, Path::new(TOP), BINARY))
+}
+
+fn newer_libc_needed(files: Vec<(PathBuf, Vec<u8>)>) -> Option<String> {
     let has = PLACES.iter().find_map(|place| read_minor_version(File::open(place).ok()?))?;
-    let needs = loaded_files(staged).into_iter();
+    let needs = files.into_iter();
     let needs = needs.filter_map(|(path, names)| Some((required_glibc_minor(&names)?, path)));
     let (needed, path) = needs.max()?;
     let path = path.display();
@@ -50,7 +57,7 @@ pub fn libc_incompatibility(staged: &StagedPackage) -> Option<String> {
 /// Names a library of a package that its executable needs and that cannot be loaded, with the cause.
 pub fn unloadable_library(staged: &StagedPackage, server_dir: &Path) -> Option<String> {
     let machine = read_machine(&mut open_file(&staged.root.join(TOP).join(BINARY)).ok()?)?;
-    loaded_files(staged).into_iter().skip(1).find_map(|(path, _)| {
+    loaded_files(staged, Path::new(TOP), BINARY).into_iter().skip(1).find_map(|(path, _)| {
         let file = staged.root.join(&path);
         let why = match (open_file(&file), file.link_target()) {
             (Ok(mut file), _) => why_unloadable(&mut file, machine)?,
@@ -62,6 +69,33 @@ pub fn unloadable_library(staged: &StagedPackage, server_dir: &Path) -> Option<S
         };
         Some(format!("the executable needs `{}` of the package, but {why}", path.display()))
     })
+}
+
+/// The directories of the plugins whose libraries this machine cannot load, each with the cause.
+pub fn unloadable_plugins(staged: &StagedPackage) -> Vec<(String, String)> {
+    let root = Path::new(TOP).join(PLUGINS);
+    let machine = open_file(&staged.root.join(TOP).join(BINARY))
+        .ok()
+        .and_then(|mut it| read_machine(&mut it));
+    let damage = |(path, _): &(PathBuf, Vec<u8>)| {
+        let mut file = open_file(&staged.root.join(path)).ok()?;
+        read_machine(&mut file)?;
+        Some(format!("`{}`: {}", path.display(), why_unloadable(&mut file, machine?)?))
+    };
+    let check = |dir: PathBuf| {
+        let libraries = plugin_libraries(&staged.root.join(&dir));
+        let files: Vec<_> =
+            libraries.iter().flat_map(|it| loaded_files(staged, &dir, it)).collect();
+        let why = files.iter().find_map(damage).or_else(|| newer_libc_needed(files))?;
+        Some((dir.file_name()?.to_string_lossy().into_owned(), why))
+    };
+    staged
+        .entries
+        .iter()
+        .filter_map(|entry| entry.relative_path())
+        .filter(|dir| dir.parent() == Some(&root))
+        .filter_map(check)
+        .collect()
 }
 
 fn why_unloadable(file: &mut File, machine: u16) -> Option<String> {
@@ -82,13 +116,13 @@ fn why_unloadable(file: &mut File, machine: u16) -> Option<String> {
     }
 }
 
-/// The executable, then the libraries next to it that it loads, each with its dynamic string table.
-fn loaded_files(staged: &StagedPackage) -> Vec<(PathBuf, Vec<u8>)> {
+/// The file `first`, then the libraries next to it that it loads, each with its dynamic string table.
+fn loaded_files(staged: &StagedPackage, dir: &Path, first: &str) -> Vec<(PathBuf, Vec<u8>)> {
     let all = staged.entries.iter().filter_map(|entry| entry.relative_path());
-    let beside = all.filter(|path| path.parent() == Some(Path::new(TOP)));
+    let beside = all.filter(|path| path.parent() == Some(dir));
     let named = |path: PathBuf| Some((path.file_name()?.to_str()?.to_owned(), path));
     let mut beside: BTreeMap<String, PathBuf> = beside.filter_map(named).collect();
-    let (mut needed, mut loaded) = (vec![BINARY.to_owned()], Vec::new());
+    let (mut needed, mut loaded) = (vec![first.to_owned()], Vec::new());
     while let Some(name) = needed.pop() {
         let Some(path) = beside.remove(&name) else { continue };
         let file = open_file(&staged.root.join(&path)).ok();

@@ -24,7 +24,7 @@ use grayfin_types::{
 use crate::files::{self, Disk, IoControl, hash_file};
 
 pub use download::{FetchError, FetchedPackages, PackageToFetch, PartialDownload};
-pub use libc::{libc_incompatibility, unloadable_library};
+pub use libc::{libc_incompatibility, unloadable_library, unloadable_plugins};
 pub use plugins::{
     PluginOverlay, inspect_plugin, list_installed_plugins, read_plugin_descriptions,
 };

@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// The directory in which each plugin has a subdirectory.
-const PLUGINS: &str = "plugins";
+pub(super) const PLUGINS: &str = "plugins";
 
 /// A plugin archive that is unpacked with a package, in place of the package's own copy of that plugin.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -29,16 +29,15 @@ pub struct PluginOverlay {
 }
 
 impl PluginOverlay {
-    /// Scripts load a plugin by its path, so an installed one keeps its directory, whatever that is called.
+    /// The archive names the directory, as in the vendor's installer. One that differs only in case is kept, because scripts
+    /// load a plugin by its path.
     pub fn new(server_dir: &Path, package_dir: &Path, name: &PluginArchiveName) -> Self {
-        let has_plugin = |dir: &PathBuf| {
-            let found = read_plugin_descriptions(dir).unwrap_or_default();
-            found.iter().any(|it| it.name.eq_ignore_ascii_case(&name.plugin))
-        };
         let mut dirs = list_dir(&server_dir.join(PLUGINS)).unwrap_or_default();
-        // Of `odbc` and `odbc.bak` the first.
         dirs.sort_by_key(|dir| (!dir.ends_with(&name.plugin), dir.clone()));
-        let installed = dirs.iter().find(|dir| has_plugin(dir)).and_then(|dir| dir.file_name());
+        let installed = dirs
+            .iter()
+            .filter_map(|dir| dir.file_name())
+            .find(|dir| dir.eq_ignore_ascii_case(&name.plugin));
         let dir = Path::new(PLUGINS).join(installed.unwrap_or_else(|| name.plugin.as_ref()));
         Self { archive: package_dir.join(&name.file), dir }
     }
@@ -117,13 +116,30 @@ pub fn read_plugin_descriptions(folder: &Path) -> Result<Vec<Plugin>, String> {
     Ok(found)
 }
 
-/// Lists the plugins of a `plugins` directory, where each has its own subdirectory.
+/// Lists the plugins of a `plugins` directory, each under the name of its subdirectory.
 pub fn list_installed_plugins(folder: &Path) -> Result<Vec<Plugin>, String> {
     let mut found = Vec::new();
-    for plugin in list_dir(folder)?.into_iter().filter(|path| path.is_dir()) {
-        found.extend(read_plugin_descriptions(&plugin)?);
+    // `odbc.bak` beside `odbc` is a spare copy.
+    let is_spare = |dir: &Path| dir.extension().is_some() && dir.with_extension("").is_dir();
+    for dir in list_dir(folder)?.into_iter().filter(|path| path.is_dir() && !is_spare(path)) {
+        found.extend(
+            read_plugin_descriptions(&dir)?.into_iter().map(|it| it.named_after(dir.file_name())),
+        );
     }
     Ok(found)
+}
+
+/// The libraries that the descriptions in a plugin's directory name.
+pub(super) fn plugin_libraries(dir: &Path) -> Vec<String> {
+    let library = |file: &PathBuf| {
+        Some(Plugin::library(&documents::decode(&read_head(file).ok()?).text)?.to_owned())
+    };
+    list_dir(dir)
+        .unwrap_or_default()
+        .iter()
+        .filter(|it| can_be_description(it))
+        .filter_map(library)
+        .collect()
 }
 
 /// Reads only the beginning of a file: dictionaries and samples may be stored next to a description.

@@ -493,7 +493,7 @@ fn installed_plugins_are_found_whatever_their_descriptions_are_called() {
     }
     let mut found = list_installed_plugins(dir.path()).unwrap();
     found.sort();
-    assert_eq!(found, [plugin("odbc", None), plugin("rates", Some("2.00.8"))]);
+    assert_eq!(found, [plugin("odbc", None), plugin("own", Some("2.00.8"))]);
     assert_eq!(list_installed_plugins(&dir.path().join("none")), Ok(vec![]));
 }
 

@@ -13,7 +13,7 @@ use grayfin_types::{
     Code, DdbVersion, NodeAlias,
     host::{
         AgentStatus, BackupPart, HostFacts, MemoryInventory, MemoryObject, NodeFacts, NodeSpec,
-        PendingSetting, Problem, ProcessIdentity, ProcessState,
+        Problem, ProcessIdentity, ProcessState,
     },
     ids::NodeRole,
     plan::UpgradeMode,
@@ -31,6 +31,7 @@ use crate::{
         logs, other_tools,
         state_dirs::{BackupSource, measure_sizes},
     },
+    probe::pending_settings::NextConfig,
     probe::{
         Inner, LocalFacts, ProbeDepth, Prober, SLOW, Topology,
         cluster::filter_controllers,
@@ -79,7 +80,7 @@ pub(crate) struct HostCache {
     /// Restart blockers and notes, from the last full probe.
     next_start: (Vec<Problem>, Vec<Problem>),
     /// From the last full probe.
-    pending_settings: Option<Observed<Vec<PendingSetting>>>,
+    next_config: NextConfig,
     /// Accounts that root could switch to with `su`, with the modification times of the account files at that time.
     pub(crate) logins: HashMap<LoginSwitch, (Instant, AccountFileMtimes)>,
     /// The executable, with the version that a process running it reported.
@@ -133,8 +134,8 @@ impl Prober {
         let licence = self.probe_licence(&local, &topology, full).await;
         let rights = self.probe_rights(&local, &topology, full).await;
         let next = if full {
-            let pending = self.pending_settings(&local, &settings).await;
-            self.0.host_cache.state().pending_settings = Some(pending);
+            let config = self.pending_settings(&local, &settings).await;
+            self.0.host_cache.state().next_config = config;
             let next = self.check_next_start(&local, &topology, &settings).await;
             NextStart { tied: self.dependent_units(&next.nodes).await, ..next }
         } else {
@@ -161,6 +162,8 @@ impl Prober {
             problems.push(no_local_nodes_problem(&self.0.installation.server_dir));
         }
         problems.extend(blocking.problems);
+        let config = self.0.host_cache.state().next_config.clone();
+        problems.extend(config.missing_plugins);
         let nodes = topology
             .own
             .iter()
@@ -178,8 +181,6 @@ impl Prober {
                 last_words,
             })
             .collect();
-        let pending = self.0.host_cache.state().pending_settings.clone();
-        let unprobed = || Observed::Unknown("they were not compared yet".to_owned());
         HostFacts {
             cluster: self.0.installation.cluster.clone(),
             host: self.0.host.clone(),
@@ -205,7 +206,8 @@ impl Prober {
             memory,
             partial_memory,
             settings: Observed::Known(environment::local_settings(&settings, &local.configured)),
-            pending_settings: Some(pending.unwrap_or_else(unprobed)),
+            pending_settings: Some(config.pending),
+            preloaded_plugins: config.preloaded.into_iter().collect(),
             schema_max: Some(grayfin_types::SCHEMA_MAX),
             problems,
             notes: blocking.notes,

@@ -13,6 +13,7 @@ use std::{
 use grayfin_agent_core::guard::{GuardInput, check_safety};
 use grayfin_types::{
     Code, DdbVersion, NodeAlias,
+    host::PendingSetting,
     host::{MemoryInventory, NodeSpec, Problem, ProcessIdentity, ProcessState},
     ids::NodeRole,
     plan::HOST_CHECKS,
@@ -90,6 +91,9 @@ pub trait NodeControl: Send + Sync + 'static {
 
     /// Re-probes what would keep this host's nodes from restarting (S14), except for checks that an operator overrode.
     fn restart_blockers<'a>(&'a self, ctx: &'a Context) -> Boxed<'a, Vec<Problem>>;
+
+    /// What differs between the running nodes and their configuration; nothing if that cannot be compared.
+    fn pending_settings<'a>(&'a self, ctx: &'a Context) -> Boxed<'a, Vec<PendingSetting>>;
 
     /// The home directory and running configuration of each node of this host.
     fn node_sources<'a>(
@@ -188,7 +192,10 @@ fn unless_accepted(ctx: &Context, mut problem: Problem) -> Option<Problem> {
     if plan.accepts_finding(&input.host, problem.code, &problem.subject) {
         return None;
     }
-    let (detail, accept) = (&problem.detail, plan.accept_finding_commands(&input.rollout));
+    let (detail, accept) = (
+        &problem.detail,
+        plan.accept_finding_commands(&input.rollout, grayfin_proto::clock::wall_ms()),
+    );
     problem.detail = format!(
         "{detail}. The override covers only what was found at the start. To accept this too: {accept}"
     );
@@ -275,12 +282,15 @@ impl ProbedNodes {
     async fn find_restart_blockers(&self, ctx: &Context) -> Vec<Problem> {
         let plan = ctx.plan();
         let found = self.0.probe_blockers(Some(&plan.target)).await;
-        let checks = found.checks.into_iter().filter_map(|problem| unless_accepted(ctx, problem));
+        let next = self.0.next_config(plan).await;
+        let checks = found
+            .checks
+            .into_iter()
+            .chain(next.missing_plugins)
+            .filter_map(|problem| unless_accepted(ctx, problem));
         let licence = found.licence.into_iter().filter(|_| !plan.is_overridden(LICENCE_GATE));
         let mut all: Vec<Problem> = checks.chain(licence).collect();
-        if plan.restart {
-            all.extend(self.0.restart_changes(&plan.target, &plan.failed_nodes).await);
-        }
+        all.extend(self.0.identity_changes(plan, &next.pending).await);
         all
     }
 
@@ -556,6 +566,12 @@ impl NodeControl for ProbedNodes {
 
     fn restart_blockers<'a>(&'a self, ctx: &'a Context) -> Boxed<'a, Vec<Problem>> {
         Box::pin(self.find_restart_blockers(ctx))
+    }
+
+    fn pending_settings<'a>(&'a self, ctx: &'a Context) -> Boxed<'a, Vec<PendingSetting>> {
+        Box::pin(async {
+            self.0.next_config(ctx.plan()).await.pending.known().cloned().unwrap_or_default()
+        })
     }
 
     fn node_sources<'a>(&'a self, _: &'a Context) -> Boxed<'a, Result<Vec<NodeSource>, StepError>> {

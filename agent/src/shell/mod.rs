@@ -40,7 +40,7 @@ pub(crate) struct UnsupportedSyntax {
     pub(crate) what: &'static str,
 }
 
-/// A simple command with its arguments, without redirections.
+/// A simple command with its arguments.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ShellCommand {
     /// The line in which it begins, 1-based.
@@ -50,6 +50,8 @@ pub(crate) struct ShellCommand {
     /// It is in a here-document, or in another shell's `-c` argument: it may never run.
     pub(crate) is_quoted: bool,
     pub(crate) words: Vec<Word>,
+    /// The targets of its redirections.
+    pub(crate) redirections: Vec<Word>,
 }
 
 /// One word of a shell command, before expansion.

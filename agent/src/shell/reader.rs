@@ -64,6 +64,7 @@ struct ParserFrame {
     ran: Vec<usize>,
     words: Vec<Word>,
     word: Option<Word>,
+    redirections: Vec<Word>,
     target: Option<RedirectTarget>,
 }
 
@@ -176,6 +177,7 @@ impl ShellParser {
             ran: Vec::new(),
             words: Vec::new(),
             word: None,
+            redirections: Vec::new(),
             target: None,
         });
     }
@@ -236,7 +238,7 @@ impl ShellParser {
                     self.script.functions.extend(name);
                 }
             }
-            Some(RedirectTarget::File) => {}
+            Some(RedirectTarget::File) => level.redirections.push(word),
             Some(RedirectTarget::Document(tabs)) => match word.literal() {
                 Some(end) => self.expected.push((end, tabs)),
                 None => self.mark_unsupported("a here-document whose end only a shell knows"),
@@ -250,12 +252,14 @@ impl ShellParser {
         let next = self.pipelines + 1;
         let level = self.current_frame();
         level.target = None;
+        let redirections = std::mem::take(&mut level.redirections);
         if level.words.is_empty() {
             return;
         }
         let pipeline = level.pipeline;
         let words = std::mem::take(&mut level.words);
-        let command = ShellCommand { line: level.line, pipeline, is_quoted: false, words };
+        let command =
+            ShellCommand { line: level.line, pipeline, is_quoted: false, words, redirections };
         if level.ran.last() != Some(&pipeline) {
             level.ran.push(pipeline);
         }

@@ -9,6 +9,7 @@ use std::{
 use grayfin_agent_core::entries::JOINED_PROCESSES;
 use grayfin_types::{
     Code, NodeAlias,
+    host::describe_unapplied,
     host::{MemoryInventory, MemoryObject, ProcessIdentity},
     host_sequence::node_state,
     reason::Observed,
@@ -112,7 +113,15 @@ impl HostStep for JoinStep {
         let in_service = put_into_service(host, ctx).await?;
         ensure_nothing_lost(host, ctx).await?;
         let ready = format!("{} nodes run {} and are ready", ready.len(), ctx.plan().target);
-        Ok(join_summaries([ready, scopes, tied, in_service]))
+        let pending =
+            ctx.with_deadline(host.nodes(ctx).pending_settings(ctx)).await.unwrap_or_default();
+        Ok(join_summaries([
+            ready,
+            scopes,
+            tied,
+            in_service,
+            describe_unapplied(&pending).unwrap_or_default(),
+        ]))
     }
 
     async fn verify(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {

@@ -219,7 +219,7 @@ fn jobs_at_risk(ctx: &Context, objects: &[MemoryObject]) -> Result<Vec<MemoryObj
 /// Names the objects that the message shows. The new rollout's checks list any others.
 fn accept_commands(ctx: &Context, objects: &[MemoryObject]) -> String {
     let names: Vec<String> = objects.iter().take(SHOWN_MAX).map(MemoryObject::loss_name).collect();
-    ctx.plan().accept_loss_commands(&ctx.input().rollout, &names)
+    ctx.plan().accept_loss_commands(&ctx.input().rollout, &names, grayfin_proto::clock::wall_ms())
 }
 
 /// Adds a batch job's user to its name.

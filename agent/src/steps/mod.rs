@@ -56,6 +56,7 @@ mod launch_capture;
 mod memory;
 mod node_identity;
 mod permit;
+mod plugins;
 mod quiesce;
 mod records;
 mod release;

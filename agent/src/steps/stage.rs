@@ -96,7 +96,7 @@ impl HostStep for StageStep {
             return Ok(check_disk_space(host, ctx, None).await?.into());
         }
         let (this, site_paths) = (host.clone(), find_site_paths(host, ctx).await?);
-        let seen = ctx
+        let (seen, unloadable) = ctx
             .run_blocking(move |ctx| {
                 let Some(mut staged) = this.open_staged(ctx)? else {
                     let text = "the package is not unpacked, or not the plan's";
@@ -129,9 +129,13 @@ impl HostStep for StageStep {
                     let names = names.join(", ");
                     change.push_str(&format!("; skipped, since they are this host's own: {names}"));
                 }
-                Ok(format!("{files} files verified; {change}"))
+                Ok((
+                    format!("{files} files verified; {change}"),
+                    crate::packages::unloadable_plugins(&staged),
+                ))
             })
             .await?;
+        super::plugins::ensure_unused(host, ctx, &unloadable).await?;
         let need = check_disk_space(host, ctx, None).await?;
         snapshot_settings(host, ctx).await?;
         Ok(format!("{seen}; {need}").into())
@@ -247,7 +251,7 @@ fn ensure_loadable(ctx: &Context, staged: &StagedPackage) -> Result<(), StepErro
     let Some(why) = crate::packages::libc_incompatibility(staged).filter(|_| !is_accepted) else {
         return Ok(());
     };
-    let accept = plan.accept_finding_commands(&input.rollout);
+    let accept = plan.accept_finding_commands(&input.rollout, grayfin_proto::clock::wall_ms());
     let text = format!(
         "{why}: the new version would not start here. Update the system, or ask the vendor for a package that runs \
          on it. To continue all the same: {accept}"

@@ -98,7 +98,6 @@ async fn a_bad_archive_is_refused_before_any_stop() {
     for (files, words) in [
         (&[library][..], "no description"),
         (&[("O.txt", DESCRIPTION)], "no library"),
-        (&[("O.txt", "mysql,libOdbc.so,2.00.8"), library], "called `mysql`"),
         (&[("O.txt", "odbc,libOdbc.so,2.00.7"), library], "is for 2.00.7"),
         (&[("O.txt", DESCRIPTION), ("libOdbc.so", arm)], "another processor"),
         (&[("a/O.txt", DESCRIPTION), ("b/O.txt", DESCRIPTION)], "several plugins"),

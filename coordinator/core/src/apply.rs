@@ -154,7 +154,9 @@ impl Applier<'_> {
             }
             Cmd::Halt { rollout, reason } => self.halt_by_decision(rollout, reason),
             Cmd::Verify { rollout } => self.begin_verification(rollout),
-            Cmd::Finish { rollout, versions, ok } => self.finish(rollout, versions, *ok),
+            Cmd::Finish { rollout, versions, ok, unapplied_settings } => {
+                self.finish(rollout, versions, *ok, unapplied_settings)
+            }
             Cmd::FinishAbort { rollout } => self.finish_abort(rollout),
         }
     }
@@ -237,6 +239,9 @@ impl Applier<'_> {
         }
         entry.halted = Some(reason.clone());
         entry.hosts.iter_mut().for_each(HostRun::on_check_failed);
+        if entry.keeps_verdicts() {
+            entry.hosts.iter_mut().for_each(HostRun::discard_timing);
+        }
         self.set_waiting(rollout, vec![reason]);
         self.set_state(rollout, RolloutState::Halted);
     }

@@ -76,7 +76,9 @@ impl Applier<'_> {
             ControlAction::Abort | ControlAction::LeaveDown => self.abort(id),
             ControlAction::Retry => self.retry(id),
             ControlAction::GiveBack => self.give_back(id),
-            ControlAction::AwaitReboot { boot_id } => self.await_reboot(id, boot_id),
+            ControlAction::AwaitReboot { boot_id } => {
+                self.await_reboot(id, boot_id, &control.reason)
+            }
             ControlAction::Skip { .. } | ControlAction::RollbackHost if is_turn => wrong_state(
                 format!("a turn upgrades nothing: `grayfin explain {id}` names the commands"),
             ),

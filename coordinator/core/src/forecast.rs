@@ -5,7 +5,7 @@ use grayfin_types::{
     RolloutId,
     host::BackupPart,
     plan::{HostPlan, Plan},
-    rollout::HostPhase,
+    rollout::{HostPhase, RolloutState},
     status_view::Estimate,
     text::pluralize,
 };
@@ -80,14 +80,17 @@ impl<'a> Forecast<'a> {
         if let Some((mean, many)) = self.mean {
             return (mean, EstimateSource::Others(many));
         }
-        let before = self
-            .earlier
-            .iter()
-            .find_map(|rollout| Some((took_ms(rollout.host(&host.host)?)?, rollout.id.clone())));
-        if let Some((ms, id)) = before {
-            return (ms, EstimateSource::Before(id));
-        }
+        let before = self.earlier.iter().find_map(|rollout| {
+            // An abort cuts the soak short, and may follow a long wait.
+            let run = rollout
+                .host(&host.host)
+                .filter(|run| run.soaked || rollout.state != RolloutState::Aborted)?;
+            Some((took_ms(run)?.saturating_sub(rollout.plan.policy.soak_ms), rollout.id.clone()))
+        });
         let policy = &self.plan.policy;
+        if let Some((work_ms, id)) = before {
+            return (work_ms.saturating_add(policy.soak_ms), EstimateSource::Before(id));
+        }
         let waits_ms = policy.leader_settled_ms.max(policy.soak_ms);
         (downtime_ms(&host.backup).saturating_add(waits_ms), EstimateSource::Sizes)
     }

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use grayfin_types::{
     Code, HostId, RolloutId,
     fleet::{ClusterState, FleetRolloutState},
+    host::{PendingSetting, describe_unapplied},
     notices::{NOTICE_FORM, Notice, NoticeKind},
     reason::{Reason, Responsible},
     rollout::RolloutState,
@@ -236,6 +237,10 @@ pub(crate) fn vouched_suffix<'a>(hosts: impl Iterator<Item = &'a HostId>) -> Str
     format!("; an operator vouched for {}", hosts.join(", "))
 }
 
+pub(crate) fn unapplied_suffix(settings: &[PendingSetting]) -> String {
+    describe_unapplied(settings).map(|text| format!("; {text}")).unwrap_or_default()
+}
+
 fn notice_text(rollout: &Rollout, event: NoticeKind, reason: Option<&Reason>) -> String {
     let what = match &rollout.plan.turn {
         Some(turn) => format!("In {}, the {turn}", rollout.cluster),
@@ -253,6 +258,7 @@ fn notice_text(rollout: &Rollout, event: NoticeKind, reason: Option<&Reason>) ->
     let with_vouches = rollout.hosts.iter().filter(|run| !run.vouches.is_empty());
     let units = units
         + &vouched_suffix(with_vouches.map(|run| &run.host))
+        + &unapplied_suffix(&rollout.unapplied_settings)
         + crate::data_loss::unverified_suffix(rollout.unverified.as_ref());
     let because = reason.map_or_else(String::new, |reason| {
         let evidence = grayfin_types::text::truncate_foreign(&reason.evidence);
@@ -268,8 +274,14 @@ fn notice_text(rollout: &Rollout, event: NoticeKind, reason: Option<&Reason>) ->
             format!("{what} needs you now{because}")
         }
         NoticeKind::Waiting if is_paused(Some(rollout.state), reason.map(|it| it.code)) => {
-            let done = rollout.hosts.iter().filter(|run| run.has_ended()).count();
-            format!("{what} is paused as requested, after {done} of {} hosts", rollout.hosts.len())
+            let runs = || {
+                rollout
+                    .hosts
+                    .iter()
+                    .filter(|run| rollout.plan.untouched_hosts().all(|host| *host != run.host))
+            };
+            let done = runs().filter(|run| run.has_ended()).count();
+            format!("{what} is paused as requested, after {done} of {} hosts", runs().count())
         }
         NoticeKind::Waiting => format!("{what} does not continue{because}"),
         NoticeKind::Ended | NoticeKind::Test => match rollout.state {

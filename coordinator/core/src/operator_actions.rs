@@ -285,7 +285,7 @@ pub(crate) const fn has_failed_before_start(run: &HostRun) -> bool {
 }
 
 /// Renders the possible actions as command lines.
-pub fn suggested_commands(state: &State, rollout: &Rollout) -> Vec<String> {
+pub fn suggested_commands(state: &State, rollout: &Rollout, wall_ms: u64) -> Vec<String> {
     let id = &rollout.id;
     if let Some(held) = state.lock_of(id).filter(|held| held.forgotten) {
         // The rollout actions would be orders to a host agent that knows nothing of this lock.
@@ -307,7 +307,11 @@ pub fn suggested_commands(state: &State, rollout: &Rollout) -> Vec<String> {
     let offer = rollback::offer(state, rollout)
         .filter(|_| has_failed_target(state, rollout))
         .map(|it| it.request);
-    [next_request(state, rollout)].iter().chain(&offer).map(PlanRequest::start_command).collect()
+    [next_request(state, rollout)]
+        .into_iter()
+        .chain(offer)
+        .map(|it| it.as_of(wall_ms).start_command())
+        .collect()
 }
 
 /// Whether a rollout is an upgrade to a version that has failed in its cluster.

@@ -100,6 +100,17 @@ pub fn build(
     PlanResponse { preflight: Some(preflight), ..answer }
 }
 
+/// Adds what the coordinator has found outside the checks. It does not change whether a rollout can start.
+pub fn add_finding(response: &mut PlanResponse, finding: Finding) {
+    let note = finding.note.as_ref().map(|note| format!("{}: {note}", finding.gate));
+    response.findings.push(finding);
+    let Preflight { text, checks, .. } = lists::preflight_summary(response);
+    if let Some(preflight) = &mut response.preflight {
+        (preflight.text, preflight.checks) = (text, checks);
+        preflight.notes.extend(note);
+    }
+}
+
 /// Returns the requested version; for a turn or a restart, the running one; for a rollback, the previous one.
 pub fn resolve_target(
     state: &State,
@@ -374,6 +385,8 @@ fn assemble_plan(
         point_of_no_return: if input.restart { "" } else { POINT_OF_NO_RETURN }.to_owned(),
         restart: input.restart,
         rollback: request.rollback.clone(),
+        changed_settings: notes::changed_settings(input),
+        host_boot_id: input.turn.and_then(|it| input.view.boot_id(&it.host)).map(str::to_owned),
         schedule: request.schedule.clone(),
         overridden_nodes: overrides::covered_nodes(input, request),
         accepted_failure: failure.map(|it| it.rollout.clone()),

@@ -6,6 +6,7 @@ use grayfin_types::{
     ClusterId, Code, HostId, NodeAlias, RolloutId, Seq, Token,
     cluster::{BaselineRef, UnsettledChunk},
     events::EventBody,
+    host::PendingSetting,
     host_sequence::{Report, ReportKind, SequenceState},
     plan::{CanarySpec, HostPlan, Plan},
     reason::Reason,
@@ -113,6 +114,7 @@ impl Applier<'_> {
             unverified: None,
             exits: BTreeMap::new(),
             slow_at_halt: Vec::new(),
+            unapplied_settings: Vec::new(),
             accepted_old_nodes: BTreeSet::new(),
             probes_before: self.inherited_probes(&start.plan),
             probes_after: None,
@@ -315,9 +317,13 @@ impl Applier<'_> {
         id: &RolloutId,
         versions: &[(String, String, String)],
         ok: bool,
+        unapplied_settings: &[PendingSetting],
     ) -> Response {
         if self.state_of(id) != Some(RolloutState::Verifying) {
             return Response::ignored("the rollout is not at its final check");
+        }
+        if let Some(rollout) = self.state.rollouts.get_mut(id) {
+            rollout.unapplied_settings = unapplied_settings.to_vec();
         }
         let left_out = self.state.rollouts.get(id).map(Rollout::skipped_hosts).unwrap_or_default();
         let complete = ok && left_out.is_empty();

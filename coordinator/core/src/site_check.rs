@@ -3,8 +3,12 @@
 //! The leading coordinator runs it, and keeps the result in its view. So a new leader needs a new result.
 
 use grayfin_types::{
-    ClusterId, HostId, RolloutId, events::EventBody, host::NodeSpec, plan::SITE_CHECK,
-    reason::Finding, rollout::RolloutState,
+    ClusterId, HostId, RolloutId,
+    events::EventBody,
+    host::NodeSpec,
+    plan::{Plan, SITE_CHECK},
+    reason::{Decision, Finding, Reason},
+    rollout::RolloutState,
 };
 use serde::Serialize;
 
@@ -16,6 +20,7 @@ use crate::{
         CheckMoment, CheckVerdict, Rollout, State,
         commands::{Cmd, Response},
     },
+    view::CheckResult,
     windows::is_postponed,
 };
 
@@ -40,6 +45,62 @@ pub struct CheckInput {
 /// Returns the checks that should run now. None runs while a host is down, or a rollout is halted or postponed.
 pub fn due(state: &State) -> Vec<CheckInput> {
     state.unfinished_rollouts().filter_map(due_for).collect()
+}
+
+/// What the check is told when a plan tries it; `None` if it would not run before the first host.
+pub fn for_preflight(plan: &Plan) -> Option<CheckInput> {
+    let todo: Vec<&HostId> =
+        plan.hosts.iter().filter(|it| !it.already_done).map(|it| &it.host).collect();
+    let is_repair =
+        plan.soak_first.is_empty() && todo.iter().any(|host| plan.failed_hosts.contains(host));
+    if !plan.site_check
+        || plan.is_overridden(SITE_CHECK)
+        || is_repair
+        || todo.is_empty() && plan.soak_first.is_empty()
+    {
+        return None;
+    }
+    let (mut new_nodes, mut old_nodes) = (Vec::new(), Vec::new());
+    for host in &plan.hosts {
+        if host.already_done && plan.is_upgrade() || plan.soak_first.contains(&host.host) {
+            new_nodes.extend(host.nodes.clone());
+        } else if !plan.failed_hosts.contains(&host.host) {
+            old_nodes.extend(host.nodes.clone());
+        }
+    }
+    Some(CheckInput {
+        cluster: plan.cluster.clone(),
+        rollout: RolloutId::new("preflight").ok()?,
+        phase: "before_host",
+        host: None,
+        target: plan.target.to_string(),
+        new_nodes,
+        old_nodes,
+        moment: CheckMoment { finished: 0, host: None, attempt: 0 },
+    })
+}
+
+/// The finding of such a run, or why it has no result. It refuses no start: the check may pass by the night.
+pub fn preflight_finding(cluster: &ClusterId, result: Result<&CheckResult, &str>) -> Finding {
+    let decision = match result.ok().map(gates::site_check::describe) {
+        Some((Some(code), evidence)) => Decision::Wait {
+            reasons: vec![Reason::new(
+                code,
+                cluster.as_str(),
+                evidence,
+                "find the cause now: no host is stopped until the check passes",
+            )],
+        },
+        Some((None, _)) | None => Decision::Pass,
+    };
+    let note = result.err().map(str::to_owned);
+    Finding {
+        gate: SITE_CHECK.to_owned(),
+        rule: Gate::SiteCheck.rule().to_owned(),
+        decision,
+        overridden: None,
+        note,
+    }
 }
 
 fn due_for(rollout: &Rollout) -> Option<CheckInput> {

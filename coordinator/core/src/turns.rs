@@ -120,10 +120,16 @@ impl Applier<'_> {
     }
 
     /// Records that the tool has exited, and keeps the host lent until it has left the boot `boot_id`.
-    pub(crate) fn await_reboot(&mut self, id: &RolloutId, boot_id: &str) -> Response {
+    pub(crate) fn await_reboot(
+        &mut self,
+        id: &RolloutId,
+        boot_id: &str,
+        failure: &str,
+    ) -> Response {
         let awaits = |run: &&mut HostRun| run.is_lent() && !mutant_active("turn-awaits-reboot");
         let Some(run) = self.turn_run_mut(id).filter(awaits) else { return self.give_back(id) };
         run.lent_for_boot = Some(boot_id.to_owned());
+        run.tool_failure = (!failure.is_empty()).then(|| failure.to_owned());
         Response::Done
     }
 
@@ -269,8 +275,14 @@ pub(crate) fn taken_reasons(view: &View, rollout: &Rollout, now_ms: u64) -> Vec<
         return vec![why(Code::TurnTaken, evidence, remedy)];
     }
     if run.lent_for_boot.is_some() {
-        let evidence =
-            format!("`{tool}` has exited, and the turn of {by} lasts until the host has rebooted");
+        let evidence = match &run.tool_failure {
+            Some(failure) => format!(
+                "`{tool}` has failed ({failure}), so the reboot that the turn of {by} waits for may never come"
+            ),
+            None => format!(
+                "`{tool}` has exited, and the turn of {by} lasts until the host has rebooted"
+            ),
+        };
         let remedy = format!(
             "it ends when the host agent is back after the reboot; if no reboot comes: `{end}`"
         );
@@ -281,7 +293,16 @@ pub(crate) fn taken_reasons(view: &View, rollout: &Rollout, now_ms: u64) -> Vec<
     // If the client ran on the host, the reboot that ended it will prove so.
     let reboots = turn.boot_id.is_some() && !view.is_connected(host);
     if turn.renews && !reboots && silence_ms(view, rollout, now_ms) > RENEWAL_TIMEOUT_MS {
-        let evidence = format!("`grayfin turn` is gone or cut off, and `{tool}` may still run");
+        let mut evidence = format!("`grayfin turn` is gone or cut off, and `{tool}` may still run");
+        if rollout
+            .plan
+            .host_boot_id
+            .as_deref()
+            .zip(view.boot_id(host))
+            .is_some_and(|(then, now)| then != now)
+        {
+            evidence = format!("{evidence}; the host has rebooted since the turn was requested");
+        }
         reasons.push(why(Code::TurnInDoubt, evidence, remedy.clone()));
     }
     let evidence = format!("{by} has its turn, for `{tool}`");

@@ -288,6 +288,7 @@ pub(super) fn plan(answer: &PlanResponse) -> v1::PlanRolloutResponse {
         hosts: hosts.map(|it| it.host.to_string()).collect(),
         estimated_duration: preflight.time.and_then(|it| duration(it.ms)),
         notes: preflight.notes,
+        fallback: answer.plan.as_ref().map(|plan| plan.fallback().to_owned()).unwrap_or_default(),
     }
 }
 

@@ -104,6 +104,7 @@ pub(crate) async fn start(
     }
     let mut request = args.to_request(client, args::START).await?;
     args.confirm.iter().try_for_each(|name| ensure_cluster_named(name, &request.cluster))?;
+    check_start_time(&request, output)?;
     let mut plan_hash = String::new();
     if !start_args.yes {
         // An interactive user is prompted instead of having to know the option.
@@ -149,14 +150,56 @@ pub(crate) async fn start(
     output.print_json_or_text(&json!({ "id": id, "plan_hash": hash }), || {
         format!("rollout {id} started\n")
     })?;
-    // With `--yes` nobody has seen the plan.
-    let coverage = answer.findings.iter().filter(|it| start_args.yes && it.gate == "overrides");
-    coverage.filter_map(|it| it.note.as_ref()).for_each(|note| output.print_note(note));
+    if start_args.yes {
+        print_unseen_findings(&answer.findings, output);
+    }
     if start_args.watch {
         return watch::run(client, Some(&id), None, until_halt, output).await;
     }
     output.print_note(&format!("`grayfin rollout watch {id}` shows its progress."));
     Ok(Exit::Done)
+}
+
+/// With `--yes` nobody has seen the plan.
+fn print_unseen_findings(findings: &[Finding], output: Output) {
+    for finding in findings {
+        match (finding.gate.as_str(), &finding.note, finding.decision.reasons().first()) {
+            ("overrides", Some(note), _) => output.print_note(note),
+            (
+                check @ (crate::planning::CONFIGURATION | grayfin_types::plan::SITE_CHECK),
+                Some(note),
+                _,
+            ) => output.print_warning(&format!("{check}: {note}")),
+            (grayfin_types::plan::SITE_CHECK, _, Some(why)) => {
+                output.print_warning(&format!("{}; {} ({})", why.evidence, why.remedy, why.code));
+            }
+            _ => {}
+        }
+    }
+}
+
+/// An older `--not-before` is probably mistyped.
+const PAST_MAX_MS: u64 = 3_600_000;
+
+/// A script may pass the start of a ticket's window, so it is only warned.
+fn check_start_time(request: &PlanRequest, output: Output) -> Result<(), Error> {
+    let past_ms = request
+        .schedule
+        .not_before
+        .as_ref()
+        .map(|it| grayfin_proto::clock::wall_ms().saturating_sub(it.at_ms));
+    let Some(time) = past_ms.filter(|ms| *ms > PAST_MAX_MS).map(format_duration) else {
+        return Ok(());
+    };
+    let message = format!(
+        "the time of `--not-before` passed {time} ago, so nothing holds the first host back"
+    );
+    if output.is_interactive() {
+        return Err(Error::usage(message)
+            .hint("nothing was started: correct the date, or leave the option out"));
+    }
+    output.print_warning(&message);
+    Ok(())
 }
 
 /// The risk is part of the prompt: `--yes` and `--quiet` hide the plan.

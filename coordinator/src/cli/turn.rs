@@ -346,7 +346,7 @@ impl TurnContext<'_> {
         }
         if exit.proves_completion() {
             tokio::select! {
-                () = self.finish_turn(id, &lost) => {}
+                () = self.finish_turn(id, &lost, code) => {}
                 _ = signals.next() => self.output.print_note(&end_turn_hint(&self.turn.host)),
             }
         }
@@ -380,7 +380,7 @@ impl TurnContext<'_> {
         Ok(())
     }
 
-    async fn finish_turn(&self, id: &RolloutId, lost: &Cell<bool>) {
+    async fn finish_turn(&self, id: &RolloutId, lost: &Cell<bool>, code: u8) {
         let until = Instant::now() + GIVE_BACK_MAX;
         let checked = match self.check_held(id, lost).await {
             Err(error) if error.is_transient() => {
@@ -392,7 +392,9 @@ impl TurnContext<'_> {
             checked => checked,
         };
         let released = match checked {
-            Ok(()) => retry_until(until, async || self.report_exit(id, lost.get()).await).await,
+            Ok(()) => {
+                retry_until(until, async || self.report_exit(id, lost.get(), code).await).await
+            }
             Err(error) => Err(error),
         };
         match released {
@@ -410,7 +412,7 @@ impl TurnContext<'_> {
     }
 
     /// Gives the host back; with `--reboots`, once it has rebooted.
-    async fn report_exit(&self, id: &RolloutId, is_lost: bool) -> Result<(), Error> {
+    async fn report_exit(&self, id: &RolloutId, is_lost: bool, code: u8) -> Result<(), Error> {
         let Some(boot_id) = self.boot_id.clone() else {
             return release_turn(self.client, id).await;
         };
@@ -418,10 +420,11 @@ impl TurnContext<'_> {
             return Ok(());
         }
         let action = ControlAction::AwaitReboot.into();
+        let reason = if code == 0 { String::new() } else { format!("exit code {code}") };
         send_request(
             self.client,
             id,
-            ControlRequest { action, boot_id, ..ControlRequest::default() },
+            ControlRequest { action, boot_id, reason, ..ControlRequest::default() },
         )
         .await
     }

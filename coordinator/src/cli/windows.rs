@@ -282,12 +282,11 @@ impl TimeArg {
 
     fn parse_next_after(text: &str, now: &jiff::Zoned) -> Result<Self, String> {
         let zone = now.time_zone();
-        let Ok(time) = input::parse_time_of_day(text) else {
+        let Some(time) = input::parse_clock_time(text) else {
             return Self::parse_in_zone(text, false, zone);
         };
-        let on = |day: jiff::civil::Date| {
-            Self::parse_in_zone(&format!("{day}T{:02}:{:02}", time.hour, time.minute), false, zone)
-        };
+        let on =
+            |day: jiff::civil::Date| Self::parse_in_zone(&format!("{day}T{time}"), false, zone);
         let today = on(now.date())?;
         if i128::from(today.ms) > i128::from(now.timestamp().as_millisecond()) {
             return Ok(today);

@@ -321,19 +321,13 @@ fn read_calendar(file: &Path, text: &str, form: RawCalendar) -> Result<Calendar,
         let days = documents::read_text_file(&path).map_err(|e| {
             error_at_span(file, text, &span, format!("read the calendar `{}`: {e}", path.display()))
         })?;
-        for (number, line) in days.lines().enumerate() {
-            let day = line.split(['#', '＃']).next().unwrap_or_default().trim();
-            if day.is_empty() {
-                continue;
-            }
-            let day = input::parse_date(day).map_err(|why| Error::Line {
-                file: path.clone(),
-                line: number + 1,
-                text: grayfin_types::text::truncate_foreign(line).into_owned(),
-                why,
-            })?;
-            trading_days.insert(day.to_string());
-        }
+        trading_days.extend(super::calendar_file::parse(&days).map_err(|(line, why)| {
+            let text = grayfin_types::text::truncate_foreign(
+                days.lines().nth(line - 1).unwrap_or_default(),
+            )
+            .into_owned();
+            Error::Line { file: path.clone(), line, text, why }
+        })?);
     }
     if trading_days.is_empty() {
         let why = "a calendar needs `trading_days` or a `file` with some".to_owned();

@@ -1,5 +1,6 @@
 //! The fleet service: settings, freezes and fleet rollouts.
 
+mod calendar_file;
 pub mod file;
 pub mod review;
 

@@ -94,6 +94,14 @@ impl ChatService {
         match self {
             Self::DingTalk => {
                 let named: Vec<&&str> = users.iter().filter(|who| **who != EVERYBODY).collect();
+                // DingTalk wants them in the text too.
+                let tags: String = all
+                    .iter()
+                    .filter(|who| *who != EVERYBODY)
+                    .map(|who| format!(" @{who}"))
+                    .collect();
+                let text = &mut document["text"]["content"];
+                *text = format!("{}{tags}", text.as_str().unwrap_or_default()).into();
                 document["at"] = json!({ "atMobiles": phones, "atUserIds": named, "isAtAll": users.contains(&EVERYBODY) });
             }
             Self::WeCom => {
@@ -351,6 +359,7 @@ mod tests {
                 &with_phone[..2],
                 r#"x\n<at user_id=\"ann\"></at> <at user_id=\"all\"></at>"#,
             ),
+            (ChatService::DingTalk, &with_phone[..], "x @ann @13800000000"),
             (ChatService::Slack, &with_phone[..2], r"x\n<@ann> <!channel>"),
         ] {
             assert_eq!(service.check_mentions(mention), Ok(()));

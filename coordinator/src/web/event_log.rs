@@ -144,5 +144,8 @@ fn fold(
 
 pub(super) fn event_row(page_ctx: &PageContext<'_>, event: &Event) -> Markup {
     let name = html! { (page_ctx.format_time(event.at_ms, "%m-%d %H:%M:%S")) };
-    row(name, LocalizedText(&describe_event(event)), &event.by)
+    // An operator's name stays as it is.
+    let is_ours = event.by == "coordinator" || matches!(event.body, EventBody::Reported { .. });
+    let actor = if is_ours { translate(&event.by).into_owned() } else { event.by.clone() };
+    row(name, LocalizedText(&describe_event(event)), &actor)
 }

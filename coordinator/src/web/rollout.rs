@@ -263,7 +263,9 @@ fn comparison_section(now: &StatusView) -> Markup {
 /// The canary's rows, and the longest gap of each engine.
 fn canary_section(status: &RolloutStatus, now: &StatusView) -> Markup {
     let canary = &status.canary;
-    let gap = |tone, ms| gauge(tone, ms, canary.longest_gap_ms.max(1_000));
+    let scale_ms = canary.longest_gap_ms.max(1_000);
+    let gap = |tone, ms| gauge(tone, ms, scale_ms);
+    let scale = format!("a full bar is {time}", time = format_duration(scale_ms));
     html! {
         @if status.turn.is_none() {
             h2 { (translate("Test writes")) }
@@ -272,6 +274,7 @@ fn canary_section(status: &RolloutStatus, now: &StatusView) -> Markup {
                 @let (rows, half, most) = (format_count(canary.acknowledged), format_duration(canary.p50_ms), format_duration(canary.p99_ms));
                 p.faint { (translate(&format!("{rows} rows acknowledged, half within {half}, 99 % within {most}."))) }
                 h3 { (translate("Longest gap between two acknowledgements")) }
+                p.faint { (translate(&scale)) }
                 @for it in &canary.engines {
                     (row(&it.engine, gap(if it.lost > 0 { Tone::Bad } else { Tone::Works }, it.longest_gap_ms), localized_duration(it.longest_gap_ms)))
                 }
@@ -310,9 +313,21 @@ fn checks_section(
     let (pass, open): (Vec<Check>, Vec<Check>) = lists::describe_checks(&findings)
         .into_iter()
         .partition(|it| it.result == CheckResult::Pass);
+    let is_recovering = rollout.halted.is_none()
+        && rollout
+            .current_host()
+            .is_some_and(|run| run.phase() == grayfin_types::rollout::HostPhase::Recovering);
+    let (usual, open): (Vec<Check>, Vec<Check>) =
+        open.into_iter().partition(|it| is_recovering && it.who == Some(Responsible::Automatic));
     html! {
         h2 { (translate(&title)) }
         @for it in &open { (check_row(it)) }
+        @if !usual.is_empty() {
+            details #recovering {
+                summary { (translate("Waiting for the cluster to recover, as usual after a host")) " (" (usual.len()) ")" }
+                @for it in &usual { (check_row(it)) }
+            }
+        }
         details #passing open[is_report] {
             summary { (translate(&format!("{} of {} pass", pass.len(), findings.len()))) }
             @for it in &pass { (check_row(it)) }

@@ -6,6 +6,7 @@ use grayfin_coordinator_core::{data_loss, state::Rollout};
 use grayfin_language::translate;
 use grayfin_types::{
     ClusterId, Code, DdbVersion, HostId,
+    host::PendingSetting,
     plan::CanarySpec,
     proofs::EvidenceKind,
     rollout::{DataLoss, HostStatus, RolloutState, RolloutStatus, UnverifiedRows},
@@ -47,6 +48,8 @@ pub(super) struct Summary {
     unverified_rows: Option<UnverifiedRows>,
     halts: Vec<HaltSummary>,
     waivers: Vec<Waiver>,
+    /// What a restart was to change on the hosts that it has finished.
+    changed_settings: Vec<PendingSetting>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -219,6 +222,13 @@ impl Summary {
             unverified_rows: status.unverified_rows.clone(),
             halts: timeline.halts.iter().map(halt).collect(),
             waivers: waivers(rollout),
+            changed_settings: rollout
+                .plan
+                .changed_settings
+                .iter()
+                .filter(|it| rollout.upgraded_nodes().any(|node| node.alias == it.node))
+                .cloned()
+                .collect(),
         }
     }
 
@@ -237,6 +247,7 @@ impl Summary {
                 (fact("Result", html! { (badge(tone, &word)) " " (LocalizedText(&now.now)) }))
                 (fact("Version", self.render_versions()))
                 @if matches!(self.kind, Kind::Upgrade | Kind::Rollback) { (fact("Version of each host", self.render_host_versions())) }
+                @if !self.changed_settings.is_empty() { (fact("Settings, as planned at the start", self.render_settings())) }
                 (fact("Started by", &self.by))
                 @if let Some(change) = &self.change { (fact("Change ticket", change)) }
                 (fact("Start time", date(self.started_ms)))
@@ -292,6 +303,14 @@ impl Summary {
                 }
             }
         }
+    }
+
+    fn render_settings(&self) -> Markup {
+        let mut nodes: BTreeMap<String, Vec<&str>> = BTreeMap::new();
+        for setting in &self.changed_settings {
+            nodes.entry(setting.describe()).or_default().push(setting.node.as_str());
+        }
+        html! { @for (change, nodes) in &nodes { div { (nodes.join(", ")) ": " (LocalizedText(change)) } } }
     }
 
     fn render_versions(&self) -> Markup {

@@ -136,6 +136,7 @@ fn an_upgrade_is_planned_started_steered_and_watched() {
         };
         let planned = plan(spec.clone()).await;
         assert_eq!((planned.outcome(), planned.hosts[0].as_str()), (v1::PlanOutcome::Ready, "db2"));
+        assert_eq!(planned.fallback, grayfin_types::plan::UPGRADE_FALLBACK);
         let request = v1::StartRolloutRequest { plan_hash: planned.plan_hash, ..start(spec, "a") };
         let id = rollouts.start_rollout(request.clone()).await.unwrap().into_inner().rollout_id;
         assert_eq!(rollouts.start_rollout(request).await.unwrap().into_inner().rollout_id, id);
@@ -285,6 +286,49 @@ fn a_rollback_needs_the_clusters_name_and_is_called_one_everywhere() {
         for text in ["trade, rollback to 2.00.8.10", "Rollback risk accepted", "T-1"] {
             assert!(page.contains(text), "{text}");
         }
+        running.stop().await.unwrap();
+    });
+}
+
+#[test]
+fn a_past_start_time_is_refused_at_a_terminal_and_a_script_is_warned() {
+    let lab = Lab::new();
+    common::process(async {
+        let (running, _fakes) = lab.up().await;
+        grayfin(&lab, &["plan", "--restart", "--not-before", "10:37:03"]).await.expect(0);
+        let command = ["rollout", "restart", "--yes", "-q", "--not-before", "2020-01-01T22:00"];
+        let screen = crate::proofs::typed(&lab, &command, "").await;
+        assert!(screen.contains("nothing was started"), "{screen}");
+        let output = grayfin(&lab, &command).await.expect(0);
+        assert!(
+            output.err.starts_with("warning: the time of `--not-before` passed"),
+            "{}",
+            output.err
+        );
+        running.stop().await.unwrap();
+    });
+}
+
+#[test]
+fn a_viewers_plan_runs_no_site_check() {
+    let lab = Lab::new();
+    common::process(async {
+        let marker = lab.dir.path().join("ran");
+        let mut config = crate::coordinator::configuration(&lab.pki, lab.dir.path(), lab.port);
+        config.checks.insert(
+            None,
+            toml::from_str(&format!("command = ['touch', '{}']", marker.display())).unwrap(),
+        );
+        let (running, _fakes) = lab.up_with(config).await;
+        let request = v1::PlanRolloutRequest { spec: Some(upgrade(NEW)) };
+        let response = RolloutServiceClient::new(viewer(&lab))
+            .plan_rollout(request.clone())
+            .await
+            .unwrap()
+            .into_inner();
+        assert!(!marker.exists() && response.notes.concat().contains("site-check: not tried"));
+        operator(&lab).plan_rollout(request).await.unwrap();
+        assert!(marker.exists());
         running.stop().await.unwrap();
     });
 }

@@ -64,6 +64,7 @@ pub fn host(cluster: &ClusterId, host: &HostId) -> HostFacts {
         settings: Observed::Known(SettingsFacts::from_values(Vec::new())),
         pending_settings: Some(Observed::Known(Vec::new())),
         schema_max: Some(grayfin_types::SCHEMA_MAX),
+        preloaded_plugins: Vec::new(),
         problems: Vec::new(),
         notes: Vec::new(),
         other_tools: Vec::new(),

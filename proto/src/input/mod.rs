@@ -11,7 +11,9 @@ use grayfin_types::text::replace_lookalikes;
 
 pub use self::{
     labels::{fold, parse_label, parse_selector, respell},
-    time::{Duration, Moment, parse_date, parse_day, parse_moment, parse_time_of_day},
+    time::{
+        Duration, Moment, parse_clock_time, parse_date, parse_day, parse_moment, parse_time_of_day,
+    },
 };
 
 /// Replaces full-width and other lookalike characters, and trims.

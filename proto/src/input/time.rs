@@ -130,12 +130,17 @@ fn iso_time(text: &str) -> String {
     parts.join(":") + rest.strip_prefix('m').unwrap_or(rest)
 }
 
-/// Reads a time of day, to the minute.
-pub fn parse_time_of_day(text: &str) -> Result<TimeOfDay, String> {
+/// Reads a time of day, with or without seconds.
+pub fn parse_clock_time(text: &str) -> Option<Time> {
     let clean = iso_time(&fold(text));
     // `jiff` would ignore an offset or a zone.
     let is_plain = clean.contains(':') && clean.chars().all(|it| it.is_ascii_digit() || it == ':');
-    let time = clean.parse::<Time>().ok().filter(|time| is_plain && time.second() == 0);
+    clean.parse().ok().filter(|_| is_plain)
+}
+
+/// The same, to the minute.
+pub fn parse_time_of_day(text: &str) -> Result<TimeOfDay, String> {
+    let time = parse_clock_time(text).filter(|time| time.second() == 0);
     let time = time.map(|time| TimeOfDay {
         hour: time.hour().unsigned_abs(),
         minute: time.minute().unsigned_abs(),

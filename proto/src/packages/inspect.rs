@@ -69,7 +69,10 @@ impl Archive {
             if let Some(why) = architecture_mismatch(&head, platform) {
                 return Err(InvalidPackage::unusable(self.path(), why).into());
             }
-            hints.plugins.extend(Plugin::parse(&documents::decode(&text).text));
+            let dir = entry.path.parent().and_then(|dir| dir.iter().nth(1));
+            hints.plugins.extend(
+                Plugin::parse(&documents::decode(&text).text).map(|it| it.named_after(dir)),
+            );
             if let Some(search) = search {
                 hints.texts = search.finish();
             }
@@ -112,13 +115,10 @@ impl Archive {
             }
         }
         let is_named = |it: &&Plugin| it.name.eq_ignore_ascii_case(&name.plugin);
-        let Some(plugin) = plugins.iter().find(is_named) else {
-            let other = plugins.first().map_or("", |it| &it.name);
-            return refuse(format!(
-                "its plugin is called `{other}`: begin the file's name with that"
-            ));
-        };
-        if plugin.release().is_some_and(|release| release != name.server.release()) {
+        // The description of `amdQuote401` says `amdQuote`, and that of `awss3` says `aws`.
+        if let Some(plugin) = plugins.iter().find(is_named).or_else(|| plugins.first())
+            && plugin.release().is_some_and(|release| release != name.server.release())
+        {
             let version = plugin.version.as_deref().unwrap_or_default();
             let evidence = format!("its plugin `{}` is for {version}", plugin.name);
             let claimed = name.server.clone();

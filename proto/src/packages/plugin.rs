@@ -3,7 +3,7 @@
 //! A plugin's directory has a text file whose first line is `name,library,version`. Up to 2.00.8 it named no version,
 //! and the file can have any name: only the first line distinguishes it from other text files.
 
-use std::path::Path;
+use std::{ffi::OsStr, path::Path};
 
 use serde::Serialize;
 
@@ -33,10 +33,22 @@ impl Plugin {
         Some(Self { name: name.to_owned(), version })
     }
 
+    /// The library that a description names.
+    pub fn library(text: &str) -> Option<&str> {
+        Some(text.trim_start().lines().next()?.split([',', '，']).nth(1)?.trim())
+            .filter(|it| is_library(it))
+    }
+
     /// The release that it was built for, if stated. Some plugins add a fifth number of their own.
     pub fn release(&self) -> Option<[u16; 3]> {
         let mut numbers = self.version.as_ref()?.split(['.', '_']).map(|it| it.parse().ok());
         Some([numbers.next()??, numbers.next()??, numbers.next()??])
+    }
+
+    /// Names it after its directory: several plugins may share the name in their descriptions.
+    #[must_use]
+    pub fn named_after(self, dir: Option<&OsStr>) -> Self {
+        Self { name: dir.map_or(self.name, |dir| dir.to_string_lossy().into_owned()), ..self }
     }
 
     /// Name and version as facts carry them; an unknown version is empty.

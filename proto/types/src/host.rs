@@ -361,6 +361,9 @@ pub struct HostFacts {
     /// The newest schema of plans that the host agent reads. `None` from one that is too old for a rollback.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub schema_max: Option<u32>,
+    /// The plugins that its nodes would preload, as of the last full probe.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub preloaded_plugins: Vec<String>,
     /// What is wrong.
     pub problems: Vec<Problem>,
     /// Warnings worth knowing before nodes are restarted. They block nothing.
@@ -388,7 +391,22 @@ pub struct PendingSetting {
     pub place: String,
     /// It changes the node's address, home, a state directory or its Raft groups.
     pub changes_identity: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub caveat: Option<SettingCaveat>,
 }
+
+/// Why the value of a node's next start is uncertain.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum SettingCaveat {
+    /// A secret that the server does not report.
+    Hidden,
+    /// The file has two values. The vendor's sources differ on which one counts.
+    Repeated,
+}
+
+/// The directories that have a default, and hold no chunks, metadata, redo log or Raft log.
+const ACCEPTABLE_DIRS: [&str; 2] = ["persistenceOffsetDir", "clusterReplicationWorkDir"];
 
 impl PendingSetting {
     /// Describes the change, without the node.
@@ -397,12 +415,78 @@ impl PendingSetting {
         let running =
             self.running.as_deref().map_or_else(|| "no reported value".to_owned(), quoted);
         let next = self.next.as_deref().map_or_else(|| "its default".to_owned(), quoted);
-        format!("`{key}` changes from {running} to {next} ({place})")
+        match self.caveat {
+            None => format!("`{key}` changes from {running} to {next} ({place})"),
+            Some(SettingCaveat::Hidden) => {
+                format!("`{key}` cannot be compared, because the server hides it ({place})")
+            }
+            Some(SettingCaveat::Repeated) if self.running == self.next => {
+                format!("`{key}` is set more than once, and runs with {running} ({place})")
+            }
+            Some(SettingCaveat::Repeated) => format!(
+                "`{key}` is set more than once, and may change from {running} to {next} ({place})"
+            ),
+        }
+    }
+
+    /// The name by which `--accept-loss` accepts it. Only a directory that no file names may have one.
+    fn acceptance_name(&self) -> Option<String> {
+        let is_acceptable = self.next.is_none() && ACCEPTABLE_DIRS.contains(&self.key.as_str());
+        is_acceptable.then(|| format!("{}/setting/{}", self.node, self.key))
+    }
+
+    /// Whether the node must not be stopped with it (S14).
+    pub fn blocks_stop(&self, accepted_losses: &[String]) -> bool {
+        self.changes_identity
+            && self.acceptance_name().is_none_or(|name| !accepted_losses.contains(&name))
+    }
+
+    pub fn remedy(&self) -> String {
+        if self.caveat == Some(SettingCaveat::Repeated) {
+            return "keep only the line with the running value".to_owned();
+        }
+        let Some(running) = self.running.as_ref().filter(|_| self.next.is_none()) else {
+            return "set it to the running value. To move a node or its data, stop and start it by hand, in a `grayfin turn`".to_owned();
+        };
+        let prefix =
+            if self.place == LIVE_CONFIG { format!("{}.", self.node) } else { String::new() };
+        let (line, place) = (quoted(&format!("{prefix}{}={running}", self.key)), &self.place);
+        let remedy = format!("no file names it, so write {line} into {place}");
+        match self.acceptance_name() {
+            Some(name) => format!(
+                "{remedy}. If that is its default, you can start with `--accept-loss {name}` instead"
+            ),
+            None => remedy,
+        }
+    }
+
+    /// Whether a started node is known to run with another value than its configuration has.
+    pub fn is_unapplied(&self) -> bool {
+        self.running.is_some()
+            && self.next.is_some()
+            && (self.caveat.is_none() || self.running != self.next)
     }
 }
 
-/// The remedy for a setting that would make a node another one.
-pub const KEEP_IDENTITY: &str = "set it to the running value. To move a node or its data, stop and start it by hand, in a `grayfin turn`";
+/// The place of the settings of data and compute nodes.
+pub const LIVE_CONFIG: &str = "the live cluster.cfg";
+
+/// Names settings that differ after a start, each with its nodes.
+pub fn describe_unapplied(settings: &[PendingSetting]) -> Option<String> {
+    let mut nodes: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for setting in settings.iter().filter(|it| it.is_unapplied()) {
+        nodes.entry(&setting.key).or_default().push(setting.node.as_str());
+    }
+    let names: Vec<String> =
+        nodes.iter().map(|(key, nodes)| format!("{key} ({})", nodes.join(", "))).collect();
+    let names = names.join(", ");
+    (!names.is_empty()).then(|| {
+        format!(
+            "these settings still differ from the configuration: {names}",
+            names = quoted(&crate::text::truncate_foreign(&names))
+        )
+    })
+}
 
 impl HostFacts {
     /// The memory-only objects that are known to exist, even if others may too.

@@ -123,6 +123,11 @@ impl PluginArchiveName {
     }
 }
 
+/// Whether a directory may hold the plugin that a node reports by this name, as `amdQuote401` holds `amdQuote`.
+pub fn is_plugin_dir(dir: &str, name: &str) -> bool {
+    dir.get(..name.len()).is_some_and(|it| it.eq_ignore_ascii_case(name))
+}
+
 /// Parses the name of anything that can be added: a package, or a plugin archive.
 pub fn parse_added_name(name: &str) -> Option<(Platform, DdbVersion)> {
     parse_name(name).or_else(|| PluginArchiveName::parse(name).map(|it| (it.platform, it.server)))

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     ClusterId, Code, DdbVersion, HostId, NodeAlias, RolloutId, SCHEMA, SCHEMA_RESTART,
     SCHEMA_ROLLBACK,
-    host::{BackupPart, MemoryObject, NodeSpec},
+    host::{BackupPart, MemoryObject, NodeSpec, PendingSetting},
     proofs::Compatibility,
     reason::{Finding, HasReasons, Reason},
     rollback::RollbackConsent,
@@ -181,6 +181,13 @@ pub struct Policy {
     pub backups_kept: u32,
     /// Bytes that stay free on every volume.
     pub free_floor_bytes: u64,
+}
+
+impl Policy {
+    /// How long after its start a host may still be unhealthy.
+    pub const fn recovery_limit_ms(&self) -> u64 {
+        self.recover_timeout_ms.saturating_add(self.soak_ms)
+    }
 }
 
 impl Default for Policy {
@@ -445,6 +452,12 @@ pub struct Plan {
     /// of fleet rollouts, and if no node had failed at the start.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub overridden_nodes: BTreeMap<String, BTreeSet<NodeAlias>>,
+    /// What a restart was to change, at planning time.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub changed_settings: Vec<PendingSetting>,
+    /// In a turn, the boot of its host at planning time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host_boot_id: Option<String>,
 }
 
 /// What can be done if an upgrade goes wrong.
@@ -494,6 +507,8 @@ impl Plan {
             failed_nodes: BTreeSet::new(),
             failed_versions: Vec::new(),
             overridden_nodes: BTreeMap::new(),
+            changed_settings: Vec::new(),
+            host_boot_id: None,
             site_check: false,
             schedule: Schedule::default(),
         }
@@ -523,6 +538,8 @@ impl Plan {
             failed_nodes: BTreeSet::new(),
             failed_versions: Vec::new(),
             overridden_nodes: BTreeMap::new(),
+            changed_settings: Vec::new(),
+            host_boot_id: None,
             ..self.clone()
         }
     }
@@ -563,6 +580,14 @@ impl Plan {
 
     pub const fn is_rollback(&self) -> bool {
         self.rollback.is_some()
+    }
+
+    /// The hosts that a restart or a rollback does not stop.
+    pub fn untouched_hosts(&self) -> impl Iterator<Item = &HostId> {
+        self.hosts
+            .iter()
+            .filter(|it| it.already_done && (self.restart || self.is_rollback()))
+            .map(|it| &it.host)
     }
 
     /// What can be done if the rollout goes wrong, in words for a change ticket.

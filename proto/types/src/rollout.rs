@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     ClusterId, DdbVersion, HostId, NodeAlias, RolloutId, Seq, Token,
+    host::PendingSetting,
     host_sequence::SequenceState,
     plan::MaintenanceTurn,
     reason::{Finding, HasReasons, Reason},
@@ -266,6 +267,12 @@ pub struct RolloutStatus {
     /// `target` is the version from before the last upgrade.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub rollback: bool,
+    /// What differed from the configuration at the end.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unapplied_settings: Vec<PendingSetting>,
+    /// The hosts that a restart or a rollback does not stop.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub untouched_hosts: Vec<HostId>,
     /// The change ticket of `--change`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub change: Option<String>,

@@ -80,6 +80,13 @@ impl PlanRequest {
         Self { target: String::new(), rollback, ..self.for_fixed_version() }
     }
 
+    /// Drops a `--not-before` that has passed.
+    #[must_use]
+    pub fn as_of(mut self, wall_ms: u64) -> Self {
+        self.schedule.not_before.take_if(|time| time.at_ms <= wall_ms);
+        self
+    }
+
     pub fn requested_options(&self) -> RequestedOptions {
         RequestedOptions {
             mode: (!self.mode_of_hosts).then_some(self.mode),
@@ -232,13 +239,21 @@ impl Plan {
     }
 
     /// The commands that accept a new finding of `host-checks` while a rollout runs.
-    pub fn accept_finding_commands(&self, rollout: &RolloutId) -> String {
-        self.repeat_request(rollout).with_override(HOST_CHECKS).replace_commands(rollout)
+    pub fn accept_finding_commands(&self, rollout: &RolloutId, wall_ms: u64) -> String {
+        self.repeat_request(rollout)
+            .as_of(wall_ms)
+            .with_override(HOST_CHECKS)
+            .replace_commands(rollout)
     }
 
     /// The commands that accept further losses while a rollout runs. Its plan cannot change, so it is started again.
-    pub fn accept_loss_commands(&self, rollout: &RolloutId, names: &[String]) -> String {
-        let mut request = self.repeat_request(rollout);
+    pub fn accept_loss_commands(
+        &self,
+        rollout: &RolloutId,
+        names: &[String],
+        wall_ms: u64,
+    ) -> String {
+        let mut request = self.repeat_request(rollout).as_of(wall_ms);
         request.accept_losses.extend_from_slice(names);
         request.replace_commands(rollout)
     }

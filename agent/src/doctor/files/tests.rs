@@ -100,7 +100,7 @@ fn plugins_are_listed_with_the_versions_that_they_name() {
         ("PluginZip.txt", b"zip,libPluginZip.so,2.00.10\n"),
     ]);
     let json = serde_json::to_string(&found.plugins).unwrap();
-    let expected = r#"[{"name":"odbc","version":null},{"name":"rates","version":"2.00.10"},{"name":"zip","version":"2.00.10"}]"#;
+    let expected = r#"[{"name":"odbc","version":null},{"name":"own","version":"2.00.10"},{"name":"zip","version":"2.00.10"}]"#;
     assert_eq!(json, expected);
 }
 

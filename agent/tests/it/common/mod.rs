@@ -658,6 +658,13 @@ impl NodeControl for FakeNodes {
         Box::pin(std::future::ready(std::mem::take(&mut inner.counts_chunks)))
     }
 
+    fn pending_settings<'a>(
+        &'a self,
+        _: &'a Context,
+    ) -> Boxed<'a, Vec<grayfin_types::host::PendingSetting>> {
+        Box::pin(async { Vec::new() })
+    }
+
     fn restart_blockers<'a>(&'a self, _: &'a Context) -> Boxed<'a, Vec<Problem>> {
         Box::pin(std::future::ready(self.get(|inner| inner.obstacles.clone())))
     }

@@ -187,8 +187,14 @@ impl RolloutDecider<'_> {
 
     /// A cluster that does not recover in time needs an operator.
     fn enforce_recovery_timeout(&mut self, run: &HostRun, soak: &Soak) {
-        let limit_ms = self.rollout.plan.policy.recover_timeout_ms;
-        let passed_ms = self.now_ms.saturating_sub(soak.began_ms);
+        let limit_ms = self.rollout.plan.policy.recovery_limit_ms();
+        // A soak that has begun in time may end.
+        let is_healthy = self.waiting.iter().all(|why| why.code == Code::Soaking);
+        let passed_ms = soak
+            .good_since_ms
+            .filter(|_| is_healthy)
+            .unwrap_or(self.now_ms)
+            .saturating_sub(soak.began_ms);
         if passed_ms <= limit_ms {
             return;
         }
@@ -408,9 +414,15 @@ impl RolloutDecider<'_> {
             self.waiting.extend(against);
             return;
         }
+        let Some(unapplied_settings) = self.unapplied_settings(waited_ms) else { return };
         let versions = self.node_versions();
         self.commands.extend(proofs::final_observation(self.state, self.view, rollout));
-        self.commands.push(Cmd::Finish { rollout: rollout.id.clone(), versions, ok });
+        self.commands.push(Cmd::Finish {
+            rollout: rollout.id.clone(),
+            versions,
+            ok,
+            unapplied_settings,
+        });
     }
 
     /// Lists the hosts that have joined the cluster since the rollout was planned, and that have nodes of it.

@@ -30,6 +30,7 @@
 //! 3. Decide again, on the new state. [`waiting`](Decision::waiting) is for operators, and determines how soon to
 //!    probe.
 
+mod final_settings;
 mod follow;
 mod late_soak;
 mod new_version;
@@ -485,6 +486,9 @@ fn desired_requests(state: &State, view: &View) -> DesiredRequests {
         for enrolment in state.hosts_of(&cluster).filter(|e| view.is_connected(&e.host)) {
             let whole_cluster = observer.is_some_and(|o| o.host == enrolment.host);
             let writes = active.and_then(|rollout| view.write_probe(rollout, &enrolment.host));
+            let verifying =
+                active.filter(|it| final_settings::is_probe_due(view, it, &enrolment.host));
+            let package = package.clone().or_else(|| verifying.map(|it| it.plan.target.clone()));
             if whole_cluster || package.is_some() || writes.is_some() {
                 wanted.looks.push(ProbeDemand {
                     host: enrolment.host.clone(),
@@ -496,7 +500,7 @@ fn desired_requests(state: &State, view: &View) -> DesiredRequests {
                         .and_then(|rollout| view.baseline_request(rollout, &enrolment.host)),
                     reads: whole_cluster.then(|| view.read_probe(state, &cluster)).flatten(),
                     writes,
-                    package: package.clone(),
+                    package,
                 });
             }
         }

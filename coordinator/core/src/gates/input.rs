@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use grayfin_types::{
     ClusterId, Code, DdbVersion, HostId, NodeAlias,
     cluster::{self, ChunkFacts, ClusterFacts, ClusterNode},
-    host::{HostFacts, ProcessState},
+    host::{HostFacts, PendingSetting, ProcessState},
     ids::NodeRole,
     plan::{CanarySpec, MaintenanceTurn, Override, Plan, PlanRequest, Policy, Schedule},
     reason::{Observed, Reason},
@@ -144,7 +144,7 @@ impl<'a> GateInput<'a> {
 
     /// The request for this rollout, or for its rest.
     pub(crate) fn repeat_request(&self) -> PlanRequest {
-        match (self.rollout, self.request) {
+        let request = match (self.rollout, self.request) {
             (Some(rollout), _) => rollout.repeat_request(),
             // At a terminal the command line sets it before it asks the operator.
             (None, Some(request)) => PlanRequest { accept_proof: false, ..request.clone() },
@@ -153,7 +153,9 @@ impl<'a> GateInput<'a> {
                 mode_of_hosts: true,
                 ..PlanRequest::new(self.cluster.clone(), self.target.to_string())
             },
-        }
+        };
+        // A time that was just typed may be mistyped: the start must still see it.
+        if self.rollout.is_some() { request.as_of(self.view.fleet.wall_ms) } else { request }
     }
 
     /// The commands that start `request` in place of this rollout.
@@ -208,6 +210,12 @@ impl<'a> GateInput<'a> {
         };
         self.ensure_fresh(seen.at_ms, host.as_str(), Some(host))?;
         Ok(&seen.value)
+    }
+
+    /// What the next start would change on a host, as far as that is known.
+    pub(crate) fn pending_settings(&self, host: &HostId) -> &'a [PendingSetting] {
+        let facts = self.host_facts(host).ok();
+        facts.and_then(|it| it.pending_settings.as_ref()?.known()).map_or(&[], Vec::as_slice)
     }
 
     /// Returns the observer's latest facts about the cluster, or why they do not count.

@@ -62,6 +62,33 @@ fn path_verdict(entry: &ReleaseNote, from: &DdbVersion, to: &DdbVersion) -> Vers
     found
 }
 
+/// A change that the hosts have behind them still keeps a node from starting with a setting that was saved since.
+fn start_verdict(
+    input: &GateInput<'_>,
+    entry: &ReleaseNote,
+    from: &DdbVersion,
+    hosts: &[HostId],
+) -> VersionVerdict {
+    let to = if input.restart { from } else { input.target };
+    let is_pending = |key: &str| {
+        hosts
+            .iter()
+            .flat_map(|host| input.pending_settings(host))
+            .any(|it| it.key.eq_ignore_ascii_case(key))
+    };
+    let has_changed = |condition: &Condition| {
+        condition.names().any(is_pending)
+            || condition.is == SettingPredicate::AboveHalfOfMemory && is_pending(MEMORY)
+    };
+    // A key that is unset may have a default, which only the step across the change moves.
+    let is_refusal = entry.severity == Severity::Blocks
+        && entry.when.iter().all(|it| it.is != SettingPredicate::Unset);
+    if is_refusal && includes_change(&entry.change, to) && entry.when.iter().any(has_changed) {
+        return VersionVerdict::Affected;
+    }
+    path_verdict(entry, from, to)
+}
+
 const fn verdict_and(a: VersionVerdict, b: VersionVerdict) -> VersionVerdict {
     match (a, b) {
         (VersionVerdict::Clear, _) | (_, VersionVerdict::Clear) => VersionVerdict::Clear,
@@ -111,6 +138,8 @@ pub(crate) struct ClusterNodeSettings<'a> {
     /// The live `cluster.cfg`, with which data and compute nodes start next time, by node and key. Indexed because it
     /// has the settings of every node, and each node is looked up.
     cluster: BTreeMap<(&'a NodeAlias, &'a str), &'a SettingValue>,
+    /// What the last full probe found changed. The observer caches the live file, so these may be newer.
+    pending: BTreeMap<(&'a NodeAlias, &'a str), SettingValue>,
     nodes: Vec<NodeWithSettings<'a>>,
     unreported: Vec<Evidence>,
 }
@@ -147,6 +176,7 @@ impl<'a> ClusterNodeSettings<'a> {
         let live = live.into_iter().flat_map(|facts| &facts.values);
         let mut settings = Self {
             cluster: live.map(|it| ((&it.node, it.key.as_str()), it)).collect(),
+            pending: BTreeMap::new(),
             nodes: Vec::new(),
             unreported: Vec::new(),
         };
@@ -159,6 +189,15 @@ impl<'a> ClusterNodeSettings<'a> {
                     continue;
                 }
             };
+            settings.pending.extend(input.pending_settings(host).iter().filter_map(|it| {
+                let value = SettingValue {
+                    node: it.node.clone(),
+                    key: it.key.clone(),
+                    value: it.next.clone()?,
+                    place: it.place.clone(),
+                };
+                Some(((&it.node, it.key.as_str()), value))
+            }));
             match &facts.settings {
                 Observed::Known(own) => {
                     settings.nodes.extend(facts.nodes.iter().map(|node| NodeWithSettings {
@@ -239,8 +278,15 @@ impl<'a> ClusterNodeSettings<'a> {
     }
 
     /// The value that the node starts with next time: the live `cluster.cfg` takes precedence over its running value.
-    fn effective_value(&self, node: &NodeWithSettings<'a>, key: &str) -> Option<&'a SettingValue> {
+    fn effective_value<'s>(
+        &'s self,
+        node: &NodeWithSettings<'a>,
+        key: &'s str,
+    ) -> Option<&'s SettingValue> {
         let alias = &node.spec.alias;
+        if let Some(pending) = self.pending.get(&(alias, key)) {
+            return Some(pending);
+        }
         let worker = matches!(node.spec.role, NodeRole::DataNode | NodeRole::ComputeNode);
         if worker && let Some(live) = self.cluster.get(&(alias, key)) {
             return Some(*live);
@@ -534,7 +580,7 @@ pub(crate) fn assess_release_notes(
     for entry in &release_notes().entry {
         let concerned: Vec<_> = versions
             .iter()
-            .map(|(from, hosts)| (path_verdict(entry, from, input.target), from, hosts))
+            .map(|(from, hosts)| (start_verdict(input, entry, from, hosts), from, hosts))
             .filter(|(standing, ..)| *standing != VersionVerdict::Clear)
             .collect();
         if concerned.is_empty() {

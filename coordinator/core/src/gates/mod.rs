@@ -125,7 +125,6 @@ pub fn evaluate_all(input: &GateInput<'_>) -> Vec<Finding> {
         GateScope::Software => input.replaces_software(),
         GateScope::Upgrades => input.is_upgrade(),
         GateScope::Rollbacks => input.rollback.is_some(),
-        GateScope::Restarts => input.restart,
         GateScope::SiteCheck => input.rollout.is_some_and(|it| it.plan.site_check),
         GateScope::FirstHost => input.schedule.first.is_some(),
         GateScope::StartTime => input.schedule.not_before.is_some(),
@@ -373,7 +372,6 @@ enum GateScope {
     Software,
     Upgrades,
     Rollbacks,
-    Restarts,
     /// Rollouts with `--first`.
     FirstHost,
     /// Rollouts with `--not-before`.
@@ -553,7 +551,7 @@ gates! {
         => row("compat", "S12", &[Start], software::compat).for_upgrades(),
     /// No setting is known to keep the target from starting.
     StartBlockers: "nothing known keeps the new version from starting"
-        => row("start-blockers", "S5", &[Start], software::start_blockers).overridable().only(GateScope::Software),
+        => row("start-blockers", "S5", &[Start], software::start_blockers).overridable().for_rollouts(),
     /// The target is not older than what is installed.
     Downgrade: "the new version is not older"
         => row("downgrade", "S12", &[Start], software::downgrade).for_upgrades(),
@@ -571,10 +569,10 @@ gates! {
         => row("room", "S5", &[Start], software::disk_space).overridable().for_rollouts(),
     /// Installed plugins match the target.
     Plugins: "the plugins fit the new version"
-        => row("plugins", "S5", &[Start], plugins::plugins).overridable().only(GateScope::Software),
-    /// A restart changes no node's executable, address, home, state directories or Raft groups.
+        => row("plugins", "S5", &[Start], plugins::plugins).overridable().for_rollouts(),
+    /// No node gets another address, home, state directory or Raft group; in a restart, no other executable.
     SameNodes: "every node keeps its address, directories and Raft groups"
-        => row("same-nodes", "S14", &[Start], restart::same_nodes).only(GateScope::Restarts),
+        => row("same-nodes", "S14", &[Start], restart::same_nodes).for_rollouts(),
     /// The licence lets the target start.
     Licence: "the licence lets every node start"
         => row("licence", "S5", &[Start, Grant], software::licence).overridable().for_rollouts(),

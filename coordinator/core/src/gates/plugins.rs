@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use grayfin_types::{
     Code, HostId,
     host::{HostFacts, MemoryObject},
-    packages::{Platform, PluginArchiveName, TransferState, parse_name},
+    packages::{Platform, PluginArchiveName, TransferState, is_plugin_dir, parse_name},
     plan::Package,
     reason::{Observed, Reason},
 };
@@ -102,7 +102,7 @@ fn is_unused(
     version: &str,
 ) -> bool {
     let Some(from) = from else { return false };
-    let is_loaded = |it: &MemoryObject| it.kind == "plugin" && it.name.eq_ignore_ascii_case(name);
+    let is_loaded = |it: &MemoryObject| it.kind == "plugin" && is_plugin_dir(name, &it.name);
     let cannot_be_loaded = !version.is_empty() && !is_of_release(version, from.release());
     match facts.memory.known() {
         Some(memory) if memory.iter().any(is_loaded) => false,
@@ -137,7 +137,45 @@ pub(crate) fn mismatched_plugins<'a>(
     installed.filter(stays).map(|(name, version)| (name.as_str(), version.as_str()))
 }
 
+/// Outside the installation's own `plugins`, a place follows the name.
+fn dir_name(plugin: &str) -> &str {
+    plugin.split(' ').next().unwrap_or(plugin)
+}
+
+/// A restart installs nothing. But a plugin may have been replaced on disk, or be preloaded from now on.
+fn restarted_plugins(input: &GateInput<'_>) -> GateVerdict {
+    check_each_host(input, |host, facts, verdict| {
+        let target = input.target_of(host);
+        let preloaded = facts.preloaded_plugins.iter().map(String::as_str);
+        let loaded =
+            facts.known_memory().iter().filter(|it| it.kind == "plugin").map(|it| it.name.as_str());
+        let used: Vec<&str> = preloaded.chain(loaded).collect();
+        let installed = || facts.plugins.known().into_iter().flatten();
+        let fits = |version: &str| version.is_empty() || is_of_release(version, target.release());
+        for (name, version) in installed().filter(|(name, _)| used.contains(&dir_name(name))) {
+            // A node's own directory may have another copy.
+            if !installed()
+                .any(|(other, version)| dir_name(other) == dir_name(name) && fits(version))
+            {
+                let evidence = format!(
+                    "a node would load it, but it is for {version}, and the server is {target}"
+                );
+                verdict.block(Reason::new(
+                    Code::PluginMismatch,
+                    format!("{host}: {name}"),
+                    evidence,
+                    "install the matching plugin",
+                ));
+            }
+        }
+        Ok(())
+    })
+}
+
 pub(super) fn plugins(input: &GateInput<'_>) -> GateResult {
+    if input.restart {
+        return Ok(restarted_plugins(input));
+    }
     Ok(check_each_host(input, |host, facts, verdict| {
         if let Observed::Unknown(why) = &facts.plugins {
             return Err(GateInput::unknown_host_fact(host, "the list of plugins", why));

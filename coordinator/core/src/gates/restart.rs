@@ -1,16 +1,16 @@
-//! What only a rolling restart needs: a version for every host, and nodes that stay the same (S14).
+//! Nodes must stay the same when they are restarted (S14); a rolling restart also needs a version for every host.
 
 use std::collections::BTreeMap;
 
 use grayfin_types::{
     ClusterId, Code, DdbVersion, HostId,
-    host::KEEP_IDENTITY,
+    host::PendingSetting,
     reason::{Observed, Reason},
 };
 
 use crate::{
     failures::finish_upgrade_remedy,
-    gates::{GateInput, GateResult, check_each_host, host_version, is_target},
+    gates::{GateInput, GateResult, GateVerdict, check_each_host, host_version, is_target},
     operator_actions::start_agent_remedy,
     state::State,
     view::View,
@@ -62,6 +62,9 @@ pub(crate) fn unknown_host(host: &HostId) -> Reason {
 
 /// Each host agent checks the same again before its first stop.
 pub(super) fn same_nodes(input: &GateInput<'_>) -> GateResult {
+    if !input.restart {
+        return Ok(same_nodes_if_known(input));
+    }
     Ok(check_each_host(input, |host, facts, verdict| {
         let Some(pending) = &facts.pending_settings else {
             let evidence = "its host agent is too old for a restart";
@@ -87,10 +90,41 @@ pub(super) fn same_nodes(input: &GateInput<'_>) -> GateResult {
                 return Err(GateInput::unknown_host_fact(host, what, why));
             }
         };
-        for setting in pending.iter().filter(|it| it.changes_identity) {
-            let (node, change) = (setting.node.as_str(), setting.describe());
-            verdict.block(Reason::new(Code::NodeWouldChange, node, change, KEEP_IDENTITY));
-        }
+        block_identity_changes(input, pending, verdict);
         Ok(())
     }))
+}
+
+/// In an upgrade or a rollback. The comparison of an older host agent takes defaults for changes.
+fn same_nodes_if_known(input: &GateInput<'_>) -> GateVerdict {
+    let (mut verdict, mut uncompared) = (GateVerdict::default(), Vec::new());
+    for host in input.hosts {
+        let facts = input.host_facts(host).ok().filter(|it| it.schema_max.is_some());
+        match facts.and_then(|it| it.pending_settings.as_ref()?.known()) {
+            Some(pending) => block_identity_changes(input, pending, &mut verdict),
+            None => uncompared.push(host.as_str()),
+        }
+    }
+    if !uncompared.is_empty() {
+        let hosts = uncompared.join(", ");
+        verdict.set_note(format!(
+            "not compared on `{hosts}`: the host agent is too old, or cannot read the settings"
+        ));
+    }
+    verdict
+}
+
+fn block_identity_changes(
+    input: &GateInput<'_>,
+    pending: &[PendingSetting],
+    verdict: &mut GateVerdict,
+) {
+    for setting in pending.iter().filter(|it| it.blocks_stop(input.accepted_losses)) {
+        verdict.block(Reason::new(
+            Code::NodeWouldChange,
+            setting.node.as_str(),
+            setting.describe(),
+            setting.remedy(),
+        ));
+    }
 }

@@ -17,6 +17,25 @@ pub(crate) fn current_result<'a>(input: &GateInput<'a>) -> Option<&'a CheckResul
     (is_current && input.now_ms <= result.valid_until_ms).then_some(result)
 }
 
+/// A result's code, unless it passes, and its text.
+pub(crate) fn describe(result: &CheckResult) -> (Option<Code>, String) {
+    let (code, text) = match result.verdict {
+        CheckVerdict::Pass => (None, "the site check passes".to_owned()),
+        CheckVerdict::Wait => {
+            (Some(Code::SiteCheckWaits), "the site check asks to wait".to_owned())
+        }
+        CheckVerdict::Halt => (Some(Code::SiteCheckFailed), "the site check has failed".to_owned()),
+        CheckVerdict::Broken => (
+            Some(Code::SiteCheckBroken),
+            format!("the site check gives no answer: {}", result.error),
+        ),
+    };
+    match result.output.as_str() {
+        "" => (code, text),
+        output => (code, format!("{text}; it says {}", quoted(output))),
+    }
+}
+
 pub(super) fn site_check(input: &GateInput<'_>) -> GateResult {
     let mut verdict = GateVerdict::default();
     let Some(rollout) = input.rollout.filter(|it| it.check_moment().is_some()) else {
@@ -37,17 +56,11 @@ pub(super) fn site_check(input: &GateInput<'_>) -> GateResult {
         let evidence = "the site check has no result yet";
         return Err(Reason::new(Code::SiteCheckWaits, input.cluster.as_str(), evidence, AGAIN));
     };
-    let says = |text: &str| match result.output.as_str() {
-        "" => text.to_owned(),
-        output => format!("{text}; it says {}", quoted(output)),
-    };
+    let (_, evidence) = describe(result);
     match result.verdict {
-        CheckVerdict::Pass => verdict.set_note(says("the site check passes")),
-        CheckVerdict::Wait => {
-            verdict.wait(why(Code::SiteCheckWaits, says("the site check asks to wait"), AGAIN));
-        }
+        CheckVerdict::Pass => verdict.set_note(evidence),
+        CheckVerdict::Wait => verdict.wait(why(Code::SiteCheckWaits, evidence, AGAIN)),
         CheckVerdict::Halt => {
-            let evidence = says("the site check has failed");
             let mut failure = why(Code::SiteCheckFailed, evidence, "find the cause");
             if !spares_version(rollout, &failure) {
                 failure.remedy =
@@ -56,7 +69,6 @@ pub(super) fn site_check(input: &GateInput<'_>) -> GateResult {
             verdict.block(failure);
         }
         CheckVerdict::Broken => {
-            let evidence = says(&format!("the site check gives no answer: {}", result.error));
             let remedy =
                 "repair `[check]` of the leading coordinator, and it continues automatically";
             verdict.wait(why(Code::SiteCheckBroken, evidence, remedy));

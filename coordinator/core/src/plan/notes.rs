@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
-    Code, HostId, cluster::ClusterFacts, ids::NodeRole, plan::Plan, reason::Observed,
-    text::pluralize,
+    Code, HostId, cluster::ClusterFacts, host::PendingSetting, ids::NodeRole, plan::Plan,
+    reason::Observed, text::pluralize,
 };
 
 use crate::{
@@ -133,6 +133,15 @@ fn raft_progress_notes(facts: &ClusterFacts) -> Vec<String> {
     unseen.into_iter().map(words).collect()
 }
 
+/// How many changes a restart's plan keeps for the report, over all nodes.
+const CHANGES_MAX: usize = 500;
+
+pub(super) fn changed_settings(input: &GateInput<'_>) -> Vec<PendingSetting> {
+    let pending =
+        input.hosts.iter().filter(|_| input.restart).flat_map(|host| input.pending_settings(host));
+    pending.filter(|it| it.caveat.is_none()).take(CHANGES_MAX).cloned().collect()
+}
+
 /// What takes effect at the next start; nodes with the same change share a sentence.
 fn setting_notes(input: &GateInput<'_>) -> Vec<String> {
     let mut changes: BTreeMap<String, Vec<&str>> = BTreeMap::new();
@@ -151,8 +160,8 @@ fn setting_notes(input: &GateInput<'_>) -> Vec<String> {
         }
     }
     let words = |(change, nodes): (&String, &Vec<&str>)| match nodes.len() {
-        ..=4 => format!("{change} on {}", nodes.join(", ")),
-        many => format!("{change} on {}", pluralize(many, "node")),
+        ..=4 => format!("{}: {change}", nodes.join(", ")),
+        many => format!("{}: {change}", pluralize(many, "node")),
     };
     let mut notes: Vec<String> = changes.iter().take(SETTINGS_MAX).map(words).collect();
     if let more @ 1.. = changes.len().saturating_sub(SETTINGS_MAX) {

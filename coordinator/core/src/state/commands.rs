@@ -9,6 +9,7 @@ use grayfin_types::{
     ClusterId, Code, Generation, HostId, Incarnation, LedgerId, NodeAlias, OrderNumber, RolloutId,
     Term, Token,
     cluster::{BaselineRef, UnsettledChunk},
+    host::PendingSetting,
     host_sequence::{Report, SequenceState},
     lost_state::{LedgerMark, Readmit},
     reason::{Finding, Reason},
@@ -272,6 +273,8 @@ pub enum Cmd {
         versions: Vec<(String, String, String)>,
         /// All nodes are on the target, except those of hosts that an operator skipped.
         ok: bool,
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        unapplied_settings: Vec<PendingSetting>,
     },
     /// An aborted rollout no longer holds a lock.
     FinishAbort { rollout: RolloutId },

@@ -128,9 +128,12 @@ pub struct HostRun {
     pub started_ms: Option<u64>,
     /// When its lock was released.
     pub ended_ms: Option<u64>,
-    /// These two times may come from different coordinators' clocks.
+    /// These two times may come from different coordinators' clocks, or have a halt between them.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unmeasured: bool,
+    /// How the tool of a turn has failed, if the host awaits its reboot all the same.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tool_failure: Option<String>,
     /// Name and bytes of its backup.
     pub backup: Option<(String, u64)>,
     /// Units that systemd had stopped together with its nodes, and that did not start again.
@@ -198,6 +201,7 @@ impl HostRun {
             started_ms: None,
             ended_ms: None,
             unmeasured: false,
+            tool_failure: None,
             backup: None,
             units_down: Vec::new(),
             vouches: Vec::new(),
@@ -517,6 +521,11 @@ impl HostRun {
         let bytes = REPORT_BYTES.saturating_add(u64::try_from(texts).unwrap_or(u64::MAX));
         self.reported_bytes = self.reported_bytes.saturating_add(bytes).min(REPORTS_MAX);
         self.reported_bytes < REPORTS_MAX
+    }
+
+    /// Keeps a host that is at work out of forecasts.
+    pub(crate) const fn discard_timing(&mut self) {
+        self.unmeasured |= self.started_ms.is_some() && self.ended_ms.is_none();
     }
 
     /// Whether the target has run here in this rollout, or may have.

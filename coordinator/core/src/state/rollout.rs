@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use grayfin_types::{
     ClusterId, Code, DdbVersion, HostId, NodeAlias, OrderNumber, RolloutId, Seq,
     cluster::{BaselineRef, UnsettledChunk},
-    host::NodeSpec,
+    host::{NodeSpec, PendingSetting},
     plan::{CanaryOrder, Plan, PlanRequest},
     reason::{Finding, Reason},
     rollout::{CanaryStatus, DataLoss, EngineRows, HostPhase, RolloutState, UnverifiedRows},
@@ -79,6 +79,9 @@ pub struct Rollout {
     /// The slow or hung nodes that it waited for when it halted. An abort records them as failed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub slow_at_halt: Vec<Reason>,
+    /// What differed from the configuration at the end.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unapplied_settings: Vec<PendingSetting>,
     /// Old nodes that fail queries beside upgraded ones, and in spite of which an operator has resumed the rollout.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub accepted_old_nodes: BTreeSet<NodeAlias>,
@@ -263,7 +266,8 @@ impl Rollout {
 
     /// The request for the hosts that this rollout has not finished, with its options.
     pub fn repeat_request(&self) -> PlanRequest {
-        let mut request = self.plan.repeat_request(&self.id);
+        let mut request =
+            self.plan.repeat_request(&self.id).as_of(self.ended_ms.unwrap_or(self.started_ms));
         let left = || self.hosts.iter().filter(|run| !run.is_upgraded()).map(|run| &run.host);
         if left().next().is_some() {
             request.restart = self.plan.restart_of(left());

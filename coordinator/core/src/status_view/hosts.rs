@@ -33,7 +33,7 @@ pub(super) fn summarize(run: &HostStatus, status: &RolloutStatus) -> HostSummary
         step: if status.turn.is_some() {
             turns::describe_step(run.phase, run.sequence.as_ref()).to_owned()
         } else {
-            describe_step(run, status.state)
+            describe_step(run, status)
         },
         progress: None,
         started_ms: run.started_ms,
@@ -82,7 +82,8 @@ pub(crate) fn is_rolling_back(
     }
 }
 
-fn describe_step(run: &HostStatus, state: RolloutState) -> String {
+fn describe_step(run: &HostStatus, status: &RolloutStatus) -> String {
+    let state = status.state;
     match &run.phase {
         HostPhase::Waiting | HostPhase::Staged
             if state.is_final() || state == RolloutState::Aborting =>
@@ -100,7 +101,7 @@ fn describe_step(run: &HostStatus, state: RolloutState) -> String {
         HostPhase::Closing => "up, finishing".to_owned(),
         HostPhase::Done => "done".to_owned(),
         HostPhase::Skipped => "left out".to_owned(),
-        HostPhase::Failed => describe_failure(run),
+        HostPhase::Failed => describe_failure(run, status),
     }
 }
 
@@ -109,13 +110,13 @@ fn describe_undo(step: Step) -> String {
 }
 
 /// Describes the current host of a halted rollout.
-pub(super) fn describe_halted(run: &HostStatus, is_no_upgrade: bool) -> String {
+pub(super) fn describe_halted(run: &HostStatus, status: &RolloutStatus) -> String {
     let host = &run.host;
     match run.phase {
         HostPhase::Working { .. }
             if is_rolling_back(run.phase, run.sequence.as_ref(), RolloutState::Halted) =>
         {
-            if is_no_upgrade {
+            if status.restart || status.rollback {
                 format!("undoing the stop of {host}")
             } else {
                 format!("undoing the upgrade of {host}")
@@ -130,16 +131,24 @@ pub(super) fn describe_halted(run: &HostStatus, is_no_upgrade: bool) -> String {
         | HostPhase::Waiting
         | HostPhase::Staged
         | HostPhase::Done
-        | HostPhase::Skipped => format!("{host} {}", describe_failure(run)),
+        | HostPhase::Skipped => format!("{host} {}", describe_failure(run, status)),
     }
 }
 
-fn describe_failure(run: &HostStatus) -> String {
+fn describe_failure(run: &HostStatus, status: &RolloutStatus) -> String {
     match &run.sequence {
         Some(SequenceState::Failed { step, .. }) => format!("failed while {}", step.spec().wording),
         Some(SequenceState::Refused { .. }) => "failed a check, nothing was changed".to_owned(),
         Some(SequenceState::Undone { step, .. }) => {
             format!("failed while {}, and was undone", step.spec().wording)
+        }
+        Some(SequenceState::Up)
+            if status
+                .waiting
+                .iter()
+                .any(|why| matches!(why.code, Code::NodeExited | Code::NodeDown)) =>
+        {
+            "has started, but a node has gone down".to_owned()
         }
         Some(SequenceState::Up) => "is up, but not every check passes".to_owned(),
         Some(SequenceState::Running { .. } | SequenceState::Lent | SequenceState::Closed)
@@ -336,7 +345,7 @@ pub fn explain(state: &State, view: &View, id: &RolloutId, now_ms: u64) -> Optio
         commands: vouch_actions(state, view, rollout, now_ms)
             .into_iter()
             .map(|action| action.command)
-            .chain(operator_actions::suggested_commands(state, rollout))
+            .chain(operator_actions::suggested_commands(state, rollout, view.fleet.wall_ms))
             .collect(),
         situation: None,
     })

@@ -155,6 +155,8 @@ fn build_status(
         turn: rollout.plan.turn.clone(),
         restart: rollout.plan.restart,
         rollback: rollout.plan.is_rollback(),
+        unapplied_settings: rollout.unapplied_settings.clone(),
+        untouched_hosts: rollout.plan.untouched_hosts().cloned().collect(),
         change: rollout.plan.schedule.change.clone(),
         started_ms: rollout.started_ms.saturating_add_signed(rollout.jumped_ms),
         ended_ms: rollout.ended_ms,
@@ -368,6 +370,9 @@ pub fn preflight_summary(answer: &PlanResponse) -> Preflight {
         _ if answer.ready && waits == 0 => {
             (PreflightOutcome::Ready, "Ready: a rollout can start now".to_owned())
         }
+_ if answer.ready && checks.iter().any(|it| it.name == Gate::SiteCheck.name() && it.result == CheckResult::Wait) => {
+(PreflightOutcome::Ready, "The site check does not pass. A rollout can start, but stops no host until it does".to_owned())
+}
         _ if answer.ready => {
             let text =
                 "Ready: a rollout can start now; it stops no host until the waiting checks pass";

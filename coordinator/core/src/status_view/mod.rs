@@ -47,7 +47,7 @@ pub fn build(
     wall_ms: u64,
 ) -> StatusView {
     let mut now = from_status(status, wall_ms);
-    now.actions = available_actions(state, rollout);
+    now.actions = available_actions(state, rollout, wall_ms);
     hosts::annotate_staging(rollout, &mut now.hosts);
     hosts::annotate_failed_checks(rollout, &mut now.hosts);
     now.comparison = comparison::build(state, rollout, live);
@@ -103,7 +103,8 @@ pub fn from_status(status: &RolloutStatus, wall_ms: u64) -> StatusView {
             + &headline(status)
             + data_loss::unverified_suffix(status.unverified_rows.as_ref())
             + &units_down_suffix(status)
-            + &vouched_suffix(status),
+            + &vouched_suffix(status)
+            + &notices::unapplied_suffix(&status.unapplied_settings),
         since_ms: status.waiting_since_ms.filter(|_| stands),
         limit_ms: None,
         left: None,
@@ -186,6 +187,10 @@ fn rollout_health(status: &RolloutStatus, waits: &[Wait]) -> RolloutHealth {
     }
 }
 
+fn touched_hosts(status: &RolloutStatus) -> impl Iterator<Item = &HostStatus> {
+    status.hosts.iter().filter(|run| !status.untouched_hosts.contains(&run.host))
+}
+
 /// The current host, and its position in the order.
 fn current_host(status: &RolloutStatus) -> Option<(usize, &HostStatus)> {
     let fails = |run: &HostStatus| run.phase == HostPhase::Failed && run.ended_ms.is_none();
@@ -194,7 +199,7 @@ fn current_host(status: &RolloutStatus) -> Option<(usize, &HostStatus)> {
         .iter()
         .find(|run| hosts::host_group(run) == HostGroup::InProgress || fails(run))?;
     let ended = |run: &&HostStatus| matches!(run.phase, HostPhase::Done | HostPhase::Skipped);
-    Some((status.hosts.iter().filter(ended).count().saturating_add(1), run))
+    Some((touched_hosts(status).filter(ended).count().saturating_add(1), run))
 }
 
 /// Describes what is happening now.
@@ -202,13 +207,13 @@ fn headline(status: &RolloutStatus) -> String {
     if let Some(run) = status.hosts.first().filter(|_| status.turn.is_some()) {
         return turns::headline(status.state, run.phase, run.sequence.as_ref());
     }
-    let (all, target) = (status.hosts.len(), &status.target);
+    let (all, target) = (touched_hosts(status).count(), &status.target);
     let done = status.hosts.iter().filter(|run| run.phase == HostPhase::Done).count();
     let turn = current_host(status);
     match status.state {
         RolloutState::Staging => {
             let ready = |run: &&HostStatus| run.phase != HostPhase::Waiting;
-            staging_headline(status.hosts.iter().filter(ready).count(), all)
+            staging_headline(touched_hosts(status).filter(ready).count(), all)
         }
         RolloutState::Running | RolloutState::Paused => match turn {
             Some((place, run)) => {
@@ -226,10 +231,7 @@ fn headline(status: &RolloutStatus) -> String {
             None => "choosing the next host".to_owned(),
         },
         RolloutState::Halted => match turn {
-            Some((_, run)) => format!(
-                "halted, {}",
-                hosts::describe_halted(run, status.restart || status.rollback)
-            ),
+            Some((_, run)) => format!("halted, {}", hosts::describe_halted(run, status)),
             None if status.hosts.iter().any(|run| run.phase == HostPhase::Waiting) => {
                 "halted while preparing the hosts".to_owned()
             }
@@ -483,7 +485,7 @@ impl LeadersView<'_> {
         }
         if run.phase() == HostPhase::Recovering {
             let soak = self.view.soaks.get(id)?;
-            let limit_ms = (!run.must_soak()).then_some(policy.recover_timeout_ms);
+            let limit_ms = (!run.must_soak()).then_some(policy.recovery_limit_ms());
             return Some((self.to_wall_ms(soak.began_ms), limit_ms));
         }
         let since_ms = self.view.turns.get(id)?.since_ms?;
@@ -603,7 +605,7 @@ fn describe_timed_wait(reason: &Reason, so_far: &Progress) -> Option<String> {
 }
 
 /// Lists the commands that are accepted now, the most likely one first.
-fn available_actions(state: &State, rollout: &Rollout) -> Vec<OperatorAction> {
+fn available_actions(state: &State, rollout: &Rollout, wall_ms: u64) -> Vec<OperatorAction> {
     let verbs = operator_actions::possible_actions(state, rollout);
     if verbs.is_empty() && rollout.has_open_loss() {
         let effect = "when you know what became of the rows: let maintenance continue".to_owned();
@@ -618,7 +620,7 @@ fn available_actions(state: &State, rollout: &Rollout) -> Vec<OperatorAction> {
         return Vec::new();
     }
     let forgotten = state.lock_of(&rollout.id).is_some_and(|held| held.forgotten);
-    let commands = operator_actions::suggested_commands(state, rollout);
+    let commands = operator_actions::suggested_commands(state, rollout, wall_ms);
     if forgotten || lent || verbs.is_empty() {
         let effect = if forgotten {
             "break the lock: the new agent of its host does not know it"

@@ -285,7 +285,7 @@ mod pasting {
                 "seed {seed}"
             );
 
-            let remedy = plan_of(&request).accept_finding_commands(&id);
+            let remedy = plan_of(&request).accept_finding_commands(&id, 0);
             (request.accept_proof, request.schedule.first) = (false, None);
             for (check, _) in &mut request.overrides {
                 *check = check.replace("nodes-up", "nodes-up@4f1c");

@@ -129,6 +129,8 @@ pub(crate) fn status() -> RolloutStatus {
         turn: None,
         restart: false,
         rollback: false,
+        unapplied_settings: Vec::new(),
+        untouched_hosts: Vec::new(),
         change: None,
         situation: None,
     }

@@ -101,6 +101,8 @@ pub(crate) fn sample_plan() -> Plan {
         turn: None,
         restart: false,
         rollback: None,
+        changed_settings: Vec::new(),
+        host_boot_id: None,
         site_check: false,
         plugins: Vec::new(),
         schedule: grayfin_types::plan::Schedule::default(),

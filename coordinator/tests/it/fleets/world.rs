@@ -305,7 +305,12 @@ impl World {
         let rollout = &self.state.rollouts[id];
         let Some(next) = rollout.hosts.iter().position(|run| !run.has_ended()) else {
             self.apply(Cmd::Verify { rollout: id.clone() });
-            self.apply(Cmd::Finish { rollout: id.clone(), versions: Vec::new(), ok: true });
+            self.apply(Cmd::Finish {
+                rollout: id.clone(),
+                versions: Vec::new(),
+                ok: true,
+                unapplied_settings: Vec::new(),
+            });
             return;
         };
         if self.may_begin(rollout, next) {

@@ -59,6 +59,7 @@ fn gates_that_judge_by_facts_hold_when_these_are_missing_or_stale() {
         Gate::FailedVersion,
         Gate::OldNodesServe,
         Gate::Rollback,
+        Gate::SameNodes,
     ];
     let stale = after_a_while(3, 60_000);
     let mut missing = Bench::new(3);

@@ -366,3 +366,17 @@ fn recovery_is_waited_for_once_a_failed_data_node_has_stayed_up() {
     world.until_waiting(Code::RecoveryRunning);
     assert_eq!(world.granted(), []);
 }
+
+#[test]
+fn the_time_of_a_halt_is_in_no_forecast() {
+    let mut world = World::started(3, CANARY);
+    world.until_phase(2, HostPhase::Recovering);
+    world.steps(3);
+    world.model.set_up(&alias("node2"), false, world.now_ms);
+    world.until_halted();
+    assert_eq!(world.screen().now, "halted, db2 has started, but a node has gone down");
+    world.now_ms += 18_000_000;
+    world.abort();
+    world.model.target = FIX;
+    assert!(world.start_next(&fix()).preflight.unwrap().time.unwrap().ms < 600_000);
+}

@@ -100,7 +100,7 @@ pub(crate) fn facts(world: &mut World) -> &mut HostFacts {
 fn pending(node: &str, key: &str, changes_identity: bool) -> PendingSetting {
     let (running, next) = (Some("a".to_owned()), Some("b".to_owned()));
     let (node, key, place) = (node.parse().unwrap(), key.to_owned(), "f".to_owned());
-    PendingSetting { node, key, running, next, place, changes_identity }
+    PendingSetting { node, key, running, next, place, changes_identity, caveat: None }
 }
 
 #[test]
@@ -117,10 +117,12 @@ fn a_changed_setting_is_listed_and_only_a_changed_identity_is_refused() {
         facts(&mut world).pending_settings = settings;
         let (restart, upgrade) = (world.plan(&restart(&[])), world.plan(&request(CANARY)));
         assert_eq!((codes(&restart), restart.ready), (expected.clone(), expected.is_empty()));
-        assert!(upgrade.ready);
+        assert_eq!(upgrade.ready, expected != [Code::NodeWouldChange]);
+        facts(&mut world).schema_max = None;
+        assert!(world.plan(&request(CANARY)).ready, "an older host agent blocks nothing");
         if expected.is_empty() {
             let notes = [restart, upgrade].map(|it| it.preflight.unwrap().notes);
-            let change = "`maxMemSize` changes from «a» to «b» (f) on node2";
+            let change = "node2: `maxMemSize` changes from «a» to «b» (f)";
             assert_eq!([&notes[0][0], &notes[1][0]], [change; 2]);
             assert_eq!(notes.map(|it| it[1].contains("has no effect")), [true, false]);
         }
@@ -153,4 +155,34 @@ fn only_a_restart_has_a_schema_that_older_builds_refuse() {
         let plan = world.plan(&request).plan.unwrap();
         assert_eq!([request.schema() > SCHEMA, plan.schema() > SCHEMA], [is_newer; 2]);
     }
+}
+
+#[test]
+fn a_plugin_of_another_release_stands_against_a_restart_only_if_it_is_used() {
+    for (preloaded, expected) in [("odbc", vec![Code::PluginMismatch]), ("zip", vec![])] {
+        let mut world = World::new(3);
+        world.look_around(NEW);
+        facts(&mut world).preloaded_plugins = vec![preloaded.to_owned()];
+        facts(&mut world).plugins = Observed::Known(vec![("odbc".to_owned(), "2.00.7".to_owned())]);
+        assert_eq!(codes(&world.plan(&restart(&[]))), expected);
+    }
+}
+
+#[test]
+fn a_printed_command_omits_a_start_time_that_has_passed() {
+    let (mut world, mut request) = (World::new(3), restart(&[]));
+    let at_ms = 4_000_000_000_000;
+    request.schedule.not_before =
+        Some(grayfin_types::plan::StartTime { at_ms, text: "later".to_owned() });
+    assert!(world.start(&request).ready);
+    world.abort();
+    let command = |wall_ms| {
+        grayfin_coordinator_core::operator_actions::suggested_commands(
+            &world.state,
+            &world.state.rollouts[&world.id],
+            wall_ms,
+        )
+        .remove(0)
+    };
+    assert_eq!([at_ms - 1, at_ms].map(|it| command(it).contains("--not-before")), [true, false]);
 }

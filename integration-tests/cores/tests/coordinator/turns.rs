@@ -139,6 +139,10 @@ fn a_lent_turn_whose_client_is_silent_stays_and_asks_for_a_person() {
     world.steps(10);
     assert_eq!(codes(&world), [Code::TurnInDoubt, Code::TurnTaken]);
     assert_eq!(next_hears(&world)[0].code, Code::TurnInDoubt);
+    assert!(!next_hears(&world)[0].evidence.contains("rebooted"));
+    world.model.boot = "another".to_owned();
+    world.steps(10);
+    assert!(next_hears(&world)[0].evidence.contains("has rebooted"));
     assert_eq!(world.rollout_state(), Some(RolloutState::Running));
 }
 
@@ -155,6 +159,10 @@ fn a_turn_that_awaits_a_reboot_ends_with_another_boot_id_or_by_hand() {
         assert!(is_lent(&world), "the turn ended before the reboot");
         let [heard] = &next_hears(&world)[..] else { panic!("{:?}", next_hears(&world)) };
         assert!(heard.remedy.ends_with("no reboot comes: `grayfin turn db1 --end`"), "{heard:?}");
+        assert!(
+            heard.evidence.contains("has failed ("),
+            "the request's reason is shown: {heard:?}"
+        );
         let boot_id = "an earlier boot".to_owned();
         world.control(if by_hand {
             ControlAction::GiveBack

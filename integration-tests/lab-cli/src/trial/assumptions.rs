@@ -50,6 +50,7 @@ questions! {
     ZONE_FACTOR = "zone-factor", "`getConfig` tells `ZONE.dfsReplicationFactor`";
     SHARK_NAMED = "shark-named", "a package for graphics processors says so in its name";
     TWO_VERSIONS = "two-versions", "members of a streaming Raft group understand each other across the two versions";
+    GROUP_GRANT = "compute-group-grant", "an administrator with `COMPUTE_GROUP_EXEC` can query a node of that compute group";
     OLDER_PATCH = "older-patch", "an older patch starts on the files of a newer one, and finds all rows";
 }
 
@@ -393,6 +394,8 @@ pub(super) async fn check_orca(lab: &Lab, trial: &mut Trial) {
 pub(super) fn with_zones(vendor: &Vendor, new: &Path) -> Options {
     Options {
         zones: true,
+        compute_nodes_per_host: 1,
+        compute_groups: true,
         no_grayfin: true,
         controller_cfg: ["east.dfsReplicationFactor=1", "enableORCA=true"]
             .map(str::to_owned)
@@ -427,4 +430,26 @@ pub(super) async fn check_zones(lab: &Lab, trial: &mut Trial) {
         Ok((!names.iter().any(|it| it == "kept"), format!("`objs(true)` has {names:?}")))
     };
     trial.record_answer(&MVCC_NOT_SHARED, shared.await);
+}
+
+/// Asks with an account such as Grayfin's, before and after the grant.
+pub(super) async fn check_compute_group(lab: &Lab) -> anyhow::Result<(bool, String)> {
+    let leader = leader(lab).await?;
+    leader.run("createUser(\"trial\", \"Trial-123456\", , true)").await?;
+    let query = async || {
+        client(lab, Role::ComputeNode)?
+            .run("login(\"trial\", \"Trial-123456\"); version()")
+            .await
+            .map(drop)
+    };
+    if query().await.is_ok() {
+        return Ok((true, "it needs no grant".to_owned()));
+    }
+    leader
+        .run(&format!("grant(\"trial\", COMPUTE_GROUP_EXEC, \"group{}\")", restarted_host(lab)))
+        .await?;
+    Ok(query().await.map_or_else(
+        |error| (false, format!("{error:#}")),
+        |()| (true, "it needs the grant".to_owned()),
+    ))
 }

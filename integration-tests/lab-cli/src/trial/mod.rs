@@ -63,6 +63,10 @@ pub(crate) async fn run(arguments: &Arguments) -> anyhow::Result<bool> {
             if let Some(lab) = bring_up(&mut trial, &folder.join("zones"), &options).await {
                 Box::pin(assumptions::check_zones(&lab, &mut trial)).await;
                 Box::pin(assumptions::check_orca(&lab, &mut trial)).await;
+                trial.record_answer(
+                    &assumptions::GROUP_GRANT,
+                    Box::pin(assumptions::check_compute_group(&lab)).await,
+                );
                 trial.record_error("take the lab down", lab.down());
             }
         }

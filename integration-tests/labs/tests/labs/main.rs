@@ -104,6 +104,7 @@ mod package;
 mod packages;
 mod partitions;
 mod quirks;
+mod readiness;
 mod readme;
 mod recovery;
 mod refusals;

@@ -12,16 +12,16 @@ use standin::config::Role;
 
 use crate::official_client::{Client, python};
 
-fn options() -> Options {
+pub(crate) fn options() -> Options {
     Options { version: FROM.to_owned(), ..Options::default() }
 }
 
-fn controller_cfg(lab: &Lab, host: u8) -> anyhow::Result<PathBuf> {
+pub(crate) fn controller_cfg(lab: &Lab, host: u8) -> anyhow::Result<PathBuf> {
     Ok(lab.paths().work(&lab.host(host)?.name, lab.cluster()).join("config/controller.cfg"))
 }
 
 /// Adds a line to a host's `controller.cfg`, and returns the file as it was.
-fn configure(lab: &Lab, host: u8, line: &str) -> anyhow::Result<String> {
+pub(crate) fn configure(lab: &Lab, host: u8, line: &str) -> anyhow::Result<String> {
     let path = controller_cfg(lab, host)?;
     let before = fs::read_to_string(&path)?;
     fs::write(path, format!("{before}\n{line}\n"))?;
@@ -29,14 +29,14 @@ fn configure(lab: &Lab, host: u8, line: &str) -> anyhow::Result<String> {
 }
 
 /// Saves the live `cluster.cfg` with one more line, as the controller's web page does.
-async fn save_live(lab: &Lab, line: &str) -> anyhow::Result<()> {
+pub(crate) async fn save_live(lab: &Lab, line: &str) -> anyhow::Result<()> {
     let leader = lab.ddb(lab.leader(lab.cluster()).await?.alias())?;
     let mut lines = leader.texts("loadClusterNodesConfigs()").await?;
     lines.push(line.to_owned());
     leader.run(&format!("saveClusterNodesConfigs({lines:?})")).await.map(drop)
 }
 
-async fn show(lab: &Lab, arguments: &[&str]) -> anyhow::Result<String> {
+pub(crate) async fn show(lab: &Lab, arguments: &[&str]) -> anyhow::Result<String> {
     print_line(&combined_output(&lab.cli(&[arguments, &["--lang", "zh"]].concat()).await?));
     let shown = combined_output(&lab.cli(arguments).await?);
     print_line(&shown);

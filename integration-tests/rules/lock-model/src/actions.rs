@@ -216,7 +216,12 @@ pub(crate) fn command(state: &State, deed: OperatorAction) -> Option<Cmd> {
             if now == RolloutState::Aborting {
                 Cmd::FinishAbort { rollout }
             } else if now == RolloutState::Verifying {
-                Cmd::Finish { rollout, versions: Vec::new(), ok: true }
+                Cmd::Finish {
+                    rollout,
+                    versions: Vec::new(),
+                    ok: true,
+                    unapplied_settings: Vec::new(),
+                }
             } else {
                 Cmd::Verify { rollout }
             }

@@ -72,6 +72,12 @@ quirks! {
     OddElectionTick = "odd-election-tick",
     /// `getConfig` tells only what the files set, and no defaults.
     NoConfigDefaults = "no-config-defaults",
+    /// `getConfig` also tells the defaults of `persistenceOffsetDir` and `recoverLogDir`.
+    MoreConfigDefaults = "more-config-defaults",
+    /// `getConfig` leaves secrets out.
+    HiddenSecrets = "hidden-secrets",
+    /// Of a key that `controller.cfg` or `agent.cfg` repeats, the first line counts.
+    FirstLineCounts = "first-line-counts",
     /// `getHomeDir` of a controller ends with its alias.
     AliasInHome = "alias-in-home",
     /// In `regexReplace`, `^` matches again after each replacement.

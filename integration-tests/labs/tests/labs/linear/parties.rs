@@ -253,7 +253,14 @@ async fn drive_rollout(shared: &Shared, state: &State, rollout: &Rollout) {
             Some(lock) => drive_lock(shared, rollout, lock).await,
         },
         RolloutState::Verifying => {
-            shared.propose(Cmd::Finish { rollout: id, versions: Vec::new(), ok: true }).await;
+            shared
+                .propose(Cmd::Finish {
+                    rollout: id,
+                    versions: Vec::new(),
+                    ok: true,
+                    unapplied_settings: Vec::new(),
+                })
+                .await;
         }
         RolloutState::Staging => {
             let waits = |run: &&HostRun| run.staging == StagingProgress::Waiting;

@@ -66,6 +66,22 @@ fn get_config(call: &Call<'_>) -> Outcome {
     if shared.has(Quirk::NoConfigDefaults) {
         all.retain(|(key, _)| shared.setting(key).is_some());
     }
+    if shared.has(Quirk::MoreConfigDefaults) && is_worker(shared.role) {
+        let persistence = all
+            .iter()
+            .find(|(key, _)| key == "persistenceDir")
+            .map(|(_, dir)| ("persistenceOffsetDir", dir.clone()));
+        let recovery =
+            ("recoverLogDir", shared.places.work.join("log/recoverLog").display().to_string());
+        let unset = persistence
+            .into_iter()
+            .chain([recovery])
+            .filter(|(key, _)| shared.setting(key).is_none());
+        all.extend(unset.map(|(key, dir)| (key.to_owned(), dir)));
+    }
+    if shared.has(Quirk::HiddenSecrets) {
+        all.retain(|(key, _)| !["Secret", "Password", "Token"].iter().any(|it| key.contains(it)));
+    }
     if shared.has(Quirk::OddElectionTick) {
         all.push(("raftElectionTick".to_owned(), "auto".to_owned()));
     }

@@ -70,10 +70,11 @@ async fn start_logged(
         trailer.version_line()
     ));
     let version: Version = trailer.version.parse()?;
-    let configured = configure(options, &work)?;
+    let mut configured = configure(options, &work)?;
     let log = log.with_level(configured.settings.get("logLevel"));
     let places = node_paths(options, &configured, work)?;
     refuse_by_fault(&places.own, &version)?;
+    configured.apply_line_order(options, &places, &version)?;
     check_cache_sizes(options.mode, &configured.settings, &version)?;
     let license = check_license(&places.server, &version, configured.files.as_ref())?;
     check_init_script(options, &configured.settings, &places, &version)?;

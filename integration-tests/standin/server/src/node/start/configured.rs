@@ -10,8 +10,10 @@ use crate::config::{
     AgentConfig, ClusterConfig, ClusterNodes, ControllerConfig, EffectiveConfig, Properties, Role,
     Site,
 };
+use crate::faults::{Faults, Kind};
 use crate::node::shared::{NodePaths, Shared};
 use crate::options::Options;
+use crate::quirks::{Quirk, Quirks};
 use crate::version::Version;
 
 /// What a node's own configuration says.
@@ -21,6 +23,30 @@ pub(super) struct NodeConfig {
     pub(super) ha: bool,
     pub(super) controllers: Vec<Site>,
     pub(super) files: Option<(ClusterNodes, ClusterConfig)>,
+}
+
+impl NodeConfig {
+    /// See [`Quirk::FirstLineCounts`]. The switch lies in the node's home, which only its configuration names.
+    pub(super) fn apply_line_order(
+        &mut self,
+        options: &Options,
+        places: &NodePaths,
+        version: &Version,
+    ) -> Result<(), StartError> {
+        let quirks = Faults::for_home(&places.own).get(Kind::Quirks).unwrap_or_default();
+        if matches!(options.mode, Role::Controller | Role::DdbAgent)
+            && Quirks::parse(&quirks, version).is_ok_and(|it| it.has(Quirk::FirstLineCounts))
+        {
+            let properties = Properties::parse(
+                "",
+                &std::fs::read_to_string(places.work.join(&options.config))?,
+            )?;
+            self.settings.extend(
+                properties.entries().iter().rev().map(|it| (it.key.clone(), it.value.clone())),
+            );
+        }
+        Ok(())
+    }
 }
 
 pub(super) fn configure(options: &Options, work: &Path) -> Result<NodeConfig, StartError> {

@@ -1,0 +1,48 @@
+//! Compares the settings once more before a rollout ends: somebody may have changed them after a host was done.
+
+use grayfin_types::{
+    HostId,
+    host::PendingSetting,
+    rollout::{HostPhase, RolloutState},
+};
+
+use crate::{decide::RolloutDecider, gates::GatePhase, state::Rollout, view::View};
+
+/// How many are recorded.
+const SETTINGS_MAX: usize = 200;
+
+/// Whether a host owes the full probe that has the comparison.
+pub(super) fn is_probe_due(view: &View, rollout: &Rollout, host: &HostId) -> bool {
+    let is_restarted = || rollout.host(host).is_some_and(|run| run.phase() == HostPhase::Done);
+    rollout.state == RolloutState::Verifying
+        && rollout.plan.turn.is_none()
+        && is_restarted()
+        && view.stages.get(&rollout.id).zip(view.facts(host, &rollout.cluster)).is_some_and(
+            |(stage, facts)| {
+                facts.value.schema_max.is_some()
+                    && facts.value.asked_ms.is_some_and(|at_ms| at_ms < stage.at_ms)
+            },
+        )
+}
+
+impl RolloutDecider<'_> {
+    /// `None` while probes are awaited. They decide nothing, so a late one is left out.
+    pub(super) fn unapplied_settings(&self, waited_ms: u64) -> Option<Vec<PendingSetting>> {
+        let (view, rollout) = (self.view, self.rollout);
+        let done = rollout
+            .hosts
+            .iter()
+            .filter(|run| run.phase() == HostPhase::Done && rollout.plan.turn.is_none());
+        let (late, probed): (Vec<&HostId>, Vec<&HostId>) =
+            done.map(|run| &run.host).partition(|host| is_probe_due(view, rollout, host));
+        if !late.is_empty() && waited_ms < rollout.plan.policy.fact_age_max_ms {
+            return None;
+        }
+        let input = self.gate_input(GatePhase::End, None);
+        let current = probed
+            .into_iter()
+            .filter(|host| input.host_facts(host).is_ok_and(|it| it.schema_max.is_some()));
+        let pending = current.flat_map(|host| input.pending_settings(host));
+        Some(pending.filter(|it| it.is_unapplied()).take(SETTINGS_MAX).cloned().collect())
+    }
+}
