@@ -15,9 +15,10 @@ use serde_json::Value;
 use crate::{ddb::catalogue, doctor::DoctorReport};
 
 /// Fields whose values come from a small set defined by Grayfin or DolphinDB.
-const KEPT: [&str; 21] = [
+const KEPT: [&str; 22] = [
     "answered",
     "arguments",
+    "caveat",
     "class",
     "code",
     "expires",

@@ -223,3 +223,25 @@ fn long_lists_are_cut() {
     assert_eq!(join_names(["a", "b", "c", "d", "e", "f"].into_iter()), "a, b, c, d and 2 more");
     assert_eq!(join_names(["a"].into_iter()), "a");
 }
+
+#[tokio::test]
+async fn a_report_with_uncertain_settings_can_be_masked() {
+    use grayfin_types::{
+        host::{PendingSetting, SettingCaveat},
+        reason::Observed,
+    };
+
+    let mut report = DoctorReport::diagnose(&played().await.prober).await;
+    let settings = [SettingCaveat::Hidden, SettingCaveat::Repeated].map(|caveat| PendingSetting {
+        node: "n1".parse().unwrap(),
+        key: "volumes".to_owned(),
+        running: Some("/hush".to_owned()),
+        next: None,
+        place: "controller.cfg".to_owned(),
+        changes_identity: false,
+        caveat: Some(caveat),
+    });
+    report.host.pending_settings = Some(Observed::Known(settings.to_vec()));
+    let masked = serde_json::to_string(&mask::redact(&report, &[], "machine").unwrap()).unwrap();
+    assert!(masked.contains("repeated") && !masked.contains("hush"), "{masked}");
+}

@@ -53,14 +53,17 @@ async fn every_node_gets_a_changed_setting_while_the_official_client_writes() {
         client.write_every("0.1").await?;
         client.rows(5).await?;
         for host in lab.host_order().await? {
-            configure(lab, host, "maxConnections=777")?;
+            configure(lab, host, "webWorkerNum=777")?;
         }
-        save_live(lab, "maxConnections=777").await?;
+        save_live(lab, "webWorkerNum=777").await?;
         save_live(lab, "s3SecretAccessKey=hush").await?;
         let plan = show(lab, &["plan", "--restart"]).await?;
-        for words in
-            ["«777» (controller.cfg)", "«777» (the live cluster.cfg)", "«***»", "no effect"]
-        {
+        for words in [
+            "«777» (controller.cfg)",
+            "«777» (the live cluster.cfg)",
+            "cannot be compared",
+            "no effect",
+        ] {
             ensure!(plan.contains(words) && !plan.contains("hush"), "{words}: {plan}");
         }
 
@@ -71,7 +74,7 @@ async fn every_node_gets_a_changed_setting_while_the_official_client_writes() {
         ensure!(seen.overlaps().is_empty(), "two hosts at once: {:?}", seen.overlaps());
         lab.ensure_restarts(&seen, &[])?;
         for node in lab.cluster().nodes.iter().filter(|node| node.role != Role::DdbAgent) {
-            let value = lab.ddb(node.alias())?.text("getConfig(\"maxConnections\")").await?;
+            let value = lab.ddb(node.alias())?.text("getConfig(\"webWorkerNum\")").await?;
             ensure!(value == "777", "`{}` has {value}", node.alias());
         }
         client.rows(5).await?;
@@ -82,7 +85,7 @@ async fn every_node_gets_a_changed_setting_while_the_official_client_writes() {
         show(lab, &["rollout", "status", &id]).await?;
         show(lab, &["rollout", "list"]).await?;
         let plan = show(lab, &["plan", "--restart"]).await?;
-        ensure!(!plan.contains("«777»") && !plan.contains("«***»"), "{plan}");
+        ensure!(!plan.contains("«777»") && !plan.contains("hush"), "{plan}");
         Ok(())
     })
     .await;
