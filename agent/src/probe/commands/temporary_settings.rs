@@ -83,6 +83,9 @@ impl Prober {
         if error.tag() == Some(RedirectTag::NotLeader) {
             return Ok(ApplyOutcome::OnlyAsLeader(why));
         }
+        if error.tag() == Some(RedirectTag::NotReady) {
+            return Ok(ApplyOutcome::NotSent(why));
+        }
         let said = error.server_text().unwrap_or_default();
         let is_unparsed = said.starts_with("Syntax Error");
         // If the controller does not know the function or cannot parse the call, the setting was never changed: there

@@ -105,4 +105,11 @@ async fn a_controller_that_is_still_starting_has_certainly_not_taken_a_setting()
     let applied =
         cluster.prober.apply_temporary_setting(TemporarySetting::SuspendedRecovery, false).await;
     assert!(matches!(applied, Ok(ApplyOutcome::NotSent(_))), "{applied:?}");
+
+    let cluster = Cluster::start(PASSWORD).await;
+    cluster.controllers[0]
+        .set_behaviour("suspendRecovery", FakeBehaviour::Error("<ControllerNotReady>".to_owned()));
+    let applied =
+        cluster.prober.apply_temporary_setting(TemporarySetting::SuspendedRecovery, false).await;
+    assert!(matches!(applied, Ok(ApplyOutcome::NotSent(_))), "{applied:?}");
 }

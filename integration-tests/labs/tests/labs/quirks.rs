@@ -220,7 +220,9 @@ async fn printed_now(lab: &Lab, id: &str, run: &Run) -> Result<anyhow::Result<Pr
     for quoted in texts.flat_map(|text| text.split('`')) {
         let typed = words(quoted);
         let vouches = vouched(&typed).any(|fact| run.vouches.contains(&fact));
-        let aborts = run.starts_again && quoted.starts_with("grayfin rollout abort");
+        let aborts = run.starts_again
+            && quoted.starts_with("grayfin rollout abort")
+            && !quoted.contains("--leave-down");
         if quoted.starts_with("grayfin ") && vouches || aborts {
             printed.commands.insert(typed);
         } else if quoted.starts_with("--recovery ") {
