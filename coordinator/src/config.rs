@@ -457,6 +457,12 @@ impl Config {
         if policy.slow_factor < 2 {
             return Err(self.value_error(&format!("{section}.slow_factor"), "must be at least 2"));
         }
+        if policy.job_wait_ms > 3_600_000 {
+            return Err(self.value_error(
+                &format!("{section}.job_wait_ms"),
+                "must be at most 3600000, one hour",
+            ));
+        }
         if policy.start_attempts == 0 {
             return Err(
                 self.value_error(&format!("{section}.start_attempts"), "must be at least 1")
@@ -658,6 +664,7 @@ key = "1.key"
                 "`cluster.trade.policy.backups_kept`",
             ),
             (format!("{MINIMAL}\n[policy]\nslow_factor = 1\n"), "`policy.slow_factor`"),
+            (format!("{MINIMAL}\n[policy]\njob_wait_ms = 3600001\n"), "`policy.job_wait_ms`"),
         ];
         for (text, expected) in cases {
             let error = parse(&text).unwrap_err().to_string();

@@ -123,7 +123,7 @@ impl PooledConnection<'_> {
     ) -> Result<Value, Error> {
         let answer = self.connection()?.call_function(function, arguments, call).await;
         self.detect_logout(&answer);
-        self.record_privileges(&[function.name], answer)
+        if function.is_advisory { answer } else { self.record_privileges(&[function.name], answer) }
     }
 
     /// Calls a partial application, whose first arguments are part of its text.

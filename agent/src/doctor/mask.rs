@@ -15,7 +15,7 @@ use serde_json::Value;
 use crate::{ddb::catalogue, doctor::DoctorReport};
 
 /// Fields whose values come from a small set defined by Grayfin or DolphinDB.
-const KEPT: [&str; 22] = [
+const KEPT: [&str; 23] = [
     "answered",
     "arguments",
     "caveat",
@@ -24,6 +24,7 @@ const KEPT: [&str; 22] = [
     "expires",
     "function",
     "grayfin",
+    "health",
     "holds",
     "installed",
     "key",
@@ -69,6 +70,10 @@ pub fn redact(
     // Meaningless to the recipient.
     bare.host.boot_id.clear();
     bare.masked = true;
+    // A handler's error may quote the site's data.
+    for status in bare.host.workload.iter_mut().flat_map(|it| &mut it.subscriptions) {
+        status.last_error.clear();
+    }
     let mut document = serde_json::to_value(&bare)?;
     redact_value(&mut document, MaskRule::Words, &mut masks);
     serde_json::from_value(document)
@@ -95,6 +100,9 @@ fn register_names(masks: &mut Masks, record: &DoctorReport, users: &[String], ma
     }
     users.iter().for_each(|user| masks.register(NameKind::User, user));
     cluster.zones.iter().for_each(|zone| masks.register(NameKind::Name, &zone.name));
+    for job in host.workload.iter().flat_map(|it| &it.jobs) {
+        masks.register(NameKind::Name, &job.id);
+    }
     for object in host.known_memory() {
         // `host:port:alias/table/action`: each word is a name, even if it is on the allowlist.
         let words = object.name.split(|c: char| !c.is_alphanumeric() && c != '_');
@@ -117,6 +125,10 @@ fn redact_value(value: &mut Value, rule: MaskRule, masks: &mut Masks) {
                     KNOWN => rule,
                     UNKNOWN => MaskRule::Words,
                     COLUMN => MaskRule::Names,
+                    // A failed call has one word here, a gap in the list of memory objects a sentence.
+                    "why" if value.as_str().is_some_and(|text| text.contains(' ')) => {
+                        MaskRule::Words
+                    }
                     field if KEPT.contains(&field) => MaskRule::Keep,
                     _ => MaskRule::Words,
                 };

@@ -78,7 +78,7 @@ impl Row {
         Self { rely: false, effect: Some(effect.into()), remedy: Some(remedy.into()), ..self }
     }
 
-    /// A row for a fact that must be known.
+    /// A row for a fact that must be known. [`evaluate`] adds the remedy.
     fn for_fact<T>(
         part: RowCategory,
         about: &str,
@@ -88,15 +88,24 @@ impl Row {
     ) -> Self {
         match fact {
             Observed::Known(value) => Self::passed(part, about, expected, words(value)),
-            Observed::Unknown(why) => Self::passed(part, about, expected, why)
-                .with_failure("Grayfin stops no host while this is unknown", remedy_for(why)),
+            Observed::Unknown(why) => Self {
+                rely: false,
+                effect: Some("Grayfin stops no host while this is unknown".to_owned()),
+                ..Self::passed(part, about, expected, why)
+            },
         }
     }
 }
 
-/// The remedy for an unknown fact.
-fn remedy_for(why: &str) -> &'static str {
-    if why.contains("form that Grayfin does not know") {
+/// An operator can fix an unknown fact, unless a node answers in an unknown shape.
+fn unknown_fact_remedy(record: &DoctorReport) -> &'static str {
+    let has_unknown_shape = |result: &ApiCheckResult| {
+        let ApiCheckOutcome::Answered(schema) = &result.outcome else { return false };
+        catalogue::find(&result.function, &result.arguments).is_some_and(|function| {
+            !function.is_advisory && function.answer.check_schema(schema).is_err()
+        })
+    };
+    if record.tried.iter().any(has_unknown_shape) {
         SEND
     } else {
         "fix what it names, and run this again"
@@ -108,6 +117,10 @@ pub fn evaluate(record: &DoctorReport) -> Vec<Row> {
     let mut rows = call_rows(record);
     rows.extend(host_rows(record));
     rows.extend(cluster_rows(&record.cluster));
+    let remedy = unknown_fact_remedy(record);
+    for row in rows.iter_mut().filter(|row| !row.rely) {
+        row.remedy.get_or_insert_with(|| remedy.to_owned());
+    }
     rows
 }
 
@@ -148,6 +161,7 @@ fn host_rows(record: &DoctorReport) -> Vec<Row> {
         plugins,
     ));
     rows.push(packages_row(host));
+    rows.extend(host.workload.iter().flat_map(workload_rows));
     let refused = |it: &ApiCheckResult| {
         matches!(it.outcome, ApiCheckOutcome::Failed { why: ApiCheckFailure::Right, .. })
     };
@@ -166,6 +180,27 @@ fn host_rows(record: &DoctorReport) -> Vec<Row> {
     };
     rows.extend(host.notes.iter().map(note));
     rows
+}
+
+fn workload_rows(workload: &grayfin_types::host::WorkloadFacts) -> [Row; 2] {
+    let row = |about, expected, count: usize, unread: &BTreeSet<NodeAlias>| {
+        let nodes = doctor::join_names(unread.iter().map(NodeAlias::as_str));
+        let summary = if unread.is_empty() {
+            count.to_string()
+        } else {
+            format!("not readable on {nodes}, so not judged there")
+        };
+        Row::passed(RowCategory::Host, about, expected, summary)
+    };
+    [
+        row(
+            "stream subscriptions",
+            "their counters",
+            workload.subscriptions.len(),
+            &workload.unread_subscriptions,
+        ),
+        row("scheduled jobs", "their times", workload.jobs.len(), &workload.unread_jobs),
+    ]
 }
 
 /// The nodes in this host's configuration files.
@@ -543,6 +578,7 @@ fn call_row(function: &Function, verdict: RowVerdict, nodes: &[&NodeAlias]) -> R
 /// The function's name, with its argument if the catalogue has two of that name.
 fn function_label(function: &Function) -> String {
     match function.arguments {
+        "jobIdPattern" => format!("{function}(%)"),
         more @ ("key" | "fileName") => format!("{function}({more})"),
         _ => function.name.to_owned(),
     }
@@ -558,6 +594,7 @@ fn evaluate_call(
         ApiCheckOutcome::Answered(form) => {
             return match function.answer.check_schema(form) {
                 Ok(()) => RowVerdict::Good(""),
+                Err(_) if function.is_advisory => RowVerdict::Good(function.without),
                 Err(_) if function.has_fallback => RowVerdict::Good(FALLBACK),
                 Err(lacks) => bad(format!("{lacks}, but {form}"), SEND),
             };
@@ -565,6 +602,7 @@ fn evaluate_call(
         ApiCheckOutcome::Failed { why, text } => (*why, text.clone()),
     };
     match why {
+        _ if function.is_advisory => RowVerdict::Good(function.without),
         ApiCheckFailure::Absent if version.is_some_and(|version| !function.exists_in(version)) => {
             RowVerdict::Good("not in this version yet")
         }

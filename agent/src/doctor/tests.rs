@@ -88,6 +88,7 @@ async fn every_call_of_the_catalogue_that_only_reads_is_made_and_has_a_row() {
     node.set_reply("getPersistenceMeta", Value::dictionary([("raftGroup", Value::int(-1))]));
     node.set_reply("getLoadedPlugins", one_column("plugin", Vector::strings(["zip"])));
     node.set_reply("getAllChunks", one_column("chunkId", Vector::strings(["c"])));
+    node.set_reply("getConsoleJobs", one_column("rootJobId", Vector::strings(["j"])));
     node.set_reply("getHaMvccRaftGroups", one_column("id", Vector::ints([5])));
     let groups = ["streamingRaftGroups=2:n1:n2", "mvccTableRaftGroups=5:n1:n2"];
     cluster.controllers[1].set_reply("loadClusterNodesConfigs", Vector::strings(groups).into());
@@ -107,7 +108,13 @@ async fn every_call_of_the_catalogue_that_only_reads_is_made_and_has_a_row() {
     assert_eq!(bad_calls(&findings), Vec::<&Row>::new());
     // Without Orca's filters the unfiltered answer counts, so they cannot fail a rollout.
     let reads = catalogue::functions().filter(|function| function.changes.is_none());
-    for function in reads.filter(|function| !function.name.starts_with("filter")) {
+    // The fake's interpreter answers `now` itself, and counts no call.
+    assert!(
+        findings.rows.iter().any(|row| row.about == "now" && row.came.starts_with("as expected"))
+    );
+    for function in
+        reads.filter(|function| !function.name.starts_with("filter") && function.name != "now")
+    {
         let arguments = function.arguments.split(',').filter(|one| !one.is_empty()).count();
         let call = format!("{function}/{arguments}");
         let nodes = cluster.controllers.iter().chain(&cluster.data);
@@ -242,6 +249,6 @@ async fn a_report_with_uncertain_settings_can_be_masked() {
         caveat: Some(caveat),
     });
     report.host.pending_settings = Some(Observed::Known(settings.to_vec()));
-    let masked = serde_json::to_string(&mask::redact(&report, &[], "machine").unwrap()).unwrap();
+    let masked = serde_json::to_string(&redact(&report, &[], "machine").unwrap()).unwrap();
     assert!(masked.contains("repeated") && !masked.contains("hush"), "{masked}");
 }

@@ -17,6 +17,7 @@ use grayfin_types::{
     ids::NodeRole,
     known_problems::SettingsFacts,
     reason::Observed,
+    serving::MemoryUsage,
 };
 
 use crate::{
@@ -95,7 +96,9 @@ impl Prober {
             }
         }
         let nodes = match merge_node_lists(&from) {
-            Observed::Known(nodes) => Observed::Known(self.probe_nodes(nodes).await),
+            Observed::Known(nodes) => {
+                Observed::Known(with_memory(self.probe_nodes(nodes).await, &from))
+            }
             Observed::Unknown(why) => Observed::Unknown(why),
         };
         let chunks = match (&leader, &nodes) {
@@ -155,7 +158,7 @@ impl Prober {
             let answers = node_readiness(&answer, up);
             // Versions before 2.00.7 list only the leading controller: for the others, their own responses count.
             let up = up.unwrap_or_else(|| answers == Observed::Known(true));
-            ClusterNode { up, answers, version: answer.version, spec }
+            ClusterNode { up, answers, version: answer.version, spec, memory: None }
         });
         asked.await
     }
@@ -206,6 +209,27 @@ fn is_live_data_node(node: &ClusterNode) -> bool {
 
 fn alias_and_address(node: &ClusterNode) -> (NodeAlias, String) {
     (node.spec.alias.clone(), node.spec.address.clone())
+}
+
+#[expect(
+    clippy::cast_possible_truncation,
+    clippy::cast_sign_loss,
+    reason = "a figure for people; the cast saturates"
+)]
+fn with_memory(mut nodes: Vec<ClusterNode>, leader: &LeaderView) -> Vec<ClusterNode> {
+    let bytes = |size: Option<f64>| size.map(|it| it as u64).filter(|it| *it > 0);
+    let usage = |row: &PerfRow| {
+        Some(MemoryUsage {
+            used_bytes: bytes(row.memory_used)?,
+            limit_bytes: bytes(row.memory_max),
+        })
+    };
+    let rows: BTreeMap<_, _> =
+        leader.nodes.known().into_iter().flatten().map(|row| (&row.spec.alias, row)).collect();
+    for node in &mut nodes {
+        node.memory = rows.get(&node.spec.alias).copied().and_then(usage);
+    }
+    nodes
 }
 
 /// Returns why a controller is too short of memory for a chunk scan, if it is.

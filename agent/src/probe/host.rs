@@ -181,7 +181,7 @@ impl Prober {
                 last_words,
             })
             .collect();
-        HostFacts {
+        let facts = HostFacts {
             cluster: self.0.installation.cluster.clone(),
             host: self.0.host.clone(),
             // The link adds these three.
@@ -214,7 +214,14 @@ impl Prober {
             other_tools: blocking.other_tools,
             // The link adds this, too.
             temporary: None,
+            workload: None,
+        };
+        let workload = self.probe_workload(&facts, full).await;
+        if workload.jobs.iter().any(|job| job.is_minute_ending(wall_ms())) {
+            // From here on the job holds its host as a batch job, so the list must show it.
+            self.0.host_cache.state().memory = None;
         }
+        HostFacts { workload: Some(workload), ..facts }
     }
 
     /// Probes every local node that has a process.

@@ -24,9 +24,12 @@ mod memory;
 mod node;
 pub mod node_control;
 mod pending_settings;
+mod queries;
 mod raft_groups;
 mod restarts;
+mod scheduled_jobs;
 mod serving;
+mod workload;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -75,6 +78,7 @@ pub(crate) use features::OLAP;
 pub use memory::PendingTransactions;
 pub use node::NodeResponse;
 pub use node_control::ProbedNodes;
+pub use queries::{RunningQueries, RunningQuery};
 
 /// No call that [`FactSource::apply_temporary_setting`] sends to the controller takes effect later than this after it was
 /// sent, whatever happens to the host agent. A healthy controller needs milliseconds.
@@ -100,7 +104,7 @@ pub enum ApplyOutcome {
     Unsupported(String),
     /// The controller accepts it only as the leader, according to this message. Only a leader acts on it.
     OnlyAsLeader(String),
-    /// The call was not sent, for this reason. Unlike a plain failure, it has certainly changed nothing.
+    /// The call was not sent, or the controller is not ready for it. Unlike a plain failure, that has changed nothing.
     NotSent(String),
 }
 
@@ -234,6 +238,7 @@ struct Inner {
     /// Serializes calls of `getClusterPerf`.
     cluster_turn: tokio::sync::Mutex<()>,
     host_cache: host::Cache,
+    workloads: Mutex<BTreeMap<NodeAlias, workload::NodeWorkload>>,
 }
 
 /// Results that are reused between probes.
@@ -309,6 +314,7 @@ impl Prober {
             write_targets: Mutex::new(None),
             cluster_turn: tokio::sync::Mutex::new(()),
             host_cache: host::Cache::default(),
+            workloads: Mutex::default(),
         }))
     }
 

@@ -122,6 +122,8 @@ pub trait NodeControl: Send + Sync + 'static {
         ctx: &'a Context,
     ) -> Boxed<'a, Result<MemoryInventory, StepError>>;
 
+    fn running_queries<'a>(&'a self, nodes: &'a [NodeSpec]) -> Boxed<'a, super::RunningQueries>;
+
     /// The chunk count of each data node of this host that reports one.
     fn chunk_counts<'a>(&'a self, ctx: &'a Context) -> Boxed<'a, BTreeMap<NodeAlias, u64>>;
 
@@ -601,6 +603,10 @@ impl NodeControl for ProbedNodes {
         _: &'a Context,
     ) -> Boxed<'a, Result<MemoryInventory, StepError>> {
         Box::pin(self.list_memory_objects())
+    }
+
+    fn running_queries<'a>(&'a self, nodes: &'a [NodeSpec]) -> Boxed<'a, super::RunningQueries> {
+        Box::pin(self.0.running_queries(nodes))
     }
 
     fn chunk_counts<'a>(&'a self, _: &'a Context) -> Boxed<'a, BTreeMap<NodeAlias, u64>> {

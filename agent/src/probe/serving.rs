@@ -132,7 +132,13 @@ impl Prober {
         let probes = self.0.read_probes.lock();
         let nodes = probes.iter().flat_map(|probes| &probes.nodes);
         let nodes = nodes.map(|(alias, node)| (alias.clone(), node.window.lock().results()));
-        ReadFacts { rollout: request.rollout.clone(), nodes: nodes.collect() }
+        let mut reads = ReadFacts { rollout: request.rollout.clone(), nodes: nodes.collect() };
+        for node in facts.nodes.known().into_iter().flatten() {
+            if let Some(results) = reads.nodes.get_mut(&node.spec.alias) {
+                results.memory = node.memory;
+            }
+        }
+        reads
     }
 
     fn start_due_reads(&self, probes: &mut ReadProbes, only_new: bool) {

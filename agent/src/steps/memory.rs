@@ -30,9 +30,6 @@ const MEMORY: Key<Vec<MemoryObject>> = Key::new("memory");
 /// How long the query for a node's memory objects is retried: a busy node may be late.
 pub(super) const TELLS_MEMORY: Duration = Duration::from_secs(30);
 
-/// How long running batch jobs are awaited.
-const JOB_WAIT_MAX: Duration = Duration::from_secs(60);
-
 const JOB_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Objects named in a message; the rest are left out.
@@ -92,12 +89,18 @@ pub(super) fn is_memory_overridden(ctx: &Context) -> bool {
     ctx.plan().is_overridden(VouchedFact::Memory.name())
 }
 
+/// The site's limit for queries and for batch jobs, as far as it leaves the step time for the stop.
+pub(super) fn job_wait_limit(ctx: &Context) -> Duration {
+    let extra = Duration::from_millis(ctx.plan().extra_job_wait_ms());
+    Duration::from_millis(ctx.plan().job_wait_ms()).min(ctx.remaining() / 4 + extra)
+}
+
 /// Waits for the batch jobs that are running now. Later ones do not hold the stop: a stream of short jobs never ends.
 pub(super) async fn wait_for_jobs(host: &HostSteps, ctx: &Context) -> Result<String, StepError> {
     if !is_before_first_stop(host, ctx).await? || is_memory_overridden(ctx) {
         return Ok(String::new());
     }
-    let (began, limit) = (ctx.now(), JOB_WAIT_MAX.min(ctx.remaining() / 4));
+    let (began, limit) = (ctx.now(), job_wait_limit(ctx));
     let awaited = jobs_at_risk(ctx, &known_objects(host, ctx).await?)?;
     let mut running = awaited.clone();
     while let Some(job) = running.first() {

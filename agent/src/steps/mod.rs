@@ -57,6 +57,7 @@ mod memory;
 mod node_identity;
 mod permit;
 mod plugins;
+mod queries;
 mod quiesce;
 mod records;
 mod release;

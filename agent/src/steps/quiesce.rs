@@ -31,6 +31,7 @@ use crate::{
         memory::{describe_losses, is_before_first_stop, wait_for_jobs},
         node_identity::capture_identities,
         permit::{acquire_permit, ensure_all_running, ensure_restartable},
+        queries::{describe_cut_off, wait_for_queries},
         records::{BACKUP_SOURCES, DOWN, LAUNCH_SPECS, UNITS, captured_units, launch_specs},
         site_paths::capture_site_paths,
         starting::{start_controlling_nodes, start_worker_nodes, wait_for_old_version},
@@ -76,6 +77,8 @@ impl HostStep for QuiesceStep {
         let mut seen = vec![precopy(host, ctx).await?];
         capture_all(host, ctx).await?;
         let out_of_service = take_out_of_service(host, ctx).await?;
+        // Queries first: a batch job that begins meanwhile is still awaited.
+        let queries = wait_for_queries(host, ctx).await?;
         let jobs = wait_for_jobs(host, ctx).await?;
         capture_dependent_units(ctx).await?;
         mask_units(ctx).await?;
@@ -88,7 +91,7 @@ impl HostStep for QuiesceStep {
         }
         let specs: Vec<NodeSpec> = working.iter().map(|node| node.spec.clone()).collect();
         let flushed = ctx.with_deadline(host.nodes(ctx).flush(ctx, &specs)).await??;
-        seen.extend([out_of_service, jobs, flushed.0]);
+        seen.extend([out_of_service, queries, jobs, flushed.0, describe_cut_off(host, ctx).await?]);
         if let Err(why) = check_workers_survive(ctx, &agents, &working).await? {
             seen.push(format!("the data nodes went before the DolphinDB agent: {why}"));
             seen.push(stop_nodes(host, ctx, &working).await?);

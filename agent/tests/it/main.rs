@@ -27,6 +27,7 @@ mod plugins;
 mod power;
 mod process;
 mod programs;
+mod queries;
 mod reboot;
 mod repacked;
 mod roll_forward;

@@ -115,6 +115,9 @@ impl Applier<'_> {
             Cmd::RecordProbes { rollout, before, after } => {
                 self.record_probes(rollout, before, after.as_ref())
             }
+            Cmd::RecordWorkload { rollout, host, baseline } => {
+                self.record_workload(rollout, host, baseline)
+            }
             Cmd::AllotToken { rollout, host } => self.allocate_token(rollout, host),
             Cmd::AbandonToken { rollout, token } => self.abandon_token(rollout, *token),
             Cmd::RecordPromise(answer) => self.record_promise(answer),

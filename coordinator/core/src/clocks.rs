@@ -27,6 +27,11 @@ fn skew_ms(view: &View, host: &HostId) -> Option<i64> {
     theirs.checked_sub(ours).filter(|_| view.fleet.wall_ms != 0)
 }
 
+/// Converts a time of the coordinator's wall clock to that of a host.
+pub(crate) fn host_time_ms(view: &View, host: &HostId, at_ms: u64) -> u64 {
+    at_ms.saturating_add_signed(skew_ms(view, host).unwrap_or(0))
+}
+
 const fn is_large(skew_ms: i64) -> bool {
     skew_ms.unsigned_abs() >= SKEW_MIN_MS
 }

@@ -167,10 +167,9 @@ impl Applier<'_> {
     /// Records what has halted a rollout. Other nodes that fail their probes are among its waits.
     pub(crate) fn record_halt_failures(&mut self, id: &RolloutId, why: &Reason) {
         if let Some(rollout) = self.state.rollouts.get_mut(id).filter(|it| it.keeps_verdicts()) {
-            let slow = rollout
-                .waiting
-                .iter()
-                .filter(|wait| matches!(wait.code, Code::NodeSlow | Code::NodeHung));
+            let slow = rollout.waiting.iter().filter(|wait| {
+                matches!(wait.code, Code::NodeSlow | Code::NodeHung | Code::SubscriptionFails)
+            });
             rollout.slow_at_halt = slow.cloned().collect();
         }
         if matches!(why.code, Code::NotServing | Code::WritesRefused | Code::SiteCheckFailed) {
@@ -187,7 +186,13 @@ impl Applier<'_> {
             slow.iter().for_each(|why| self.record_verdict(id, why));
             self.record_waits(
                 id,
-                &[Code::NotServing, Code::WritesRefused, Code::NodeSlow, Code::NodeHung],
+                &[
+                    Code::NotServing,
+                    Code::WritesRefused,
+                    Code::NodeSlow,
+                    Code::NodeHung,
+                    Code::SubscriptionFails,
+                ],
             );
         }
         let upgrade = self.state.rollouts.get(id).filter(|it| it.plan.is_upgrade());

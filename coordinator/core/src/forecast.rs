@@ -58,6 +58,11 @@ impl<'a> Forecast<'a> {
         self.estimate_host(host).0
     }
 
+    /// The same without its soak.
+    pub(crate) fn work_ms(&self, host: &HostPlan) -> u64 {
+        self.host_ms(host).saturating_sub(self.plan.policy.soak_ms).max(downtime_ms(&host.backup))
+    }
+
     /// Sums the hosts' durations, minus the time that has already passed.
     pub(crate) fn estimate_remaining<'h>(
         &self,

@@ -54,6 +54,7 @@ pub mod turns;
 pub mod view;
 pub mod vouching;
 pub mod windows;
+mod workload;
 
 pub use apply::{Applied, TOKEN_LEAP, apply, restore};
 pub use decide::{Decision, decide};

@@ -9,6 +9,7 @@ use grayfin_types::{
     notices::{NOTICE_FORM, Notice, NoticeKind},
     reason::{Reason, Responsible},
     rollout::RolloutState,
+    scheduled_jobs::{MissedRuns, describe_missed},
 };
 
 use crate::{
@@ -241,6 +242,10 @@ pub(crate) fn unapplied_suffix(settings: &[PendingSetting]) -> String {
     describe_unapplied(settings).map(|text| format!("; {text}")).unwrap_or_default()
 }
 
+pub(crate) fn missed_suffix(missed: &[MissedRuns]) -> String {
+    describe_missed(missed).map(|text| format!("; {text}")).unwrap_or_default()
+}
+
 fn notice_text(rollout: &Rollout, event: NoticeKind, reason: Option<&Reason>) -> String {
     let what = match &rollout.plan.turn {
         Some(turn) => format!("In {}, the {turn}", rollout.cluster),
@@ -256,9 +261,11 @@ fn notice_text(rollout: &Rollout, event: NoticeKind, reason: Option<&Reason>) ->
     let units =
         units_down_suffix(rollout.hosts.iter().map(|run| (&run.host, run.units_down.as_slice())));
     let with_vouches = rollout.hosts.iter().filter(|run| !run.vouches.is_empty());
+    let missed = missed_suffix(&rollout.missed_jobs());
     let units = units
         + &vouched_suffix(with_vouches.map(|run| &run.host))
         + &unapplied_suffix(&rollout.unapplied_settings)
+        + &missed
         + crate::data_loss::unverified_suffix(rollout.unverified.as_ref());
     let because = reason.map_or_else(String::new, |reason| {
         let evidence = grayfin_types::text::truncate_foreign(&reason.evidence);
@@ -324,7 +331,7 @@ fn notice_text(rollout: &Rollout, event: NoticeKind, reason: Option<&Reason>) ->
             | RolloutState::Paused
             | RolloutState::Halted
             | RolloutState::Aborting
-            | RolloutState::Verifying => format!("{what} has failed{because}"),
+            | RolloutState::Verifying => format!("{what} has failed{because}") + &missed,
         },
     }
 }

@@ -386,6 +386,7 @@ fn assemble_plan(
         restart: input.restart,
         rollback: request.rollback.clone(),
         changed_settings: notes::changed_settings(input),
+        agent_job_wait_ms: None,
         host_boot_id: input.turn.and_then(|it| input.view.boot_id(&it.host)).map(str::to_owned),
         schedule: request.schedule.clone(),
         overridden_nodes: overrides::covered_nodes(input, request),

@@ -118,6 +118,7 @@ impl Applier<'_> {
             accepted_old_nodes: BTreeSet::new(),
             probes_before: self.inherited_probes(&start.plan),
             probes_after: None,
+            workloads: crate::workload::inherited(self.state, &start.plan),
             site_check: None,
             waiting: Vec::new(),
             waiting_since_ms: None,
@@ -450,6 +451,12 @@ impl Applier<'_> {
         if token == Token(0) {
             self.apply_staging_report(rollout, report);
             return;
+        }
+        if let Some(Rollout { workloads, plan, .. }) = self.state.rollouts.get_mut(rollout)
+            && let Some(workload) = workloads.get_mut(host)
+            && let Some(host_plan) = plan.host(host)
+        {
+            workload.record_report(report, &host_plan.nodes);
         }
         match &report.happened {
             ReportKind::State { state } => self.apply_sequence_state(rollout, host, token, state),

@@ -233,6 +233,7 @@ pub(crate) const fn is_postponement(code: Code) -> bool {
             | Code::PartnerBusy
             | Code::LockBroken
             | Code::OtherTool
+            | Code::JobDue
     )
 }
 

@@ -164,6 +164,20 @@ fn draw_host_table(out: &mut Text, now: &StatusView, now_ms: u64, layout: Status
     }
 }
 
+/// Below the times: a terminal of 80 columns has no room beside them.
+fn draw_memory(out: &mut Text, nodes: &[grayfin_types::status_view::ComparisonRow], width: usize) {
+    let mut rows = vec![TableRow::new(Tone::Title, ["NODE", "MEMORY BEFORE", "NOW", "LIMIT"])];
+    for row in nodes {
+        let Some([before, now, limit]) = row.memory() else { continue };
+        let cells: [&str; 4] = [&row.node, &before, &now, &limit];
+        rows.push(TableRow::new(Tone::Plain, cells));
+    }
+    if rows.len() > 1 {
+        out.blank_line();
+        out.table(&rows, 3, width);
+    }
+}
+
 /// Draws how the upgraded nodes do, beside how they did before.
 pub(super) fn draw_comparison(out: &mut Text, now: &StatusView, width: usize) {
     let Some(comparison) = &now.comparison else { return };
@@ -185,6 +199,7 @@ pub(super) fn draw_comparison(out: &mut Text, now: &StatusView, width: usize) {
         out.blank_line();
         out.table(&rows, 5, width);
     }
+    draw_memory(out, &comparison.rows, width);
     for note in &comparison.notes {
         out.paragraph(Tone::Plain, "", note, width);
     }

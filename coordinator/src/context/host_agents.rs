@@ -575,10 +575,13 @@ fn build_order(wanted: &PendingOrder, state: &State, authority: &Authority) -> O
     })
 }
 
-/// The plan as sent to host agents. An older agent rejects an unknown policy limit, and agents do not need these.
+/// The plan as sent to host agents. An older agent rejects an unknown policy limit.
 fn plan_for_agent(mut plan: Plan) -> Plan {
     plan.policy.stage_watch_ms = Policy::default().stage_watch_ms;
     plan.policy.slow_factor = Policy::default().slow_factor;
+    let default_ms = Policy::default().job_wait_ms;
+    let job_wait_ms = std::mem::replace(&mut plan.policy.job_wait_ms, default_ms);
+    plan.agent_job_wait_ms = (job_wait_ms != default_ms).then_some(job_wait_ms);
     plan
 }
 

@@ -10,6 +10,7 @@ use grayfin_types::{
     plan::CanarySpec,
     proofs::EvidenceKind,
     rollout::{DataLoss, HostStatus, RolloutState, RolloutStatus, UnverifiedRows},
+    scheduled_jobs::MissedRuns,
     status_view::StatusView,
     text::{format_bytes, format_count, format_duration, pluralize},
 };
@@ -50,6 +51,7 @@ pub(super) struct Summary {
     waivers: Vec<Waiver>,
     /// What a restart was to change on the hosts that it has finished.
     changed_settings: Vec<PendingSetting>,
+    missed_jobs: Vec<MissedRuns>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -222,6 +224,7 @@ impl Summary {
             unverified_rows: status.unverified_rows.clone(),
             halts: timeline.halts.iter().map(halt).collect(),
             waivers: waivers(rollout),
+            missed_jobs: status.missed_jobs.clone(),
             changed_settings: rollout
                 .plan
                 .changed_settings
@@ -283,6 +286,7 @@ impl Summary {
             @for it in self.hosts.iter().filter(|it| !it.units_down.is_empty()) {
                 p.note.bad { (label("Units that did not start again")) (it.host) ": " (it.units_down.join(", ")) }
             }
+            @for it in &self.missed_jobs { p.note.bad { (label("Scheduled job, probably missed")) (it.describe()) } }
             @if let Some(names) = hosts(|it| it.skipped) { p.note.bad { (label("Skipped hosts")) (names) } }
             @for it in self.halts.iter().take(HALTS_SHOWN) {
                 @let [day, time] = ["%m-%d", "%H:%M:%S"].map(|form| page_ctx.format_time(it.at_ms, form));

@@ -278,7 +278,7 @@ fn the_shipped_configuration_lists_every_key_with_its_default() {
         value.as_table().unwrap().keys().cloned().collect::<std::collections::BTreeSet<_>>()
     };
     // What has its default is not always written.
-    let all = Policy { stage_watch_ms: 0, slow_factor: 0, ..Policy::default() };
+    let all = Policy { stage_watch_ms: 0, slow_factor: 0, job_wait_ms: 0, ..Policy::default() };
     let all = toml::Value::try_from(all).unwrap();
     // One that is read for old files' sake is not shown to anybody.
     let all = keys(&all).into_iter().filter(|key| key != "late_stop_ms").collect();

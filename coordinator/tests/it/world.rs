@@ -14,6 +14,7 @@ use grayfin_proto::{certificate_files::TlsFiles, certificates::Identity, documen
 use grayfin_types::{
     ClusterId, Generation, HostId, NodeAlias,
     cluster::{ChunkFacts, ClusterFacts, ClusterNode, Placement},
+    host::WorkloadFacts,
     host::{
         AgentStatus, BackupClass, BackupPart, HostFacts, NodeFacts, NodeSpec, PackageFacts,
         ProcessIdentity, ProcessState,
@@ -23,6 +24,7 @@ use grayfin_types::{
     plan::ReadProbe,
     reason::Observed,
     serving::{ProbeResults, ReadFacts, WINDOW},
+    subscriptions::{SubscriptionHealth, SubscriptionStatus},
     temporary_settings::TemporaryFacts,
 };
 
@@ -141,6 +143,7 @@ impl World {
             }],
             settings: Observed::Known(SettingsFacts::from_values(machine.settings)),
             temporary: Some(temporary),
+            workload: Some(one_subscription()),
             ..fakes::host(&self.cluster, host)
         }
     }
@@ -157,6 +160,7 @@ impl World {
             .iter()
             .flat_map(|host| specs(host).into_iter().map(move |spec| (host, spec)))
             .map(|(host, spec)| ClusterNode {
+                memory: None,
                 up: up(&spec, host),
                 answers: Observed::Known(up(&spec, host)),
                 version: Observed::Known(self.look(host).version),
@@ -328,4 +332,15 @@ fn package(version: &str) -> PackageFacts {
         unpacked_bytes: Observed::Known(3_000),
         plugins: Vec::new(),
     }
+}
+
+/// So that every rollout records a workload.
+fn one_subscription() -> WorkloadFacts {
+    let status = SubscriptionStatus {
+        node: "subscriber".parse().unwrap(),
+        topic: "trades/sums".to_owned(),
+        health: SubscriptionHealth::Healthy,
+        last_error: String::new(),
+    };
+    WorkloadFacts { subscriptions: vec![status], ..WorkloadFacts::default() }
 }

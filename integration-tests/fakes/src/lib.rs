@@ -65,6 +65,7 @@ pub fn host(cluster: &ClusterId, host: &HostId) -> HostFacts {
         pending_settings: Some(Observed::Known(Vec::new())),
         schema_max: Some(grayfin_types::SCHEMA_MAX),
         preloaded_plugins: Vec::new(),
+        workload: Some(grayfin_types::host::WorkloadFacts::default()),
         problems: Vec::new(),
         notes: Vec::new(),
         other_tools: Vec::new(),

@@ -12,6 +12,7 @@ use crate::{
     proofs::FeaturesInUse,
     reason::Observed,
     rule::check_rule,
+    serving::MemoryUsage,
     serving::ReadFacts,
 };
 
@@ -26,6 +27,9 @@ pub struct ClusterNode {
     pub answers: Observed<bool>,
     /// The version that it answered the direct probe with.
     pub version: Observed<DdbVersion>,
+    /// As the leading controller reports it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub memory: Option<MemoryUsage>,
 }
 
 /// `raftElectionTick` where nothing is set: 8 s.

@@ -5,8 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    ClusterId, Code, DdbVersion, Generation, HostId, LedgerId, NodeAlias, Token, ids::NodeRole,
-    known_problems::SettingsFacts, reason::Observed, temporary_settings::TemporaryFacts,
+    ClusterId, Code, DdbVersion, Generation, HostId, LedgerId, NodeAlias, Token,
+    ids::NodeRole,
+    known_problems::SettingsFacts,
+    reason::Observed,
+    scheduled_jobs::ScheduledJob,
+    subscriptions::{SubscriptionStatus, is_same_topic},
+    temporary_settings::TemporaryFacts,
     text::quoted,
 };
 
@@ -215,18 +220,25 @@ impl MemoryObject {
         before.into_iter().filter(gone).filter(|object| !renamed(object)).collect()
     }
 
-    /// From 3.00.5 on a subscription to a table of a Raft group is named after the group,
-    /// `cluster_group/table/action`, and no longer after one of its nodes, `host:port:alias/table/action`.
     fn is_renamed(&self, other: &Self) -> bool {
-        let subscriptions = self.kind == "subscription" && self.kind == other.kind;
-        let (Some((from, what)), Some((to, same))) =
-            (self.name.split_once('/'), other.name.split_once('/'))
-        else {
-            return false;
-        };
-        let is_node = |publisher: &str| publisher.contains(':');
-        subscriptions && self.node == other.node && what == same && is_node(from) != is_node(to)
+        self.kind == "subscription"
+            && self.kind == other.kind
+            && self.node == other.node
+            && is_same_topic(&self.name, &other.name)
     }
+}
+
+/// The subscriptions and scheduled jobs of a host's nodes.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct WorkloadFacts {
+    /// Without those of Raft groups and of Orca, which move between nodes.
+    pub subscriptions: Vec<SubscriptionStatus>,
+    /// The nodes that may have others.
+    pub unread_subscriptions: BTreeSet<NodeAlias>,
+    pub jobs: Vec<ScheduledJob>,
+    /// The nodes that may have others.
+    pub unread_jobs: BTreeSet<NodeAlias>,
 }
 
 /// What could be read of the memory of a host's nodes. A vouch covers the gaps, and nothing else (S9).
@@ -364,6 +376,9 @@ pub struct HostFacts {
     /// The plugins that its nodes would preload, as of the last full probe.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub preloaded_plugins: Vec<String>,
+    /// `None` from older host agents.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub workload: Option<WorkloadFacts>,
     /// What is wrong.
     pub problems: Vec<Problem>,
     /// Warnings worth knowing before nodes are restarted. They block nothing.

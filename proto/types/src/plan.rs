@@ -136,6 +136,13 @@ const fn is_default_factor(slow_factor: &u32) -> bool {
     *slow_factor == SLOW_FACTOR
 }
 
+const JOB_WAIT_MS: u64 = 60_000;
+
+/// As [`is_default_watch`].
+const fn is_default_job_wait(job_wait_ms: &u64) -> bool {
+    *job_wait_ms == JOB_WAIT_MS
+}
+
 /// The limits of a rollout. All durations in milliseconds.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -175,6 +182,9 @@ pub struct Policy {
     /// The rollout waits while an upgraded node is more than this many times slower than before (S7).
     #[serde(skip_serializing_if = "is_default_factor")]
     pub slow_factor: u32,
+    /// How long a host waits for running queries before its stop, and then for batch jobs.
+    #[serde(skip_serializing_if = "is_default_job_wait")]
+    pub job_wait_ms: u64,
     /// How often a node that died at startup is restarted after the first start.
     pub start_attempts: u32,
     /// How many backups per installation are kept.
@@ -215,6 +225,7 @@ impl Default for Policy {
             recover_timeout_ms: 3_600_000,
             stage_watch_ms: STAGE_WATCH_MS,
             slow_factor: SLOW_FACTOR,
+            job_wait_ms: JOB_WAIT_MS,
             start_attempts: 3,
             backups_kept: 3,
             free_floor_bytes: 1 << 30,
@@ -458,6 +469,9 @@ pub struct Plan {
     /// In a turn, the boot of its host at planning time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host_boot_id: Option<String>,
+    /// Carries [`Policy::job_wait_ms`] to host agents: older ones ignore it here, and would refuse it there.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub agent_job_wait_ms: Option<u64>,
 }
 
 /// What can be done if an upgrade goes wrong.
@@ -509,6 +523,7 @@ impl Plan {
             overridden_nodes: BTreeMap::new(),
             changed_settings: Vec::new(),
             host_boot_id: None,
+            agent_job_wait_ms: None,
             site_check: false,
             schedule: Schedule::default(),
         }
@@ -629,7 +644,21 @@ impl Plan {
         if self.turn.is_some() && step == Step::Join {
             return self.policy.recover_timeout_ms;
         }
-        step_timeout_ms(step, undo, &self.policy, nodes)
+        let waits_ms = if step == Step::Quiesce && !undo {
+            self.extra_job_wait_ms().saturating_mul(2)
+        } else {
+            0
+        };
+        step_timeout_ms(step, undo, &self.policy, nodes).saturating_add(waits_ms)
+    }
+
+    pub fn job_wait_ms(&self) -> u64 {
+        self.agent_job_wait_ms.unwrap_or(self.policy.job_wait_ms)
+    }
+
+    /// By how much that exceeds the default, for which the step's timeout has room.
+    pub fn extra_job_wait_ms(&self) -> u64 {
+        self.job_wait_ms().saturating_sub(JOB_WAIT_MS)
     }
 
     /// Returns every node's alias, in the plan's order.

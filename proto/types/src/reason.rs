@@ -199,6 +199,8 @@ codes! {
     HostFailed = "GF0437", You, "a host has failed in a rollout, and has passed no soak since";
     OldNodeFails = "GF0438", You, "an old node fails queries beside upgraded ones";
     NodeHung = "GF0439", You, "a node has a process, and does not answer";
+    SubscriptionFails = "GF0440", You, "a subscription on an upgraded node keeps failing or is stuck";
+    JobDue = "GF0441", Automatic, "a scheduled job is due while the host would be down";
     StepTimeout = "GF0501", You, "a step took longer than its limit";
     StopFailed = "GF0502", You, "a process did not end";
     ProcessAppeared = "GF0503", You, "a DolphinDB process appeared while none may run";
@@ -262,6 +264,7 @@ impl Code {
                 | Self::NotServing
                 | Self::LastServing
                 | Self::NodeSlow
+                | Self::SubscriptionFails
                 | Self::WritesRefused
                 | Self::SiteCheckFailed
         )

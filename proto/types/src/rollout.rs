@@ -10,6 +10,7 @@ use crate::{
     host_sequence::SequenceState,
     plan::MaintenanceTurn,
     reason::{Finding, HasReasons, Reason},
+    scheduled_jobs::MissedRuns,
     serving::ProbeResults,
     status_view::StatusView,
     step::Step,
@@ -270,6 +271,9 @@ pub struct RolloutStatus {
     /// What differed from the configuration at the end.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unapplied_settings: Vec<PendingSetting>,
+    /// Scheduled jobs that were due while their host was down.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub missed_jobs: Vec<MissedRuns>,
     /// The hosts that a restart or a rollback does not stop.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub untouched_hosts: Vec<HostId>,

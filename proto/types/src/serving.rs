@@ -33,6 +33,16 @@ pub struct ProbeResults {
     /// Set if the last probe failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<FailureStreak>,
+    /// Shown, and never judged: a restarted node refills its caches.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub memory: Option<MemoryUsage>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MemoryUsage {
+    pub used_bytes: u64,
+    /// `maxMemSize`.
+    pub limit_bytes: Option<u64>,
 }
 
 /// How long a probe's calls took, in microseconds.
@@ -58,7 +68,7 @@ impl ProbeResults {
     /// Before the first probe.
     pub const NONE: Self = {
         let zero = Latency { ping_us: 0, query_us: 0 };
-        Self { successes: 0, latency: zero, lower_quartile: zero, failure: None }
+        Self { successes: 0, latency: zero, lower_quartile: zero, failure: None, memory: None }
     };
 
     /// Whether the last probe succeeded.
@@ -119,6 +129,7 @@ impl ProbeWindow {
             successes: self.samples.len(),
             latency: at(2),
             lower_quartile: at(4),
+            memory: None,
             failure: self.failure.as_ref().map(|(_, streak)| streak.clone()),
         }
     }
@@ -144,4 +155,7 @@ pub struct ProbeSnapshot {
     /// The upgraded data nodes whose writes keep failing; `None` if writes are not probed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub refusing_writes: Option<BTreeSet<NodeAlias>>,
+    /// The upgraded nodes on which a subscription keeps failing or is stuck.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub failing_subscriptions: BTreeSet<NodeAlias>,
 }

@@ -5,7 +5,12 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Code, HostId, reason::Responsible, serving::Latency, text::format_latency};
+use crate::{
+    Code, HostId,
+    reason::Responsible,
+    serving::{Latency, MemoryUsage},
+    text::{format_bytes, format_latency},
+};
 
 /// Whether a rollout progresses, waits, or needs an operator.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -136,6 +141,10 @@ pub struct ComparisonRow {
     pub node: String,
     pub before: Option<Latency>,
     pub now: Option<Latency>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub memory_before: Option<MemoryUsage>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub memory_now: Option<MemoryUsage>,
     /// The verdict in words; empty for the old nodes.
     pub result: String,
     /// The verdict holds the rollout back, unless its check is overridden.
@@ -143,6 +152,14 @@ pub struct ComparisonRow {
 }
 
 impl ComparisonRow {
+    /// The memory before and now, then its limit; `None` if the node reports none.
+    pub fn memory(&self) -> Option<[String; 3]> {
+        let limit = self.memory_now.or(self.memory_before)?.limit_bytes;
+        let used = |usage: MemoryUsage| usage.used_bytes;
+        let sizes = [self.memory_before.map(used), self.memory_now.map(used), limit];
+        Some(sizes.map(|bytes| bytes.map_or_else(|| "-".to_owned(), format_bytes)))
+    }
+
     /// The query before and now, then the ping before and now.
     pub fn times(&self) -> [String; 4] {
         let (query, ping) = (|it: Latency| it.query_us, |it: Latency| it.ping_us);

@@ -366,6 +366,50 @@ pub static GET_SCHEDULED_JOBS: Function = Function {
     ..HELD
 };
 
+/// The same, for their times. The columns of times and days have no documented type where a job has several.
+pub static GET_JOB_SCHEDULES: Function = Function {
+    name: "getScheduledJobs",
+    arguments: "jobIdPattern",
+    trial: Some(|| vec![Value::text("%")]),
+    answer: ReturnShape::Table(&[
+        column("jobId", Shape::Text),
+        column("startDate", Shape::Moment),
+        column("endDate", Shape::Moment),
+    ]),
+    ..SCHEDULES
+};
+
+/// The node's local time.
+pub static NOW: Function =
+    Function { name: "now", answer: ReturnShape::One(Shape::Moment), ..SCHEDULES };
+
+/// Defaults for the functions that tell when scheduled jobs run.
+const SCHEDULES: Function = Function {
+    on: CallTarget::Members,
+    has_fallback: true,
+    is_advisory: true,
+    purpose: "keep a host up while one of its scheduled jobs is due",
+    without: "not readable: scheduled jobs are not judged",
+    ..READS
+};
+
+/// The queries that are running. Their column `desc` has script text, perhaps with passwords: never record it.
+pub static GET_CONSOLE_JOBS: Function = Function {
+    name: "getConsoleJobs",
+    on: CallTarget::Workers,
+    // An ordinary user may see only its own.
+    account: Account::Operate,
+    has_fallback: true,
+    is_advisory: true,
+    answer: ReturnShape::Table(&[
+        column("rootJobId", Shape::Text),
+        optional("userID", Shape::Text),
+    ]),
+    purpose: "wait for running queries before a stop",
+    without: "not readable: running queries are not awaited",
+    ..READS
+};
+
 /// The chunks of a data node: too many to be fetched, so they are counted there.
 pub static GET_ALL_CHUNKS: Function = Function {
     name: "getAllChunks",
@@ -451,6 +495,9 @@ pub(super) const MEMORY: &[&Function] = &[
     &GET_LOADED_PLUGINS,
     &GET_RECENT_JOBS,
     &GET_SCHEDULED_JOBS,
+    &GET_JOB_SCHEDULES,
+    &NOW,
+    &GET_CONSOLE_JOBS,
     &GET_ALL_CHUNKS,
     &GET_REDO_LOG_GC_STAT,
     &GET_HA_MVCC_RAFT_GROUPS,

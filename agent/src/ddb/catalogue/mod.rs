@@ -112,6 +112,8 @@ pub struct Function {
     pub may_miss: bool,
     /// A rollout can proceed if its response is unreadable: there is a fallback, or it is only a convenience.
     pub has_fallback: bool,
+    /// No failure of it blocks a rollout, not even a missing privilege.
+    pub is_advisory: bool,
     /// What a rollout needs it for.
     pub purpose: &'static str,
     /// The consequence if the privilege is missing, or if the version lacks the function.
@@ -158,6 +160,7 @@ const READS: Function = Function {
     changes: None,
     may_miss: false,
     has_fallback: false,
+    is_advisory: false,
     purpose: "",
     without: "",
     _listed: Listed,

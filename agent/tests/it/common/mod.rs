@@ -565,6 +565,8 @@ pub(crate) struct Inner {
     pub(crate) memory_gaps: Vec<MemoryGap>,
     /// After each query, the next of these becomes `memory`.
     pub(crate) next_memory: std::collections::VecDeque<Vec<MemoryObject>>,
+    /// Each call gets the next of these; the last one stays.
+    pub(crate) queries: std::collections::VecDeque<grayfin_agent::probe::RunningQueries>,
     /// The data node's home, if it is another one than before.
     pub(crate) other_home: Option<PathBuf>,
     /// So many looks find nodes that still load.
@@ -708,6 +710,20 @@ impl NodeControl for FakeNodes {
             self.start_data_node(ctx.installation()).await;
             StartRequestOutcome::Accepted
         })
+    }
+
+    fn running_queries<'a>(
+        &'a self,
+        nodes: &'a [NodeSpec],
+    ) -> Boxed<'a, grayfin_agent::probe::RunningQueries> {
+        let running =
+            self.get(|inner| inner.queries.front().cloned()).filter(|_| !nodes.is_empty());
+        self.set(|inner| {
+            if inner.queries.len() > 1 {
+                inner.queries.pop_front();
+            }
+        });
+        Box::pin(std::future::ready(running.unwrap_or_default()))
     }
 
     fn memory_objects<'a>(

@@ -38,6 +38,7 @@ pub mod next_host;
 mod proofs;
 mod read_back;
 mod temporary_settings;
+mod workload;
 
 use std::collections::BTreeMap;
 

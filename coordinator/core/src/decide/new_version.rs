@@ -155,7 +155,7 @@ impl RolloutDecider<'_> {
         if !self.commands.iter().any(is_verdict) {
             return;
         }
-        let after = gates::serving::snapshot(&self.gate_input(GatePhase::Grant, None)).ok();
+        let after = gates::snapshot(&self.gate_input(GatePhase::Grant, None)).ok();
         if after.is_some() && after != self.rollout.probes_after {
             let rollout = self.rollout.id.clone();
             self.commands.push(Cmd::RecordProbes { rollout, before: BTreeMap::new(), after });

@@ -69,6 +69,7 @@ impl RolloutDecider<'_> {
         self.waiting = gates::failures(&findings);
         if self.waiting.is_empty() && self.verify_rows_after_rest() && self.record_baseline_probes()
         {
+            self.record_workloads();
             let rollout = self.rollout.id.clone();
             self.commands.push(Cmd::AllotToken { rollout, host: choice.host });
         }

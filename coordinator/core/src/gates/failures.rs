@@ -77,10 +77,15 @@ pub(crate) fn has_recovered(rollout: &Rollout, record: &FailedHost, findings: &[
         (Code::NotServing, Gate::Serves),
         (Code::WritesRefused, Gate::AcceptsWrites),
         (Code::NodeSlow, Gate::Latency),
+        (Code::SubscriptionFails, Gate::Subscriptions),
         (Code::SiteCheckFailed, Gate::SiteCheck),
     ];
     let is_left_out = |gate: Gate| {
-        plan.is_overridden(gate.name()) || gate != Gate::SiteCheck && plan.canary == CanarySpec::Off
+        plan.is_overridden(gate.name())
+            || gate == Gate::Subscriptions
+                && findings.iter().any(|it| it.gate == gate.name() && it.note.is_some())
+            || !matches!(gate, Gate::SiteCheck | Gate::Subscriptions)
+                && plan.canary == CanarySpec::Off
     };
     let is_unjudged = record.failure.is_of(plan.target_of(&record.failure.host))
         && checks.into_iter().any(|(code, gate)| record.codes.contains(&code) && is_left_out(gate));

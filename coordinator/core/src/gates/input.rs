@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use grayfin_types::{
     ClusterId, Code, DdbVersion, HostId, NodeAlias,
     cluster::{self, ChunkFacts, ClusterFacts, ClusterNode},
-    host::{HostFacts, PendingSetting, ProcessState},
+    host::{HostFacts, PendingSetting, ProcessState, WorkloadFacts},
     ids::NodeRole,
     plan::{CanarySpec, MaintenanceTurn, Override, Plan, PlanRequest, Policy, Schedule},
     reason::{Observed, Reason},
@@ -210,6 +210,10 @@ impl<'a> GateInput<'a> {
         };
         self.ensure_fresh(seen.at_ms, host.as_str(), Some(host))?;
         Ok(&seen.value)
+    }
+
+    pub(crate) fn workload(&self, host: &HostId) -> Option<&'a WorkloadFacts> {
+        self.host_facts(host).ok()?.workload.as_ref()
     }
 
     /// What the next start would change on a host, as far as that is known.

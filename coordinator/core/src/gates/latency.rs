@@ -16,7 +16,8 @@ use grayfin_types::{
 use crate::gates::{
     Gate, GateInput, GateResult, GateVerdict,
     failures::override_verdict,
-    serving::{self, BASELINE_PROBES, not_judged, probing_reason},
+    serving::{BASELINE_PROBES, not_judged, probing_reason},
+    snapshot,
 };
 
 /// Shorter times count as this one: among them, noise makes large ratios.
@@ -89,7 +90,7 @@ pub fn judge<'a>(
 }
 
 pub(super) fn latency(input: &GateInput<'_>) -> GateResult {
-    let now = match serving::snapshot(input) {
+    let now = match snapshot(input) {
         Ok(now) => now,
         Err(why) => return why.into(),
     };

@@ -18,11 +18,14 @@ mod replicas;
 pub(crate) mod restart;
 pub(crate) mod rollback;
 mod schedule;
+pub(crate) mod scheduled_jobs;
 pub(crate) mod serving;
 pub(crate) mod site_check;
+mod snapshot;
 pub(crate) mod software;
 mod start_options;
 mod stays_up;
+pub(crate) mod subscriptions;
 mod unreadable;
 pub(crate) mod writes;
 
@@ -46,6 +49,7 @@ pub(crate) use host_agents::{nodes_down, unaccepted_down_nodes};
 pub(crate) use input::host_version;
 pub use input::{GateInput, GatePhase};
 pub(crate) use plugins::mismatched_plugins;
+pub(crate) use snapshot::snapshot;
 pub(crate) use software::{WITHOUT_SHOULD, package_of};
 pub(crate) use stays_up::{process_changes, replaced_executables};
 
@@ -54,7 +58,8 @@ const REASONS_MAX: usize = 10;
 
 impl Gate {
     /// The checks that probe each upgraded node.
-    pub(crate) const PROBES: [Self; 3] = [Self::Serves, Self::AcceptsWrites, Self::Latency];
+    pub(crate) const PROBES: [Self; 4] =
+        [Self::Serves, Self::AcceptsWrites, Self::Latency, Self::Subscriptions];
 
     /// The name that operators see and that `--override` takes.
     pub const fn name(self) -> &'static str {
@@ -228,6 +233,7 @@ pub(crate) fn evaluate_late_soak(
         Gate::Serves,
         Gate::AcceptsWrites,
         Gate::Latency,
+        Gate::Subscriptions,
         Gate::SiteCheck,
     ];
     findings.extend(evaluate_gates(gates, &input));
@@ -507,6 +513,9 @@ gates! {
     /// No upgraded node is much slower than before, unless the old nodes are too.
     Latency: "no restarted node is much slower than before"
         => row("latency", "S7", &[Grant, After], latency::latency).overridable().for_rollouts(),
+    /// No subscription that was healthy before keeps failing or is stuck on an upgraded node.
+    Subscriptions: "no subscription of a restarted node has begun to fail"
+        => row("subscriptions", "S7", &[Grant, FirstPermit, After], subscriptions::subscriptions).overridable().for_rollouts(),
     /// Every old node that answered queries before still does.
     OldNodesServe: "the old nodes still answer queries"
         => row("old-nodes-serve", "S7", &[Grant], old_nodes::old_nodes_serve).only(GateScope::Software),
@@ -579,6 +588,9 @@ gates! {
     /// What lives only in memory is provided for or accepted by name.
     MemoryLoss: "nothing that lives only in memory is lost"
         => row("memory-loss", "S13", &[Start, Grant, After], start_options::memory_loss).overridable().for_rollouts(),
+    /// No scheduled job is due within the host's predicted downtime, unless no gap fits.
+    JobsDue: "the host waits for no scheduled job"
+        => row("jobs-due", "S13", &[Grant, FirstPermit], scheduled_jobs::jobs_due).overridable().for_rollouts(),
     /// The predicted downtime is within DolphinDB's recovery wait, or more is allowed.
     RecoveryWait: "DolphinDB copies nothing while a host is down, or has disk space for it"
         => row("recovery-wait", "S7", &[Start, Grant], start_options::recovery_wait).overridable().for_rollouts(),

@@ -8,12 +8,11 @@ use grayfin_types::{
     ids::NodeRole,
     plan::{CanarySpec, PlanRequest},
     reason::{Observed, Reason},
-    serving::{FailureStreak, ProbeResults, ProbeSnapshot},
+    serving::{FailureStreak, ProbeResults},
 };
 
 use crate::gates::{
     Gate, GateInput, GatePhase, GateResult, GateVerdict, failures::override_verdict, is_target,
-    writes::write_results,
 };
 
 /// So many successful probes make a node's baseline: their median ignores a cold first one.
@@ -123,22 +122,6 @@ pub(crate) fn probed_nodes<'a>(input: &GateInput<'a>) -> Result<Vec<ProbedNode<'
         })
     };
     Ok(input.nodes()?.iter().filter_map(probed).collect())
-}
-
-pub(crate) fn snapshot(input: &GateInput<'_>) -> Result<ProbeSnapshot, Unjudged> {
-    let mut snapshot = ProbeSnapshot::default();
-    for node in probed_nodes(input)? {
-        let side = if node.upgraded { &mut snapshot.upgraded } else { &mut snapshot.old };
-        side.insert(node.alias.clone(), node.now.clone());
-    }
-    snapshot.refusing_writes = write_results(input).ok().map(|nodes| {
-        nodes
-            .iter()
-            .filter(|(_, it)| it.failing().is_some())
-            .map(|(alias, _)| alias.clone())
-            .collect()
-    });
-    Ok(snapshot)
 }
 
 /// Every upgraded node answers, if it did before or an old node does.

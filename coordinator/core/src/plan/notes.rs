@@ -9,7 +9,7 @@ use grayfin_types::{
 };
 
 use crate::{
-    gates::{GateInput, repair, serving},
+    gates::{GateInput, repair, scheduled_jobs, serving, subscriptions},
     plan::{overrides, rollback},
 };
 
@@ -36,6 +36,10 @@ pub(super) fn describe(input: &GateInput<'_>, plan: Option<&Plan>) -> Vec<String
     notes.extend(serving::failing_before_note(input));
     notes.extend(plan.into_iter().flat_map(overrides::coverage_notes));
     notes.extend(setting_notes(input));
+    if let Some(plan) = plan.filter(|it| it.turn.is_none()) {
+        notes.extend(scheduled_jobs::plan_notes(input, plan));
+        notes.extend(subscriptions::unjudged_note(input, input.hosts));
+    }
     notes.push(CLIENTS.to_owned());
     notes.extend(tied_unit_notes(input));
     if let Ok(facts) = input.cluster_facts() {

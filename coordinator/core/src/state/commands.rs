@@ -138,6 +138,8 @@ pub enum Cmd {
         /// Those of all nodes, for the status and the report.
         after: Option<ProbeSnapshot>,
     },
+    /// The subscriptions and scheduled jobs of a host that is not upgraded yet.
+    RecordWorkload { rollout: RolloutId, host: HostId, baseline: super::workload::WorkloadBaseline },
     /// Requests a fencing token for this host; its number is assigned when the command is applied.
     AllotToken {
         rollout: RolloutId,
@@ -314,6 +316,7 @@ kinds! {
     StagingDisturbed => "staging_disturbed",
     WatchProcesses => "watch_processes",
     RecordProbes => "record_probes",
+    RecordWorkload => "record_workload",
     AllotToken => "allot_token",
     AbandonToken => "abandon_token",
     RecordPromise => "record_promise",

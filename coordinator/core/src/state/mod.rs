@@ -13,6 +13,7 @@ pub mod proofs;
 pub mod rollout;
 mod shared_map;
 mod upgrades;
+pub mod workload;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

@@ -10,6 +10,7 @@ use grayfin_types::{
     reason::{Finding, Reason},
     rollout::{CanaryStatus, DataLoss, EngineRows, HostPhase, RolloutState, UnverifiedRows},
     rule::check_rule,
+    scheduled_jobs::MissedRuns,
     serving::{ProbeResults, ProbeSnapshot},
 };
 use serde::{Deserialize, Serialize};
@@ -17,6 +18,7 @@ use serde::{Deserialize, Serialize};
 use crate::state::{
     OrderBody,
     host_run::{HostRun, StagingProgress},
+    workload::HostWorkload,
 };
 
 /// The parameters of a new rollout.
@@ -76,7 +78,7 @@ pub struct Rollout {
     /// The exits of upgraded nodes for which no operator has resumed the rollout yet (S7).
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub exits: BTreeMap<NodeAlias, Reason>,
-    /// The slow or hung nodes that it waited for when it halted. An abort records them as failed.
+    /// The slow or hung nodes and failing subscriptions that it waited for when it halted. An abort records them as failed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub slow_at_halt: Vec<Reason>,
     /// What differed from the configuration at the end.
@@ -91,6 +93,9 @@ pub struct Rollout {
     /// The read probes when a host was last verified, or the rollout was held back. Shown while there are no newer ones.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub probes_after: Option<ProbeSnapshot>,
+    /// The hosts that have subscriptions or scheduled jobs.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub workloads: BTreeMap<HostId, HostWorkload>,
     /// The last result of the site check that is in the events.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub site_check: Option<(CheckMoment, CheckVerdict)>,
@@ -279,6 +284,10 @@ impl Rollout {
         let first = self.plan.schedule.first.clone();
         request.schedule.first = first.filter(|first| left().any(|host| host == first));
         request
+    }
+
+    pub fn missed_jobs(&self) -> Vec<MissedRuns> {
+        self.workloads.values().flat_map(|workload| &workload.missed).cloned().collect()
     }
 
     /// Returns whether any host has been locked in this rollout.

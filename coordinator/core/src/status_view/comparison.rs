@@ -13,7 +13,8 @@ use crate::{
     gates::{
         GateInput, GatePhase,
         latency::{Speed, judge},
-        serving::{self, Unjudged, not_judged},
+        serving::{Unjudged, not_judged},
+        snapshot, subscriptions,
     },
     state::{Rollout, State},
     view::View,
@@ -45,7 +46,7 @@ pub(super) fn build(
             notes: vec![format!("queries, writes and latency are {}", not_judged(why))],
         })
     };
-    let now = match (input.as_ref().map(serving::snapshot), &rollout.probes_after) {
+    let now = match (input.as_ref().map(snapshot), &rollout.probes_after) {
         _ if rollout.plan.canary == CanarySpec::Off => return unjudged("the canary is off"),
         (Some(Ok(now)), _) => now,
         (Some(Err(Unjudged::Never(why))), _) => return unjudged(why),
@@ -62,6 +63,9 @@ pub(super) fn build(
             _ if now.refusing_writes.as_ref().is_some_and(|it| it.contains(alias)) => {
                 (true, "refuses writes".to_owned())
             }
+            _ if now.failing_subscriptions.contains(alias) => {
+                (true, "a subscription fails".to_owned())
+            }
             (None, _) | (_, None) => (false, "not probed yet".to_owned()),
             (_, Some(Speed::Slow { .. })) => (true, "much slower".to_owned()),
             (_, Some(Speed::Suspect)) => (false, "slow so far".to_owned()),
@@ -75,6 +79,8 @@ pub(super) fn build(
             node: alias.to_string(),
             before,
             now: results.and_then(latency_of),
+            memory_before: rollout.probes_before.get(alias).and_then(|it| it.memory),
+            memory_now: results.and_then(|it| it.memory),
             result,
             failed,
         }
@@ -94,7 +100,12 @@ pub(super) fn build(
         && rollout.canary.writers.iter().all(|it| it.status.nodes.is_none());
     let writes = is_unprobed
         .then(|| format!("writes are {}", not_judged("the host agent of the canary is too old")));
-    Some(Comparison { rows: rows.collect(), notes: notes.into_iter().chain(writes).collect() })
+    let hosts = rollout.upgraded_hosts().map(|run| &run.host);
+    let subscriptions = input.and_then(|input| subscriptions::unjudged_note(&input, hosts));
+    Some(Comparison {
+        rows: rows.collect(),
+        notes: notes.into_iter().chain(writes).chain(subscriptions).collect(),
+    })
 }
 
 fn latency_of(results: &ProbeResults) -> Option<Latency> {
@@ -103,11 +114,13 @@ fn latency_of(results: &ProbeResults) -> Option<Latency> {
 
 fn failing_old_rows(rollout: &Rollout, now: &ProbeSnapshot) -> impl Iterator<Item = ComparisonRow> {
     let failing = now.old.iter().filter(|(_, probes)| probes.failing().is_some());
-    failing.filter_map(|(alias, _)| {
+    failing.filter_map(|(alias, probes)| {
         Some(ComparisonRow {
             node: alias.to_string(),
             before: Some(latency_of(rollout.probes_before.get(alias)?)?),
             now: None,
+            memory_before: rollout.probes_before.get(alias)?.memory,
+            memory_now: probes.memory,
             result: "old node, fails queries".to_owned(),
             failed: true,
         })
@@ -127,6 +140,8 @@ fn control_row(rollout: &Rollout, now: &ProbeSnapshot) -> Option<ComparisonRow> 
         node: if rollout.plan.is_rollback() { "other nodes" } else { "old nodes" }.to_owned(),
         before,
         now,
+        memory_before: None,
+        memory_now: None,
         result: String::new(),
         failed: false,
     })

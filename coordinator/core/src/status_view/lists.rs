@@ -156,6 +156,7 @@ fn build_status(
         restart: rollout.plan.restart,
         rollback: rollout.plan.is_rollback(),
         unapplied_settings: rollout.unapplied_settings.clone(),
+        missed_jobs: rollout.missed_jobs(),
         untouched_hosts: rollout.plan.untouched_hosts().cloned().collect(),
         change: rollout.plan.schedule.change.clone(),
         started_ms: rollout.started_ms.saturating_add_signed(rollout.jumped_ms),

@@ -104,7 +104,8 @@ pub fn from_status(status: &RolloutStatus, wall_ms: u64) -> StatusView {
             + data_loss::unverified_suffix(status.unverified_rows.as_ref())
             + &units_down_suffix(status)
             + &vouched_suffix(status)
-            + &notices::unapplied_suffix(&status.unapplied_settings),
+            + &notices::unapplied_suffix(&status.unapplied_settings)
+            + &notices::missed_suffix(&status.missed_jobs),
         since_ms: status.waiting_since_ms.filter(|_| stands),
         limit_ms: None,
         left: None,

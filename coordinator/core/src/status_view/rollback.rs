@@ -17,6 +17,7 @@ use crate::{
 pub(super) fn for_halt(state: &State, rollout: &Rollout) -> Option<Reason> {
     let has_reason = |code| rollout.waiting.iter().any(|why| why.code == code);
     let is_suspect = has_reason(Code::NodeSlow)
+        || has_reason(Code::SubscriptionFails)
         || rollout.state == RolloutState::Halted
             && (has_failed_target(state, rollout) || has_reason(Code::OldNodeFails));
     if !is_suspect

@@ -38,7 +38,7 @@ pub(super) fn for_halt(
         return None;
     }
     let input = GateInput::for_rollout(state, view, rollout, GatePhase::Grant, None, now_ms);
-    let probes = serving::snapshot(&input).ok().or_else(|| rollout.probes_after.clone())?;
+    let probes = gates::snapshot(&input).ok().or_else(|| rollout.probes_after.clone())?;
     let refusing = probes.refusing_writes.unwrap_or_default();
     let fails = |node: &&NodeSpec| {
         let reads = probes.upgraded.get(&node.alias);

@@ -143,6 +143,8 @@ pub struct View {
     pub stages: BTreeMap<RolloutId, Timestamped<RolloutState>>,
     /// The phase of each rollout's current host.
     pub turns: BTreeMap<RolloutId, ActiveHost>,
+    /// How long each rollout has waited for scheduled jobs since its last host, as of the last tick.
+    pub job_waits: BTreeMap<RolloutId, Timestamped<u64>>,
     /// When the client of each turn last renewed it.
     pub renewals: BTreeMap<RolloutId, u64>,
     /// Since when each rollout has been in its state with this many hosts staged.
@@ -482,6 +484,7 @@ impl View {
         self.soaks.retain(|id, _| active(id));
         self.stages.retain(|id, _| active(id));
         self.turns.retain(|id, _| active(id));
+        self.job_waits.retain(|id, _| active(id));
         self.renewals.retain(|id, _| active(id));
         self.staged.retain(|id, _| active(id));
         self.canary_phases.retain(|id, _| active(id));
@@ -497,6 +500,18 @@ impl View {
         for rollout in state.unfinished_rollouts() {
             let id = &rollout.id;
             track_change(&mut self.stages, id, rollout.state, now_ms);
+            let job_wait =
+                self.job_waits.entry(id.clone()).or_insert(Timestamped { at_ms: now_ms, value: 0 });
+            let tick_ms = now_ms.saturating_sub(std::mem::replace(&mut job_wait.at_ms, now_ms));
+            let waits_for =
+                |codes: &[Code]| rollout.waiting.iter().any(|reason| codes.contains(&reason.code));
+            if waits_for(&[Code::WindowClosed])
+                || rollout.current_host().is_some_and(HostRun::is_upgraded)
+            {
+                job_wait.value = 0;
+            } else if waits_for(&[Code::JobDue, Code::MemoryLoss]) {
+                job_wait.value = job_wait.value.saturating_add(tick_ms);
+            }
             let phase = rollout.current_host().map(|run| (run.host.clone(), run.phase()));
             let before = self.turns.get(id);
             if before.is_none_or(|turn| turn.phase != phase) {

@@ -102,6 +102,7 @@ pub(crate) fn sample_plan() -> Plan {
         restart: false,
         rollback: None,
         changed_settings: Vec::new(),
+        agent_job_wait_ms: None,
         host_boot_id: None,
         site_check: false,
         plugins: Vec::new(),

@@ -144,6 +144,7 @@ impl Cluster {
     /// What an observer says of the whole cluster; the coordinator has the scan with this number.
     pub(super) fn cluster_facts(&self, from: &HostId, asked_ms: u64, known: u64) -> ClusterFacts {
         let nodes = self.all_specs().into_iter().map(|spec| ClusterNode {
+            memory: None,
             spec,
             up: true,
             answers: Observed::Known(true),

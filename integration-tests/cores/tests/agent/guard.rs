@@ -18,6 +18,7 @@ fn alias(text: &str) -> NodeAlias {
 /// Three hosts with a controller and a data node each; two replicas of everything.
 fn facts() -> ClusterFacts {
     let node = |name: &str, role, host: u8| ClusterNode {
+        memory: None,
         spec: NodeSpec {
             alias: alias(name),
             role,

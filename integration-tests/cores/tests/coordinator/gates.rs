@@ -55,6 +55,8 @@ fn gates_that_judge_by_facts_hold_when_these_are_missing_or_stale() {
         Gate::Serves,
         Gate::AcceptsWrites,
         Gate::Latency,
+        Gate::Subscriptions,
+        Gate::JobsDue,
         Gate::ServingElsewhere,
         Gate::FailedVersion,
         Gate::OldNodesServe,

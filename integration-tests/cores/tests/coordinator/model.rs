@@ -281,6 +281,7 @@ impl Model {
                 self.nodes
                     .iter()
                     .map(|n| ClusterNode {
+                        memory: None,
                         spec: n.spec.clone(),
                         up: n.up,
                         answers: Observed::Known(n.answers),

@@ -117,6 +117,9 @@ pub(crate) struct World {
     pub(crate) reads: Option<ReadProber>,
     pub(crate) writes: Option<WriteProber>,
     pub(crate) policy: Policy,
+    pub(crate) jobs: Vec<grayfin_types::scheduled_jobs::ScheduledJob>,
+    /// The wall clock of every machine when `now_ms` was 0. Without it, none runs.
+    pub(crate) epoch_ms: Option<u64>,
     /// Changes the facts that a host agent reports.
     pub(crate) tamper: fn(&mut grayfin_types::host::HostFacts),
     pub(crate) leaders_host_at: Vec<HostId>,
@@ -146,6 +149,8 @@ impl World {
             reads: None,
             writes: None,
             policy: policy(),
+            jobs: Vec::new(),
+            epoch_ms: None,
             tamper: |_| {},
             leaders_host_at: Vec::new(),
         };
@@ -256,6 +261,10 @@ impl World {
     /// Lets time pass and everybody act.
     pub(crate) fn step(&mut self) {
         self.now_ms += STEP_MS;
+        if let Some(epoch_ms) = self.epoch_ms {
+            self.view.fleet.wall_ms = epoch_ms + self.now_ms;
+            self.view.fleet.wall_read_ms = self.now_ms;
+        }
         self.model.tick(self.now_ms);
         let hosts: Vec<HostId> = self.agents.keys().cloned().collect();
         for host in &hosts {
@@ -292,6 +301,14 @@ impl World {
         let standing = standing(&agent.ledger, agent.position, agent.floor, agent.open_token());
         let mut facts = self.model.host_facts(host, standing, number);
         self.model.garble(&mut facts);
+        let workload = facts.workload.get_or_insert_default();
+        for job in &self.jobs {
+            match self.model.of_host(host).find(|node| node.spec.alias == job.node) {
+                Some(node) if node.up => workload.jobs.push(job.clone()),
+                Some(_) => drop(workload.unread_jobs.insert(job.node.clone())),
+                None => {}
+            }
+        }
         (self.tamper)(&mut facts);
         facts.temporary = Some(agent.temporary_facts(&mut self.model));
         self.view.ingest_host_facts(&self.state, facts, self.now_ms);
@@ -337,7 +354,11 @@ impl World {
         match said {
             Said::Promise(answer) => drop(self.apply(Cmd::RecordPromise(answer))),
             Said::Answer(answer) => drop(self.apply(Cmd::OrderAnswered(answer))),
-            Said::Report(report) => drop(self.apply(Cmd::Reported { report })),
+            Said::Report(mut report) => {
+                report.at_ms =
+                    self.epoch_ms.map_or(report.at_ms, |epoch_ms| epoch_ms + self.now_ms);
+                self.apply(Cmd::Reported { report });
+            }
             Said::Go(ask) => self.gos.push(ask),
             Said::Canary(report) if report.order == OrderNumber(0) => {
                 let mut status = report.status;

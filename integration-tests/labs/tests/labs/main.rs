@@ -126,3 +126,4 @@ mod units;
 mod variants;
 mod waiting;
 mod web;
+mod workload;

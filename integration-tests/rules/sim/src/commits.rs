@@ -90,6 +90,7 @@ impl World {
             | Cmd::StagingDisturbed { .. }
             | Cmd::WatchProcesses { .. }
             | Cmd::RecordProbes { .. }
+            | Cmd::RecordWorkload { .. }
             | Cmd::AllotToken { .. }
             | Cmd::AbandonToken { .. }
             | Cmd::RecordPromise(_)

@@ -50,6 +50,7 @@ impl World {
             | Cmd::StagingDisturbed { rollout, .. }
             | Cmd::WatchProcesses { rollout, .. }
             | Cmd::RecordProbes { rollout, .. }
+            | Cmd::RecordWorkload { rollout, .. }
             | Cmd::AllotToken { rollout, .. }
             | Cmd::AbandonToken { rollout, .. }
             | Cmd::Grant { rollout, .. }

@@ -109,6 +109,7 @@ fn cluster_node(node: &Node, blur: ProbeFault) -> ClusterNode {
         spec: node.spec.clone(),
         up: node.up || blur == ProbeFault::Ghosts,
         answers: known(node.up),
+        memory: None,
         version: if node.up {
             Observed::Known(node.version.clone())
         } else {

@@ -61,13 +61,16 @@ pub enum Kind {
     ReadNewerPatch,
     /// A data node loses its list of chunks at the start if its version is the argument.
     LoseChunks,
+    /// Subscriptions are idle unless the argument lists them, as `ACTION=TRAFFIC` or `ACTION=TRAFFIC@VERSION`. The
+    /// traffic is `flowing`, `replaying`, `failing` or `stuck`; the first match counts.
+    StreamTraffic,
     /// The [switches](crate::quirks) that the argument lists are on.
     Quirks,
 }
 
 impl Kind {
     /// All kinds.
-    pub const ALL: [Self; 18] = [
+    pub const ALL: [Self; 19] = [
         Self::Hang,
         Self::SlowStop,
         Self::IgnoreSigterm,
@@ -85,6 +88,7 @@ impl Kind {
         Self::SlowCatchUp,
         Self::ReadNewerPatch,
         Self::LoseChunks,
+        Self::StreamTraffic,
         Self::Quirks,
     ];
 
@@ -109,6 +113,7 @@ impl Kind {
             Self::SlowCatchUp => "slow_catch_up",
             Self::ReadNewerPatch => "read_newer_patch",
             Self::LoseChunks => "lose_chunks",
+            Self::StreamTraffic => "stream_traffic",
             Self::Quirks => "quirks",
         }
     }

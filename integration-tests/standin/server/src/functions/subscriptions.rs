@@ -6,6 +6,7 @@ use standin_lang::value::{Cell, Type, Value, Vector};
 use super::memory::{Subscriber, Subscription};
 use super::table::{Rows, int, nullable_int, text};
 use super::{AllowedNodes, AllowedUsers, Call, Function, Outcome, f, remote};
+use crate::faults::Kind;
 use crate::node::Node;
 use crate::quirks::Quirk;
 
@@ -130,7 +131,16 @@ async fn subscribe(call: &mut Call<'_>) -> Outcome {
     let publisher = remote::run_at(call, &server, &function, args).await?;
     let published_by = publisher.as_i64().filter(|group| *group > 0);
     let topic = topic(call, &server, &table, &action, published_by).await?;
-    let subscription = Subscription { topic: topic.clone(), table, action, server, raft_group };
+    let subscription = Subscription {
+        topic: topic.clone(),
+        table,
+        action,
+        server,
+        raft_group,
+        processed: 0,
+        failed: 0,
+        queued: 0,
+    };
     call.node.memory.subscriptions().push(subscription);
     Ok(Value::string(topic))
 }
@@ -237,6 +247,26 @@ fn persist_workers(node: &Node) -> Outcome {
     Value::table(columns).map_err(|error| CallError::Error(error.to_string()))
 }
 
+/// No handler runs here. Ten messages arrive between two readings of the counters.
+fn deliver_messages(node: &Node, subscription: &mut Subscription) {
+    let rules = node.shared.faults.get(Kind::StreamTraffic).unwrap_or_default();
+    let traffic = rules.split_whitespace().find_map(|rule| {
+        let rule = rule.strip_prefix(&subscription.action)?.strip_prefix('=')?;
+        let Some((traffic, version)) = rule.split_once('@') else { return Some(rule) };
+        (version == node.shared.version.to_string()).then_some(traffic)
+    });
+    match traffic {
+        Some("flowing") => subscription.processed += 10 + std::mem::take(&mut subscription.queued),
+        Some("replaying") => {
+            subscription.processed += 5;
+            subscription.queued += 5;
+        }
+        Some("failing") => subscription.failed += 10,
+        Some("stuck") => subscription.queued += 10,
+        Some(_) | None => {}
+    }
+}
+
 fn sub_workers(node: &Node) -> Outcome {
     let mut rows = Rows::new(&[
         ("workerId", Type::Int),
@@ -249,15 +279,35 @@ fn sub_workers(node: &Node) -> Outcome {
         ("failedMsgCount", Type::Long),
         ("lastFailedMsgId", Type::Long),
         ("lastFailedTimestamp", Type::Timestamp),
+        ("lastErrMsg", Type::String),
+        ("batchSize", Type::Int),
+        ("throttle", Type::Int),
         ("raftGroup", Type::Int),
     ]);
     if node.shared.has(Quirk::OrcaGraph) {
         rows.push([int(0), text(format!("{}/{ORCA}source/task1", node.shared.site))]);
     }
     let ordinary = node.shared.has(Quirk::RaftGroupZero).then_some(0);
-    for subscription in node.memory.subscriptions().iter() {
+    for subscription in node.memory.subscriptions().iter_mut() {
+        deliver_messages(node, subscription);
+        let error = if subscription.failed > 0 {
+            "handler: t.append!(msg) => Incompatible column type."
+        } else {
+            ""
+        };
         let topic = text(subscription.topic.clone());
-        let counts = [int(10_000_000), int(0), int(0), int(-1), int(0), int(-1), Cell::Null];
+        let counts = [
+            int(10_000_000),
+            int(subscription.queued),
+            int(subscription.processed),
+            int(-1),
+            int(subscription.failed),
+            int(-1),
+            Cell::Null,
+            text(error),
+            int(0),
+            int(1_000),
+        ];
         let group = nullable_int(subscription.raft_group.or(ordinary));
         rows.push([int(0), topic, text("tcp")].into_iter().chain(counts).chain([group]));
     }

@@ -1,0 +1,248 @@
+//! Samples the subscriptions and scheduled jobs of this host's nodes.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::{Duration, Instant},
+};
+
+use grayfin_types::{
+    NodeAlias,
+    host::{HostFacts, NodeFacts, NodeSpec, ProcessState, WorkloadFacts},
+    ids::NodeRole,
+    reason::Observed,
+    subscriptions::{
+        SubscriptionCounters, SubscriptionHealth, SubscriptionStatus, SubscriptionTracker,
+    },
+    text::{ellipsize, millis},
+};
+
+use crate::{
+    ddb::{CallOptions, Table, catalogue::GET_STREAMING_STAT},
+    probe::{Prober, SLOW, scheduled_jobs::JobList},
+};
+
+/// The shortest time between two samples.
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// Subscriptions per node; the rest count as unread.
+const TOPICS_MAX: usize = 1_000;
+
+/// Bytes of a handler's error.
+const ERROR_MAX: usize = 300;
+
+/// What is known of one process. It outlasts a timeout of a busy node.
+#[derive(Debug)]
+pub(super) struct NodeWorkload {
+    process: ProcessState,
+    created: Instant,
+    next_sample: Instant,
+    last_sample: Instant,
+    subscriptions: BTreeMap<String, (SubscriptionTracker, SubscriptionStatus)>,
+    next_job_query: Instant,
+    jobs: JobList,
+}
+
+impl NodeWorkload {
+    fn new(process: ProcessState) -> Self {
+        let now = Instant::now();
+        Self {
+            process,
+            created: now,
+            next_sample: now,
+            last_sample: now,
+            subscriptions: BTreeMap::new(),
+            next_job_query: now,
+            jobs: JobList::default(),
+        }
+    }
+
+    fn record_sample(&mut self, node: &NodeAlias, workers: &Table, topics: &BTreeSet<String>) {
+        let mut previous = std::mem::take(&mut self.subscriptions);
+        let rows = (0..workers.rows).filter_map(|row| parse_worker(workers, row));
+        for (topic, counters, error) in
+            rows.filter(|(topic, ..)| topics.contains(*topic)).take(TOPICS_MAX)
+        {
+            if self.subscriptions.contains_key(topic) {
+                continue;
+            }
+            let mut tracker =
+                previous.remove(topic).map(|(tracker, _)| tracker).unwrap_or_default();
+            let health = tracker.record(counters, millis(self.created.elapsed()));
+            let last_error = if health == SubscriptionHealth::Healthy {
+                String::new()
+            } else {
+                error_cause(error)
+            };
+            let status = SubscriptionStatus {
+                node: node.clone(),
+                topic: topic.to_owned(),
+                health,
+                last_error,
+            };
+            self.subscriptions.insert(topic.to_owned(), (tracker, status));
+        }
+        self.last_sample = Instant::now();
+    }
+}
+
+/// DolphinDB writes `STATEMENT => CAUSE`. The statement is left out: it may have a password.
+fn error_cause(error: &str) -> String {
+    let cause = error.rsplit(" => ").next().unwrap_or(error);
+    ellipsize(cause.trim(), ERROR_MAX).replace(char::is_control, " ")
+}
+
+/// A row of `subWorkers`: topic, counters and last error. Before its first message a subscription may have nulls.
+fn parse_worker(workers: &Table, row: usize) -> Option<(&str, SubscriptionCounters, &str)> {
+    let count = |name| {
+        let column = workers.column(name)?;
+        #[expect(
+            clippy::cast_possible_truncation,
+            clippy::cast_sign_loss,
+            reason = "the cast saturates"
+        )]
+        if column.is_null(row) { Some(0) } else { column.number(row).map(|it| it as u64) }
+    };
+    let text = |name| workers.column(name)?.str(row);
+    let counters = SubscriptionCounters {
+        processed: count("processedMsgCount")?,
+        failed: count("failedMsgCount")?,
+        queue_depth: count("queueDepth")?,
+        queue_limit: count("queueDepthLimit").filter(|limit| *limit > 0),
+        // Without it, a queue may just be waiting for its batch.
+        batch_size: count("batchSize").unwrap_or(u64::MAX),
+        throttle_ms: count("throttle").unwrap_or(0),
+    };
+    Some((text("topic")?, counters, text("lastErrMsg").unwrap_or_default()))
+}
+
+/// The list of memory objects leaves out the subscriptions that move between nodes.
+fn topics_of(facts: &HostFacts, node: &NodeAlias) -> BTreeSet<String> {
+    let subscriptions =
+        facts.known_memory().iter().filter(|it| it.kind == "subscription" && it.node == *node);
+    subscriptions.map(|it| it.name.clone()).collect()
+}
+
+impl Prober {
+    pub(super) async fn probe_workload(&self, facts: &HostFacts, full: bool) -> WorkloadFacts {
+        let members = || facts.nodes.iter().filter(|node| node.spec.role != NodeRole::DdbAgent);
+        let is_up = |node: &NodeFacts| node.ready == Observed::Known(true);
+        let is_host_down = facts.standing.open_lock.is_some() && !members().all(is_up);
+        let mut due = Vec::new();
+        {
+            let mut workloads = self.0.workloads.lock();
+            workloads.retain(|alias, it| {
+                members().any(|node| node.spec.alias == *alias && node.process == it.process)
+            });
+            for node in members().filter(|node| is_up(node) && !is_host_down) {
+                let alias = &node.spec.alias;
+                let workload = workloads
+                    .entry(alias.clone())
+                    .or_insert_with(|| NodeWorkload::new(node.process.clone()));
+                let topics = Some(topics_of(facts, alias))
+                    .filter(|it| !it.is_empty() && take_turn(&mut workload.next_sample, INTERVAL));
+                due.push((
+                    node.spec.clone(),
+                    topics,
+                    take_turn(&mut workload.next_job_query, SLOW) || full,
+                ));
+            }
+        }
+        let queries = self.fan_out(due, |prober, (spec, topics, are_jobs_due)| async move {
+            if let Some(topics) = topics {
+                prober.sample_subscriptions(&spec, &topics).await;
+            }
+            if are_jobs_due
+                && let Some(jobs) = prober.query_scheduled_jobs(&spec).await
+                && let Some(workload) = prober.0.workloads.lock().get_mut(&spec.alias)
+            {
+                workload.jobs = jobs;
+            }
+        });
+        queries.await;
+        self.cached_workload(facts)
+    }
+
+    async fn sample_subscriptions(&self, spec: &NodeSpec, topics: &BTreeSet<String>) {
+        let call = CallOptions::urgent(self.0.options.probe);
+        let response = self.0.pool.query(spec, &GET_STREAMING_STAT, &[], &call).await;
+        let workers =
+            response.as_ref().ok().and_then(|it| it.dictionary()?.value("subWorkers")?.table());
+        let mut workloads = self.0.workloads.lock();
+        let Some(workload) = workloads.get_mut(&spec.alias) else { return };
+        match workers {
+            Some(workers) => workload.record_sample(&spec.alias, workers, topics),
+            // A node that never tells would log each refusal.
+            None if response.as_ref().is_err_and(|error| {
+                error.call_error().is_some_and(crate::ddb::Error::is_streaming_off)
+            }) =>
+            {
+                workload.next_sample = Instant::now() + SLOW;
+            }
+            None => {}
+        }
+    }
+
+    fn cached_workload(&self, facts: &HostFacts) -> WorkloadFacts {
+        let workloads = self.0.workloads.lock();
+        let mut result = WorkloadFacts::default();
+        for node in facts.nodes.iter().filter(|node| node.spec.role != NodeRole::DdbAgent) {
+            let alias = &node.spec.alias;
+            let workload = workloads.get(alias);
+            let sample =
+                workload.filter(|it| it.last_sample.elapsed() < SLOW).map(|it| &it.subscriptions);
+            result
+                .subscriptions
+                .extend(sample.into_iter().flatten().map(|(_, (_, status))| status.clone()));
+            if topics_of(facts, alias)
+                .iter()
+                .any(|topic| sample.is_none_or(|it| !it.contains_key(topic)))
+            {
+                result.unread_subscriptions.insert(alias.clone());
+            }
+            result.jobs.extend(workload.into_iter().flat_map(|it| &it.jobs.jobs).cloned());
+            if workload.is_none_or(|it| !it.jobs.is_complete) {
+                result.unread_jobs.insert(alias.clone());
+            }
+        }
+        result
+    }
+}
+
+/// Whether `next` has come. If so, moves it on.
+fn take_turn(next: &mut Instant, interval: Duration) -> bool {
+    let now = Instant::now();
+    let is_due = *next <= now;
+    if is_due {
+        *next = now + interval;
+    }
+    is_due
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::probe::{fake::PASSWORD, tests::Cluster};
+
+    #[test]
+    fn an_error_loses_its_statement() {
+        assert_eq!(error_cause("f: login(`a, `secret) => no such\nuser"), "no such user");
+    }
+
+    #[tokio::test]
+    async fn no_node_is_queried_while_the_host_is_down() {
+        let cluster = Cluster::start(PASSWORD).await;
+        let mut facts = crate::doctor::DoctorReport::diagnose(&cluster.prober).await.host;
+        let node = |spec: &NodeSpec, ready| NodeFacts {
+            spec: spec.clone(),
+            ready: Observed::Known(ready),
+            ..facts.nodes[0].clone()
+        };
+        facts.nodes =
+            vec![node(&cluster.controllers[0].spec, true), node(&cluster.data[0].spec, false)];
+        for (open_lock, queried) in [(Some(grayfin_types::Token(1)), 0), (None, 1)] {
+            facts.standing.open_lock = open_lock;
+            cluster.prober.probe_workload(&facts, true).await;
+            assert_eq!(cluster.prober.0.workloads.lock().len(), queried);
+        }
+    }
+}

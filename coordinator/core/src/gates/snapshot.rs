@@ -1,0 +1,27 @@
+//! The results of all probes at one moment.
+
+use grayfin_types::serving::ProbeSnapshot;
+
+use crate::gates::{
+    GateInput,
+    serving::{Unjudged, probed_nodes},
+    subscriptions,
+    writes::write_results,
+};
+
+pub(crate) fn snapshot(input: &GateInput<'_>) -> Result<ProbeSnapshot, Unjudged> {
+    let mut snapshot = ProbeSnapshot::default();
+    for node in probed_nodes(input)? {
+        let side = if node.upgraded { &mut snapshot.upgraded } else { &mut snapshot.old };
+        side.insert(node.alias.clone(), node.now.clone());
+    }
+    snapshot.refusing_writes = write_results(input).ok().map(|nodes| {
+        nodes
+            .iter()
+            .filter(|(_, it)| it.failing().is_some())
+            .map(|(alias, _)| alias.clone())
+            .collect()
+    });
+    snapshot.failing_subscriptions = subscriptions::failing_nodes(input);
+    Ok(snapshot)
+}

@@ -1,0 +1,111 @@
+//! What a host's nodes did before their stop, and what they missed while they were down.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use grayfin_types::{
+    NodeAlias,
+    host::NodeSpec,
+    host_sequence::{Report, ReportKind, SequenceState, node_state},
+    ids::NodeRole,
+    scheduled_jobs::{MissedRuns, ScheduledJob},
+    step::Step,
+};
+use serde::{Deserialize, Serialize};
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WorkloadBaseline {
+    /// The topics of each node's healthy subscriptions.
+    pub subscriptions: BTreeMap<NodeAlias, BTreeSet<String>>,
+    pub jobs: Vec<ScheduledJob>,
+    /// The nodes whose jobs are from an earlier record, because they no longer answer.
+    pub silent_nodes: BTreeSet<NodeAlias>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HostWorkload {
+    pub baseline: WorkloadBaseline,
+    /// Set while the host is down. By its own clock, as its jobs are.
+    down_since_ms: Option<u64>,
+    /// The same from an earlier rollout. It counts only for silent nodes: others were started at an unknown time.
+    left_down_since_ms: Option<u64>,
+    /// Runs before this time are counted already.
+    counted_until_ms: u64,
+    pub missed: Vec<MissedRuns>,
+}
+
+impl HostWorkload {
+    /// What a later rollout needs of a host that it cannot observe as it was. A downtime may still last.
+    #[must_use]
+    pub(crate) fn inherit(&self) -> Self {
+        let left_down_since_ms = self.left_down_since_ms.or(self.down_since_ms);
+        Self { missed: Vec::new(), down_since_ms: None, left_down_since_ms, ..self.clone() }
+    }
+
+    /// Follows the host's downtime.
+    pub(crate) fn record_report(&mut self, report: &Report, nodes: &[NodeSpec]) {
+        let runs_jobs = |alias: &NodeAlias| {
+            nodes.iter().any(|it| it.alias == *alias && it.role != NodeRole::DdbAgent)
+        };
+        match &report.happened {
+            ReportKind::Node { alias, state }
+                if runs_jobs(alias)
+                    && state == node_state::STOPPING
+                    && report.at_ms >= self.counted_until_ms =>
+            {
+                self.down_since_ms.get_or_insert(report.at_ms);
+            }
+            // The report of a node's stop may be lost; this one is durable.
+            ReportKind::Finished { took_ms, .. }
+                if report.step == Step::Quiesce && !report.undo =>
+            {
+                self.down_since_ms.get_or_insert_with(|| report.at_ms.saturating_sub(*took_ms));
+            }
+            ReportKind::State { state: SequenceState::Up | SequenceState::Undone { .. } } => {
+                self.count_missed_runs(report.at_ms);
+                self.down_since_ms = None;
+                self.left_down_since_ms = None;
+            }
+            ReportKind::State { state: SequenceState::Failed { .. } }
+            | ReportKind::LeftDown { .. } => {
+                self.count_missed_runs(report.at_ms);
+            }
+            ReportKind::Started
+            | ReportKind::Progress { .. }
+            | ReportKind::Finished { .. }
+            | ReportKind::Failed { .. }
+            | ReportKind::Node { .. }
+            | ReportKind::State { .. } => {}
+        }
+    }
+
+    fn count_missed_runs(&mut self, until_ms: u64) {
+        for job in &self.baseline.jobs {
+            let earlier_ms =
+                self.left_down_since_ms.filter(|_| self.baseline.silent_nodes.contains(&job.node));
+            let Some(since_ms) = earlier_ms.or(self.down_since_ms) else { continue };
+            let runs: Vec<u64> = job
+                .runs(since_ms, until_ms)
+                .filter(|at_ms| *at_ms >= self.counted_until_ms)
+                .collect();
+            let Some((first_ms, last_ms)) = runs.first().zip(runs.last()) else { continue };
+            let count = u64::try_from(runs.len()).unwrap_or(u64::MAX);
+            let last = job.format_time(*last_ms);
+            if let Some(earlier) =
+                self.missed.iter_mut().find(|it| it.node == job.node && it.job == job.id)
+            {
+                earlier.count = earlier.count.saturating_add(count);
+                earlier.last = last;
+            } else {
+                let first = job.format_time(*first_ms);
+                self.missed.push(MissedRuns {
+                    node: job.node.clone(),
+                    job: job.id.clone(),
+                    count,
+                    first,
+                    last,
+                });
+            }
+        }
+        self.counted_until_ms = self.counted_until_ms.max(until_ms);
+    }
+}

@@ -1,0 +1,48 @@
+//! Stores the subscriptions and scheduled jobs of hosts, and hands them on to later rollouts.
+
+use std::collections::BTreeMap;
+
+use grayfin_types::{
+    HostId, RolloutId,
+    plan::{HostPlan, Plan},
+};
+
+use crate::{
+    apply::Applier,
+    state::{
+        Rollout, State,
+        commands::Response,
+        workload::{HostWorkload, WorkloadBaseline},
+    },
+};
+
+/// A failed host, and one that runs the target already, no longer show how they were before.
+pub(crate) fn inherited(state: &State, plan: &Plan) -> BTreeMap<HostId, HostWorkload> {
+    let mut earlier: Vec<&Rollout> =
+        state.rollouts.values().filter(|it| it.cluster == plan.cluster).collect();
+    earlier.sort_by_key(|rollout| std::cmp::Reverse(rollout.started_ms));
+    let inherit = |HostPlan { host, already_done, .. }: &HostPlan| {
+        let has_failed = plan.failed_hosts.contains(host);
+        let mut sources = earlier.iter().filter(|it| {
+            has_failed || *already_done && plan.replaces_software() && it.plan.target == plan.target
+        });
+        Some((host.clone(), sources.find_map(|it| it.workloads.get(host))?.inherit()))
+    };
+    plan.hosts.iter().filter(|_| plan.turn.is_none()).filter_map(inherit).collect()
+}
+
+impl Applier<'_> {
+    pub(crate) fn record_workload(
+        &mut self,
+        id: &RolloutId,
+        host: &HostId,
+        baseline: &WorkloadBaseline,
+    ) -> Response {
+        let Some(rollout) = self.state.rollouts.get_mut(id).filter(|it| !it.state.is_final())
+        else {
+            return Response::ignored("there is no such unfinished rollout");
+        };
+        rollout.workloads.entry(host.clone()).or_default().baseline.clone_from(baseline);
+        Response::Done
+    }
+}

@@ -1,0 +1,127 @@
+//! Whether a node's subscriptions process their messages (S7).
+//!
+//! The host agent compares the counters and reports only its verdict, so the facts of a healthy host do not change.
+
+use serde::{Deserialize, Serialize};
+
+use crate::NodeAlias;
+
+/// A subscription must fail or stand still for this long. As long a time without a failure clears it.
+pub const WINDOW_MS: u64 = 30_000;
+
+/// The number of samples that must show new failures.
+const FAILING_SAMPLES: u32 = 3;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum SubscriptionHealth {
+    /// It is idle, or processes messages.
+    Healthy,
+    /// It fails or stands still, but not for long enough yet.
+    Suspect,
+    Failing,
+    /// Its queue has grown, and it processes nothing.
+    Stuck,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SubscriptionStatus {
+    pub node: NodeAlias,
+    /// `publisher/table/action`.
+    pub topic: String,
+    pub health: SubscriptionHealth,
+    /// Empty while it is healthy.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub last_error: String,
+}
+
+/// From 3.00.5 on, a subscription to a table of a Raft group is named after the group, `cluster_group/table/action`,
+/// and no longer after one of its nodes, `host:port:alias/table/action`.
+pub fn is_same_topic(one: &str, other: &str) -> bool {
+    let is_node = |publisher: &str| publisher.contains(':');
+    one == other
+        || one
+            .split_once('/')
+            .zip(other.split_once('/'))
+            .is_some_and(|(one, other)| one.1 == other.1 && is_node(one.0) != is_node(other.0))
+}
+
+/// One sample of a subscription.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct SubscriptionCounters {
+    pub processed: u64,
+    pub failed: u64,
+    pub queue_depth: u64,
+    pub queue_limit: Option<u64>,
+    pub batch_size: u64,
+    pub throttle_ms: u64,
+}
+
+/// Follows one subscription within one process.
+#[derive(Debug, Clone, Default)]
+pub struct SubscriptionTracker {
+    previous: Option<SubscriptionCounters>,
+    failures: Option<Failures>,
+    stalled_since_ms: Option<u64>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Failures {
+    first_ms: u64,
+    last_ms: u64,
+    samples: u32,
+}
+
+impl SubscriptionTracker {
+    /// `now_ms` is from a monotonic clock.
+    pub fn record(&mut self, counters: SubscriptionCounters, now_ms: u64) -> SubscriptionHealth {
+        let previous = self.previous.replace(counters);
+        // A handler that runs once a minute can fail only once a minute.
+        let window_ms = WINDOW_MS.max(counters.throttle_ms.saturating_mul(2));
+        let has_passed = |since_ms: u64| now_ms.saturating_sub(since_ms) >= window_ms;
+        let has_backlog = counters.queue_depth > counters.batch_size;
+        // Counters start again when somebody subscribes anew.
+        let Some(previous) = previous
+            .filter(|it| it.processed <= counters.processed && it.failed <= counters.failed)
+        else {
+            (self.failures, self.stalled_since_ms) = (None, None);
+            return if has_backlog || counters.failed > 0 {
+                SubscriptionHealth::Suspect
+            } else {
+                SubscriptionHealth::Healthy
+            };
+        };
+
+        self.failures.take_if(|failures| has_passed(failures.last_ms));
+        if counters.failed > previous.failed {
+            let failures = self.failures.get_or_insert(Failures {
+                first_ms: now_ms,
+                last_ms: now_ms,
+                samples: 0,
+            });
+            failures.last_ms = now_ms;
+            failures.samples = failures.samples.saturating_add(1);
+        }
+
+        let is_full = counters.queue_limit.is_some_and(|limit| counters.queue_depth >= limit);
+        if !has_backlog
+            || counters.processed > previous.processed
+            || counters.failed > previous.failed
+        {
+            self.stalled_since_ms = None;
+        } else if is_full || counters.queue_depth > previous.queue_depth {
+            self.stalled_since_ms.get_or_insert(now_ms);
+        }
+
+        match (self.failures, self.stalled_since_ms) {
+            (Some(Failures { first_ms, last_ms, samples }), _)
+                if samples >= FAILING_SAMPLES && last_ms.saturating_sub(first_ms) >= WINDOW_MS =>
+            {
+                SubscriptionHealth::Failing
+            }
+            (_, Some(since_ms)) if has_passed(since_ms) => SubscriptionHealth::Stuck,
+            (None, None) => SubscriptionHealth::Healthy,
+            (Some(_), _) | (_, Some(_)) => SubscriptionHealth::Suspect,
+        }
+    }
+}
