@@ -169,8 +169,7 @@ pub(crate) async fn dial(
         if may_pass { told.unreachable_error(&error.to_string()) } else { told.dns_error(&error) }
     })?;
     let shaken = timeout(CONNECT_MAX, tls_handshake(config, told, &places)).await;
-    let stream =
-        shaken.map_err(|_| told.unreachable_error(&connect_timeout_error().to_string()))??;
+    let stream = shaken.map_err(|_| told.connection_error(&connect_timeout_error()))??;
     let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default();
     let serial = certificates.first().map(|der| certificates::serial_from_der(der));
     if serial.is_some_and(|serial| revoked.contains(&serial)) {
@@ -191,7 +190,7 @@ async fn tls_handshake(
 ) -> Result<TlsStream<TcpStream>, ConnectError> {
     let silent = |why: &dyn std::fmt::Display| told.unreachable_error(&why.to_string());
     let name = ServerName::try_from(crate::COORDINATOR_NAME).map_err(|e| silent(&e))?;
-    let stream = connect_any(places).await.map_err(|e| silent(&e))?;
+    let stream = connect_any(places).await.map_err(|error| told.connection_error(&error))?;
     stream.set_nodelay(true).map_err(|e| silent(&e))?;
     let connecting = TlsConnector::from(config).connect(name, stream);
     connecting.await.map_err(|e| told.handshake_error(&e))
@@ -241,6 +240,7 @@ pub enum ConnectError {
         address: String,
         /// The system's error message.
         why: String,
+        kind: io::ErrorKind,
     },
     #[error("what answers at `{address}` is not a Grayfin coordinator")]
     Other {
@@ -350,7 +350,19 @@ pub(crate) struct ConnectErrorContext {
 
 impl ConnectErrorContext {
     fn unreachable_error(&self, why: &str) -> ConnectError {
-        ConnectError::Timeout { address: self.address.clone(), why: why.to_owned() }
+        ConnectError::Timeout {
+            address: self.address.clone(),
+            why: why.to_owned(),
+            kind: io::ErrorKind::Other,
+        }
+    }
+
+    fn connection_error(&self, error: &io::Error) -> ConnectError {
+        ConnectError::Timeout {
+            address: self.address.clone(),
+            why: error.to_string(),
+            kind: error.kind(),
+        }
     }
 
     fn dns_error(&self, error: &io::Error) -> ConnectError {

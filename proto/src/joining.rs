@@ -73,13 +73,24 @@ impl ResolvesServerCert for ChainResolver {
 /// The error of a join that has reached no coordinator, with each one's reason.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{}", format_errors(.0))]
-pub struct UnreachableCoordinators(pub Vec<String>);
+pub struct UnreachableCoordinators(pub Vec<JoinError>);
 
-fn format_errors(troubles: &[String]) -> String {
+/// Why one coordinator has not answered a join.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum JoinError {
+    #[error(transparent)]
+    Connect(ConnectError),
+    #[error("`{address}` does not lead, `{leader}` does")]
+    NotLeader { address: String, leader: String },
+    #[error("`{address}`: {why}")]
+    Failed { address: String, why: String },
+}
+
+fn format_errors(troubles: &[JoinError]) -> String {
     if troubles.is_empty() {
         return "the join token names no coordinator, and none was given".to_owned();
     }
-    troubles.join("; ")
+    troubles.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")
 }
 
 /// Sends a join request to the leader. Tries `first`, if given, then the coordinators that the token names.
@@ -99,7 +110,7 @@ pub async fn request_join(
         match request_join_at(token, &address, request).await {
             Ok(answer) if answer.leader.is_empty() => return Ok(answer),
             Ok(answer) => {
-                troubles.push(format!("`{address}` does not lead, `{}` does", answer.leader));
+                troubles.push(JoinError::NotLeader { address, leader: answer.leader.clone() });
                 queue.insert(0, answer.leader);
             }
             Err(trouble) => troubles.push(trouble),
@@ -112,8 +123,11 @@ async fn request_join_at(
     token: &JoinToken,
     address: &str,
     request: &JoinRequest,
-) -> Result<JoinAnswer, String> {
-    let failed = |why: &dyn fmt::Display| format!("`{address}`: {why}");
+) -> Result<JoinAnswer, JoinError> {
+    let failed = |why: &dyn fmt::Display| JoinError::Failed {
+        address: address.to_owned(),
+        why: why.to_string(),
+    };
     let channel = connect_pinned(&token.ca, address).await?;
     let call = async { JoiningClient::new(channel).join(Request::new(request.clone())).await };
     match tokio::time::timeout(ANSWER_MAX, call).await {
@@ -123,8 +137,11 @@ async fn request_join_at(
 }
 
 /// Connects without a client certificate, and verifies that the coordinator's certificate is from this CA.
-pub async fn connect_pinned(ca: &Fingerprint, address: &str) -> Result<Channel, String> {
-    let failed = |why: &dyn fmt::Display| format!("`{address}`: {why}");
+pub async fn connect_pinned(ca: &Fingerprint, address: &str) -> Result<Channel, JoinError> {
+    let failed = |why: &dyn fmt::Display| JoinError::Failed {
+        address: address.to_owned(),
+        why: why.to_string(),
+    };
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let known = Arc::new(PinnedCaVerifier { ca: ca.clone(), provider: Arc::clone(&provider) });
     let mut config = rustls::ClientConfig::builder_with_provider(provider)
@@ -141,7 +158,9 @@ pub async fn connect_pinned(ca: &Fingerprint, address: &str) -> Result<Channel, 
         async move { dial(config, &told, &BTreeSet::new()).await.map(TokioIo::new) }
     });
     endpoint.connect_with_connector(connector).await.map_err(|error| {
-        ConnectError::find_in_chain(&error).map_or_else(|| failed(&error), ToString::to_string)
+        ConnectError::find_in_chain(&error)
+            .cloned()
+            .map_or_else(|| failed(&error), JoinError::Connect)
     })
 }
 

@@ -509,12 +509,12 @@ impl MountNamespaceView {
         }
         let there = fs::metadata(self.resolve(file)).ok().filter(Metadata::is_file)?;
         if let Some(folder) = self.blocked_ancestor(file) {
-            return Some(self.permission_error(&folder, "enter", true));
+            return Some(self.permission_error(&folder, FileAccess::Enter, true));
         }
         // A file that the node made read-only itself may stay so.
         let made_so = there.uid() == self.user.uid && !is_needed;
         if !made_so && !self.user.can_access(&self.resolve(file), &there, open.wanted) {
-            return Some(self.permission_error(file, "write", true));
+            return Some(self.permission_error(file, FileAccess::Write, true));
         }
         if self.is_protected_regular(file, &there) {
             let why = format!(
@@ -532,7 +532,7 @@ impl MountNamespaceView {
         let place = self.resolve(folder);
         let there = fs::metadata(&place).ok()?;
         let is_shut = !self.user.can_access(&place, &there, WRITE | ENTER);
-        is_shut.then(|| self.permission_error(folder, "begin a new log in", false))
+        is_shut.then(|| self.permission_error(folder, FileAccess::CreateLog, false))
     }
 
     /// Checks whether a removed file could be recreated.
@@ -548,15 +548,11 @@ impl MountNamespaceView {
             return is_needed.then(|| reopen_error(folder, why, true));
         };
         if let Some(folder) = self.blocked_ancestor(file) {
-            return Some(self.permission_error(&folder, "enter", is_needed));
+            return Some(self.permission_error(&folder, FileAccess::Enter, is_needed));
         }
         if !self.user.can_access(&self.resolve(folder), &there, WRITE | ENTER) {
             let name = file.file_name().unwrap_or_default().to_string_lossy().into_owned();
-            return Some(self.permission_error(
-                folder,
-                &format!("make `{name}` anew in"),
-                is_needed,
-            ));
+            return Some(self.permission_error(folder, FileAccess::Recreate(&name), is_needed));
         }
         self.read_only_reason(folder).map(|why| reopen_error(folder, why, is_needed))
     }
@@ -606,18 +602,32 @@ impl MountNamespaceView {
         }
     }
 
-    fn permission_error(&self, path: &Path, what: &str, is_sure: bool) -> ReopenError {
+    fn permission_error(&self, path: &Path, access: FileAccess<'_>, is_sure: bool) -> ReopenError {
+        let (what, object) = match access {
+            FileAccess::Enter => ("enter".to_owned(), "it"),
+            FileAccess::Write => ("write".to_owned(), "it"),
+            FileAccess::CreateLog => ("begin a new log in".to_owned(), "this directory"),
+            FileAccess::Recreate(name) => (format!("make `{name}` anew in"), "this directory"),
+        };
         let owner =
             fs::metadata(self.resolve(path)).map_or((0, 0), |it| (it.uid(), it.mode() & 0o7777));
         let why = format!(
-            "{} may not {what} {}: it belongs to {}, mode {:04o}. Give it back with chown or chmod",
+            "{} may not {what} {object}: it belongs to {}, mode {:04o}. Give it back with chown or chmod",
             self.user.name(),
-            if what.ends_with("in") { "this directory" } else { "it" },
             user_label(owner.0),
             owner.1,
         );
         reopen_error(path, why, is_sure)
     }
+}
+
+/// What a node's account is denied.
+#[derive(Debug, Clone, Copy)]
+enum FileAccess<'a> {
+    Enter,
+    Write,
+    CreateLog,
+    Recreate(&'a str),
 }
 
 fn reopen_error(place: &Path, why: String, is_sure: bool) -> ReopenError {

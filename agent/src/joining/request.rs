@@ -3,6 +3,7 @@
 use std::{
     collections::BTreeSet,
     fs,
+    io::ErrorKind,
     io::Write,
     ops::Range,
     path::{Path, PathBuf},
@@ -15,6 +16,7 @@ use grayfin_proto::{
     certificates,
     client::{CertRejection, ConnectError, error_chain},
     documents,
+    joining::JoinError,
     joining::{self, JoinToken},
     v1::{
         ControlAnswer, Empty, Greeting, HostJoins, JoinAnswer, JoinRequest,
@@ -137,11 +139,17 @@ impl JoinClient<'_> {
 
 /// Returns the port of a coordinator that a firewall may block: a rejected connection looks like a missing route, a
 /// dropped one like a timeout.
-fn firewalled_port(troubles: &[String]) -> Option<&str> {
-    troubles.iter().find_map(|trouble| {
-        let (address, why) = trouble.split_once("` does not answer: ")?;
-        let hides = why.starts_with("No route to host") || why.starts_with("no answer in ");
-        let (_, port) = address.rsplit_once(':').filter(|_| hides)?;
+fn firewalled_port(errors: &[JoinError]) -> Option<&str> {
+    errors.iter().find_map(|error| {
+        let JoinError::Connect(ConnectError::Timeout {
+            address,
+            kind: ErrorKind::HostUnreachable | ErrorKind::TimedOut,
+            ..
+        }) = error
+        else {
+            return None;
+        };
+        let (_, port) = address.rsplit_once(':')?;
         Some(port)
     })
 }
@@ -500,7 +508,6 @@ pub(super) fn remove_ledger(settings: &AgentConfig) -> Result<(), CliError> {
 
 #[cfg(test)]
 mod tests {
-    use std::io;
 
     use grayfin_agent_core::EntryBody;
     use grayfin_types::temporary_settings::{TemporarySetting, TemporarySettings};
@@ -510,15 +517,16 @@ mod tests {
 
     #[test]
     fn a_coordinator_behind_a_closed_firewall_is_told_from_one_that_does_not_run() {
-        let silent = |why: &str| {
-            let (address, why) = ("db1:7431".to_owned(), why.to_owned());
-            [ConnectError::Timeout { address, why }.to_string()]
+        let failed = |kind| {
+            [JoinError::Connect(ConnectError::Timeout {
+                address: "db1:7431".to_owned(),
+                why: String::new(),
+                kind,
+            })]
         };
-        let system = |number| io::Error::from_raw_os_error(number).to_string();
-        // EHOSTUNREACH and ECONNREFUSED.
-        assert_eq!(firewalled_port(&silent(&system(113))), Some("7431"));
-        assert_eq!(firewalled_port(&silent("no answer in 2 s")), Some("7431"));
-        assert_eq!(firewalled_port(&silent(&system(111))), None);
+        assert_eq!(firewalled_port(&failed(ErrorKind::HostUnreachable)), Some("7431"));
+        assert_eq!(firewalled_port(&failed(ErrorKind::TimedOut)), Some("7431"));
+        assert_eq!(firewalled_port(&failed(ErrorKind::ConnectionRefused)), None);
         assert!(firewall_hint("7431").contains("--add-port=7431/tcp"));
     }
 

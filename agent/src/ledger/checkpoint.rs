@@ -13,7 +13,7 @@ use grayfin_agent_core::{
 use grayfin_types::{HostId, host_sequence::Report};
 use serde::{Deserialize, Serialize};
 
-use crate::ledger::log::HashChain;
+use crate::ledger::hash_chain::HashChain;
 
 /// Reports that a checkpoint keeps: those of several locks. Coordinators have all reports of a lock before they close
 /// it, and ask again only if their state was restored.

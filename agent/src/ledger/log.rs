@@ -23,15 +23,15 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use data_encoding::{BASE64, HEXLOWER};
 use grayfin_agent_core::{LedgerEntry, entries};
-use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde::{Serialize, de::DeserializeOwned};
 use sha2::{Digest, Sha256};
 
 use crate::ledger::{
     Error,
     checkpoint::{Checkpoint, Contents},
-    storage::Storage,
+    hash_chain::{ChainHash, HashChain},
+    storage::{Storage, is_all_zero},
 };
 
 /// First bytes of the file.
@@ -58,44 +58,6 @@ const PAYLOAD_MAX: usize = 80 << 20;
 /// Space that is preallocated after the last record: an order with a plan for three hosts takes about 10 KiB, and a
 /// sequence with it about 60 KiB.
 const AHEAD: u64 = 1 << 20;
-
-/// The running hash over all payloads up to a position.
-type ChainHash = [u8; 16];
-
-/// The running hash at each position of the ledger.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(into = "String", try_from = "String")]
-pub(super) struct HashChain(Vec<ChainHash>);
-
-impl From<HashChain> for String {
-    fn from(chain: HashChain) -> Self {
-        BASE64.encode(chain.0.as_flattened())
-    }
-}
-
-impl TryFrom<String> for HashChain {
-    type Error = &'static str;
-
-    fn try_from(text: String) -> Result<Self, Self::Error> {
-        match BASE64.decode(text.as_bytes()).as_deref().map(<[u8]>::as_chunks) {
-            Ok((sums, [])) => Ok(Self(sums.to_vec())),
-            Ok(_) | Err(_) => Err("it is not a list of hashes"),
-        }
-    }
-}
-
-impl HashChain {
-    /// Returns the hash at a position in hex; empty where there is none.
-    pub(super) fn at(&self, position: u64) -> String {
-        let at = usize::try_from(position).ok().and_then(|position| position.checked_sub(1));
-        at.and_then(|at| self.0.get(at)).map(|sum| HEXLOWER.encode(sum)).unwrap_or_default()
-    }
-
-    /// Appends the hashes that a longer chain has beyond this one.
-    pub(super) fn catch_up(&mut self, longer: &Self) {
-        self.0.extend(longer.0.iter().skip(self.0.len()));
-    }
-}
 
 /// An open log with its replayed contents.
 #[derive(Debug)]
@@ -413,12 +375,6 @@ fn read_checkpoint(file: &Path, bytes: &[u8]) -> Result<ScanResult, Option<Error
     let contents = Contents { checkpoint, entries: Vec::new() };
     // The file was durable before it was renamed, and needs no second write.
     Ok(ScanResult { contents, chain, first: end, last: end, end, torn: false })
-}
-
-/// Compares in blocks, not byte by byte: the space after the last record is a mebibyte or more.
-pub(super) fn is_all_zero(bytes: &[u8]) -> bool {
-    const ZEROS: [u8; 4096] = [0; 4096];
-    bytes.chunks(ZEROS.len()).all(|block| ZEROS.starts_with(block))
 }
 
 fn read_u32(bytes: &[u8], at: usize) -> Option<u32> {

@@ -9,6 +9,7 @@
 
 mod checkpoint;
 mod fail_points;
+mod hash_chain;
 mod high_water_mark;
 mod log;
 mod storage;
@@ -32,9 +33,7 @@ use rustix::fs::FlockOperation;
 use tokio::sync::watch;
 
 use self::{
-    checkpoint::Contents,
-    high_water_mark::HighWaterMarks,
-    log::{HashChain, Log},
+    checkpoint::Contents, hash_chain::HashChain, high_water_mark::HighWaterMarks, log::Log,
 };
 use crate::threads::run_blocking;
 

@@ -8,7 +8,13 @@ use std::{
 
 use rustix::fs::FallocateFlags;
 
-use crate::{files::temp_path, ledger::log::is_all_zero};
+use crate::files::temp_path;
+
+/// Compares in blocks, not byte by byte: the space after the last record is a mebibyte or more.
+pub(super) fn is_all_zero(bytes: &[u8]) -> bool {
+    const ZEROS: [u8; 4096] = [0; 4096];
+    bytes.chunks(ZEROS.len()).all(|block| ZEROS.starts_with(block))
+}
 
 /// The preallocated space is scanned in blocks of this size, so that it is never in memory all at once.
 const BLOCK: u64 = 64 << 10;

@@ -180,7 +180,7 @@ fn effective_policy(policy: &Policy, request: &PlanRequest, view: &View) -> Poli
     } else if let Some(recovery) = request.recovery {
         policy.recovery = recovery;
     } else if policy.recovery == RecoveryPolicy::Allow {
-        // In the configuration, `allow` only means that nobody chose: every shipped `coordinator.toml` has it. Copying
+        // In the configuration this is `auto`. Copying
         // chunks needs `--recovery allow`. Where DolphinDB copies none, there is nothing to suspend.
         let facts = view.clusters.get(&request.cluster).and_then(|cluster| cluster.facts.as_ref());
         let off = facts.is_some_and(|seen| seen.value.recovery_wait_ms == Observed::Known(0));

@@ -40,6 +40,9 @@ use crate::{
 
 const CONNECTION: &str = "Connection";
 
+/// A command waits up to 5 s for a quorum.
+pub(crate) const CONTROL_MAX: Duration = Duration::from_secs(12);
+
 /// What every command needs that talks to coordinators.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct ConnectionArgs {

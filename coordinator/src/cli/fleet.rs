@@ -19,11 +19,10 @@ use serde_json::json;
 use tokio::time::sleep;
 
 use crate::cli::{
-    client::{Client, new_request_id},
+    client::{CONTROL_MAX, Client, new_request_id},
     fleet_view::{self, FleetLayout},
     output::{Error, Exit, Output, ensure_accepted, parse_version},
     plan::{RolloutOptionArgs, StartArgs, proof_prompt},
-    rollout::CONTROL_MAX,
     show::READ_MAX,
     text::{TerminalSize, Text, format_time},
     watch::{self, SILENCE, WatchTarget, wait_for_interrupt},

@@ -9,9 +9,8 @@ use jiff::tz::TimeZone;
 use serde_json::{Value, json};
 
 use crate::cli::{
-    client::Client,
+    client::{CONTROL_MAX, Client},
     output::{Error, Exit, Output, ensure_accepted},
-    rollout::CONTROL_MAX,
     text::{TableRow, Text, Tone, format_date_time},
 };
 

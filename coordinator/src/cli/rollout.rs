@@ -1,6 +1,6 @@
 //! The `grayfin rollout` subcommands.
 
-use std::{path::PathBuf, time::Duration};
+use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use grayfin_proto::command_line;
@@ -9,7 +9,7 @@ use grayfin_types::{ClusterId, Code, HostId, RolloutId, rollout::RolloutStatus};
 use serde_json::json;
 
 use crate::cli::{
-    client::{Client, new_request_id, operator_client},
+    client::{CONTROL_MAX, Client, new_request_id, operator_client},
     leave_down,
     output::{Error, Exit, Output, Override, ensure_accepted},
     plan::{self, PlanArgs, RestartArgs, RollbackArgs, StartArgs},
@@ -226,9 +226,6 @@ pub(crate) async fn run(
         }
     }
 }
-
-/// A command waits up to 5 s for a quorum.
-pub(crate) const CONTROL_MAX: Duration = Duration::from_secs(12);
 
 /// Sends a control action to the named rollout, or to the only running one.
 async fn control_rollout(

@@ -31,10 +31,9 @@ use tokio::time::sleep;
 
 use self::process::{Process, Signals};
 use crate::cli::{
-    client::{Client, new_request_id, operator_client},
+    client::{CONTROL_MAX, Client, new_request_id, operator_client},
     output::{self, Error, Exit, Output, Override, ensure_accepted},
     plan,
-    rollout::CONTROL_MAX,
     show::{self, READ_MAX},
 };
 

@@ -20,10 +20,9 @@ use serde_json::json;
 use tonic::transport::Channel;
 
 use crate::cli::{
-    client::{Client, new_request_id},
+    client::{CONTROL_MAX, Client, new_request_id},
     fleet_view::format_names,
     output::{Error, Exit, Output, ensure_accepted},
-    rollout::CONTROL_MAX,
     show::READ_MAX,
     text::{TableRow, Text, Tone, format_day_time, zone_note},
 };

@@ -264,7 +264,7 @@ fn a_wrong_secret_and_a_wrong_ca_end_it_before_anything_is_told() {
                 .await
                 .unwrap_err();
         assert!(
-            refused.contains("was not certified by the CA that the join token names"),
+            refused.to_string().contains("was not certified by the CA that the join token names"),
             "{refused}"
         );
     });
@@ -349,7 +349,7 @@ fn where_no_certificates_are_issued_nobody_joins() {
         let refused = joining::connect_pinned(&Fingerprint::from_certificate(&ca), &site.address())
             .await
             .unwrap_err();
-        assert!(refused.contains("lets nobody join"), "{refused}");
+        assert!(refused.to_string().contains("lets nobody join"), "{refused}");
     });
 }
 

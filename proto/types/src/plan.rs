@@ -115,10 +115,22 @@ pub enum RecoveryPolicy {
     /// Refuse a host that would be down for longer.
     Refuse,
     /// Let it copy, and wait for its end afterwards. Only `--recovery allow` has this effect. In `coordinator.toml` it is
-    /// the default: plans get [`RecoveryPolicy::Suspend`] instead, wherever there is a recovery wait.
+    /// called `auto`: plans get [`RecoveryPolicy::Suspend`] instead, wherever there is a recovery wait.
     Allow,
     /// Suspend recovery for the time in which a host is down (S10).
     Suspend,
+}
+
+/// In a configuration, `auto` names the default. It is stored and sent as `allow`, which older builds read.
+fn configured_recovery<'de, D: serde::Deserializer<'de>>(
+    deserializer: D,
+) -> Result<RecoveryPolicy, D::Error> {
+    match String::deserialize(deserializer)?.as_str() {
+        "auto" | "allow" => Ok(RecoveryPolicy::Allow),
+        "refuse" => Ok(RecoveryPolicy::Refuse),
+        "suspend" => Ok(RecoveryPolicy::Suspend),
+        other => Err(serde::de::Error::unknown_variant(other, &["auto", "refuse", "suspend"])),
+    }
 }
 
 /// Node supervisors poll every few seconds; a hand-written one, once a minute.
@@ -159,6 +171,7 @@ pub struct Policy {
     /// The longest baseline of chunks that already differ (S7).
     pub baseline_max: u32,
     /// What to do about DolphinDB's recovery: see [`RecoveryPolicy::Allow`].
+    #[serde(deserialize_with = "configured_recovery")]
     pub recovery: RecoveryPolicy,
     /// SIGKILL may follow when a process outlives `stop_timeout_ms`.
     pub allow_kill: bool,

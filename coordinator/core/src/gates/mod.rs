@@ -572,7 +572,7 @@ gates! {
         => row("variant", "S5", &[Start], software::variant).only(GateScope::Software),
     /// The package is present, intact and the same everywhere.
     Package: "every host has the same complete package"
-        => row("package", "S5", &[Start], software::package).only(GateScope::Software),
+        => row("package", "S5", &[Start], plugins::package_and_archives).only(GateScope::Software),
     /// There is disk space for backup, upgrade and ledger.
     Room: "there is enough disk space"
         => row("room", "S5", &[Start], software::disk_space).overridable().for_rollouts(),

@@ -12,7 +12,7 @@ use grayfin_types::{
 
 use crate::gates::{
     GateInput, GateResult, GateVerdict, check_each_host, host_version,
-    software::{added_packages, package_of, transfer_state, version_numbers},
+    software::{added_packages, check_package, package_of, transfer_state, version_numbers},
 };
 
 fn cluster_platform(input: &GateInput<'_>) -> Platform {
@@ -50,8 +50,14 @@ pub(crate) fn archives(input: &GateInput<'_>) -> Vec<(PluginArchiveName, Package
     newest.into_values().filter(|(name, _)| !is_outdated(name)).collect()
 }
 
+pub(super) fn package_and_archives(input: &GateInput<'_>) -> GateResult {
+    let mut verdict = check_package(input);
+    check_arrival(input, &mut verdict);
+    Ok(verdict)
+}
+
 /// Adds to `verdict` which archives are not on their hosts yet.
-pub(super) fn check_arrival(input: &GateInput<'_>, verdict: &mut GateVerdict) {
+fn check_arrival(input: &GateInput<'_>, verdict: &mut GateVerdict) {
     for (_, Package { file, .. }) in archives(input) {
         for host in input.hosts {
             let subject = format!("{host}: {file}");

@@ -229,7 +229,7 @@ pub(crate) fn package_of<'a>(
         .min_by(|a, b| a.file.cmp(&b.file))
 }
 
-pub(super) fn package(input: &GateInput<'_>) -> GateResult {
+pub(super) fn check_package(input: &GateInput<'_>) -> GateVerdict {
     let mut verdict = check_each_host(input, |host, facts, verdict| {
         let Some(found) = package_of(facts, input.target) else {
             report_missing_package(input, host, &facts.packages, verdict);
@@ -282,7 +282,6 @@ pub(super) fn package(input: &GateInput<'_>) -> GateResult {
         }
         Ok(())
     });
-    super::plugins::check_arrival(input, &mut verdict);
     let mut digests: BTreeMap<&str, &HostId> = BTreeMap::new();
     let mut files = BTreeSet::new();
     for host in input.hosts {
@@ -311,7 +310,7 @@ pub(super) fn package(input: &GateInput<'_>) -> GateResult {
             remedy,
         ));
     }
-    Ok(verdict)
+    verdict
 }
 
 /// A package that was put on a host by hand must be the one that was added, if one was.

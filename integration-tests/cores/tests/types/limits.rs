@@ -15,3 +15,13 @@ fn every_step_has_a_limit_and_silly_policies_do_not_overflow() {
         }
     }
 }
+
+#[test]
+fn the_default_recovery_is_read_by_both_names_and_stored_by_the_older() {
+    for name in ["auto", "allow"] {
+        let policy: Policy =
+            serde_json::from_value(serde_json::json!({ "recovery": name })).unwrap();
+        assert_eq!(policy, Policy::default());
+        assert_eq!(serde_json::to_value(policy).unwrap()["recovery"], "allow");
+    }
+}
