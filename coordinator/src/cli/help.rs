@@ -69,13 +69,18 @@ fn page_name(topic: &str) -> &str {
 
 /// The pages that are translated into Chinese.
 const CHINESE: &[(&str, &str)] = &[
+    ("approval", include_str!("../../../docs/zh/operate/approval.md")),
+    ("backups", include_str!("../../../docs/zh/operate/backups.md")),
     ("clients", include_str!("../../../docs/zh/operate/clients.md")),
     ("glossary", include_str!("../../../docs/zh/glossary.md")),
     ("halted", include_str!("../../../docs/zh/operate/halted.md")),
     ("install", include_str!("../../../docs/zh/operate/install.md")),
+    ("packages", include_str!("../../../docs/zh/operate/packages.md")),
     ("restart", include_str!("../../../docs/zh/operate/restart.md")),
     ("rollback", include_str!("../../../docs/zh/operate/rollback.md")),
+    ("site-check", include_str!("../../../docs/zh/operate/site-check.md")),
     ("upgrade", include_str!("../../../docs/zh/operate/upgrade.md")),
+    ("when-it-waits", include_str!("../../../docs/zh/operate/when-it-waits.md")),
 ];
 
 /// `help`, as far as the parser of commands does not answer it.

@@ -239,26 +239,53 @@ fn each_translation_says_every_fact_and_command_and_is_found() {
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
+/// The English twin of a Chinese page; any other path stays as it is.
+fn english_path(path: &str) -> String {
+    path.replace("docs/zh/", "docs/").replace("README.zh.md", "README.md")
+}
+
+/// The pages that a page links to, each by its English twin.
+fn linked_pages(path: &str, text: &str) -> BTreeSet<String> {
+    let targets = text.split("](").skip(1).filter_map(|rest| rest.split([')', '#']).next());
+    let resolve = |target: &str| {
+        let file = root().join(path).with_file_name(target).canonicalize();
+        english_path(&file.expect(target).to_string_lossy())
+    };
+    targets
+        .filter(|target| target.contains(".md") && !target.contains("://"))
+        .map(resolve)
+        .collect()
+}
+
 #[test]
-fn a_chinese_page_has_the_commands_of_its_twin() {
+fn a_chinese_page_has_the_commands_and_links_of_its_twin() {
     let read = |path: &str| fs::read_to_string(root().join(path)).unwrap();
-    let mut twins = vec![(read("README.md"), read("README.zh.md"))];
-    for name in ["halted", "install", "upgrade"] {
-        twins.push((
-            read(&format!("docs/operate/{name}.md")),
-            read(&format!("docs/zh/operate/{name}.md")),
-        ));
-    }
     for code in Code::ALL {
         let title = format!("# {code}：{}\n", Language::Chinese.translate(code.title()));
-        let chinese = read(&format!("docs/zh/errors/{code}.md"));
-        assert!(chinese.starts_with(&title), "its page must begin with {title}");
-        twins.push((read(&format!("docs/errors/{code}.md")), chinese));
+        assert!(
+            read(&format!("docs/zh/errors/{code}.md")).starts_with(&title),
+            "its page must begin with {title}"
+        );
     }
-    let prose = |page: &str| page.split("```").step_by(2).collect::<String>();
-    for (english, chinese) in twins {
-        let lacks: Vec<_> =
-            quoted(&prose(&english)).difference(&quoted(&prose(&chinese))).cloned().collect();
-        assert!(lacks.is_empty(), "{:?} lacks {lacks:?}", chinese.lines().next());
+    let prose = |path: &str| read(path).split("```").step_by(2).collect::<String>();
+    let mut paths = vec!["README.zh.md".to_owned(), "docs/zh".to_owned()];
+    let mut missing = Vec::new();
+    while let Some(path) = paths.pop() {
+        if let Ok(entries) = fs::read_dir(root().join(&path)) {
+            paths.extend(
+                entries.map(|entry| format!("{path}/{}", entry.unwrap().file_name().display())),
+            );
+            continue;
+        }
+        let twin = english_path(&path);
+        let english = prose(&twin);
+        let chinese = prose(&path);
+        let commands = &quoted(&english) - &quoted(&chinese);
+        let mut links = &linked_pages(&twin, &english) - &linked_pages(&path, &chinese);
+        links.retain(|link| !link.ends_with(&twin));
+        if !commands.is_empty() || !links.is_empty() {
+            missing.push(format!("{path} lacks {commands:?} {links:?}"));
+        }
     }
+    assert!(missing.is_empty(), "{}", missing.join("\n"));
 }

@@ -28,6 +28,16 @@ fn every_error_code_has_its_page_and_no_page_is_left_over() {
     }
 }
 
+#[test]
+fn the_index_has_every_error_code() {
+    let index = fs::read_to_string(root().join("docs/error-codes.md")).expect("it is readable");
+    for code in Code::ALL {
+        let row = format!("| [{code}](errors/{code}.md) | {} |", code.title());
+        assert!(index.contains(&row), "docs/error-codes.md lacks {row}");
+    }
+    assert_eq!(index.matches("| [GF").count(), Code::ALL.len());
+}
+
 /// Whoever changes something looks up there which labs to run.
 #[test]
 fn every_part_of_the_labs_is_in_the_manual() {
