@@ -154,7 +154,7 @@ fn evaluate(
     let disturbed = run.is_none_or(|run| run.is_disturbed());
     let begins = !disturbed || untouched && !follows_data_nodes(nodes, &own, &ask.nodes);
     if begins {
-        input.moment = GatePhase::FirstPermit;
+        input.phase = GatePhase::FirstPermit;
     }
     let mut against = gates::failures(&gates::evaluate_all(&input));
     against.extend(turns::unrenewed_reason(view, rollout, now_ms));

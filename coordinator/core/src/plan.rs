@@ -64,7 +64,7 @@ pub fn build(
         state,
         view,
         now_ms,
-        moment: GatePhase::Start,
+        phase: GatePhase::Start,
         cluster: &request.cluster,
         policy: &policy,
         target: &target,

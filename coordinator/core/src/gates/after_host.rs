@@ -39,7 +39,7 @@ pub(crate) fn settling_times(input: &GateInput<'_>) -> Result<(Vec<u64>, u64), R
     let times = votes
         .into_iter()
         .flatten()
-        .filter(|(alias, (named, _))| named == leader && controllers.contains(*alias))
+        .filter(|(alias, (voted_for, _))| voted_for == leader && controllers.contains(*alias))
         .map(|(_, (_, since_ms))| input.now_ms.saturating_sub(*since_ms))
         .filter(|settled_ms| *settled_ms < needed_ms);
     Ok((times.collect(), needed_ms))
@@ -51,7 +51,7 @@ pub(super) fn controllers_caught_up(input: &GateInput<'_>) -> GateResult {
     let (leader, controllers) = (input.leader()?, input.controllers()?);
     let needed_ms = settled_after_ms(input)?;
     let mut verdict = GateVerdict::default();
-    let not = |alias: &NodeAlias, evidence: String| {
+    let not_caught_up = |alias: &NodeAlias, evidence: String| {
         Reason::new(
             Code::NotCaughtUp,
             alias.to_string(),
@@ -61,31 +61,29 @@ pub(super) fn controllers_caught_up(input: &GateInput<'_>) -> GateResult {
     };
     let empty = BTreeMap::new();
     let votes = input.view.clusters.get(input.cluster).map_or(&empty, |c| &c.votes);
-    let mut gone = input.state.dead_nodes(input.cluster);
+    let mut exempt = input.state.dead_nodes(input.cluster);
     // A controller that runs counts for the quorum, so it must have caught up, unless its own host is next.
-    let (alive, own) = (
+    let (alive, host_nodes) = (
         input.live_nodes()?,
         input.host().map(|host| input.nodes_of(host)).transpose()?.unwrap_or_default(),
     );
-    gone.extend(
-        input.unstable_nodes().into_iter().filter(|it| {
-            input.moment == GatePhase::After || own.contains(it) || !alive.contains(it)
-        }),
-    );
-    if let Some(host) = input.host().filter(|_| input.moment == GatePhase::Grant) {
-        gone.extend(input.accepted_exited_nodes(host).into_keys());
+    exempt.extend(input.unstable_nodes().into_iter().filter(|it| {
+        input.phase == GatePhase::After || host_nodes.contains(it) || !alive.contains(it)
+    }));
+    if let Some(host) = input.host().filter(|_| input.phase == GatePhase::Grant) {
+        exempt.extend(input.accepted_exited_nodes(host).into_keys());
     }
-    for alias in controllers.difference(&gone) {
+    for alias in controllers.difference(&exempt) {
         match votes.get(alias) {
-            None => verdict.wait(not(alias, "it does not say who leads".to_owned())),
-            Some((named, _)) if named != leader => verdict.wait(not(
+            None => verdict.wait(not_caught_up(alias, "it does not say who leads".to_owned())),
+            Some((named, _)) if named != leader => verdict.wait(not_caught_up(
                 alias,
                 format!("it names `{named}` as the leader, the majority names `{leader}`"),
             )),
-            Some((_, since)) => {
-                let settled_ms = input.now_ms.saturating_sub(*since);
+            Some((_, since_ms)) => {
+                let settled_ms = input.now_ms.saturating_sub(*since_ms);
                 if settled_ms < needed_ms {
-                    verdict.wait(not(
+                    verdict.wait(not_caught_up(
                         alias,
                         format!(
                             "it has followed `{leader}` for {}",
@@ -97,18 +95,19 @@ pub(super) fn controllers_caught_up(input: &GateInput<'_>) -> GateResult {
         }
     }
     for enrolment in input.state.hosts_of(input.cluster) {
-        let Some(seen) = input.view.facts(&enrolment.host, input.cluster) else { continue };
-        let own = seen.value.nodes.iter().filter(|n| n.spec.role == NodeRole::Controller);
+        let Some(observed) = input.view.facts(&enrolment.host, input.cluster) else { continue };
+        let host_controllers =
+            observed.value.nodes.iter().filter(|n| n.spec.role == NodeRole::Controller);
         // The marker's text differs between versions, so the node's own response takes precedence.
-        let own = own.filter(|node| node.ready == Observed::Known(false));
-        for node in own.filter(|node| !gone.contains(&node.spec.alias)) {
+        let unready = host_controllers.filter(|node| node.ready == Observed::Known(false));
+        for node in unready.filter(|node| !exempt.contains(&node.spec.alias)) {
             match &node.start_marker {
                 Some(Observed::Known(true)) | None => {}
-                Some(Observed::Known(false)) => verdict.wait(not(
+                Some(Observed::Known(false)) => verdict.wait(not_caught_up(
                     &node.spec.alias,
                     "its log does not say yet that its start is complete".to_owned(),
                 )),
-                Some(Observed::Unknown(why)) => verdict.wait(not(
+                Some(Observed::Unknown(why)) => verdict.wait(not_caught_up(
                     &node.spec.alias,
                     format!(
                         "its log, which says whether its start is complete, cannot be read: {why}"
@@ -129,19 +128,19 @@ pub(super) fn chunks_settled(input: &GateInput<'_>) -> GateResult {
     }
     let chunks = input.chunks()?;
     let mut verdict = GateVerdict::default();
-    let wait = "it ends automatically; getRecoveryTaskStatus() on the leading DolphinDB controller shows how far it is";
-    let listed: Vec<&UnsettledChunk> =
+    let remedy = "it ends automatically; getRecoveryTaskStatus() on the leading DolphinDB controller shows how far it is";
+    let recovering: Vec<&UnsettledChunk> =
         chunks.unsettled.iter().filter(|c| c.state == "RECOVERING").collect();
-    for chunk in &listed {
+    for chunk in &recovering {
         let evidence = format!("chunk {} is RECOVERING at version {}", chunk.id, chunk.version);
-        verdict.wait(Reason::new(Code::ChunksRecovering, chunk.path.clone(), evidence, wait));
+        verdict.wait(Reason::new(Code::ChunksRecovering, chunk.path.clone(), evidence, remedy));
     }
-    if listed.is_empty() {
+    if recovering.is_empty() {
         for (_, count, example) in
             chunks.chunk_groups().filter(|(state, ..)| *state == "RECOVERING")
         {
             let evidence = format!("{count} chunk(s) like this one are RECOVERING");
-            verdict.wait(Reason::new(Code::ChunksRecovering, example, evidence, wait));
+            verdict.wait(Reason::new(Code::ChunksRecovering, example, evidence, remedy));
         }
     }
     let stuck = input.view.clusters.get(input.cluster).map_or(&[][..], |c| &c.stuck);
@@ -161,7 +160,7 @@ pub(super) fn chunks_settled(input: &GateInput<'_>) -> GateResult {
     for (state, _, example) in chunks.chunk_groups() {
         if !matches!(state, "COMPLETE" | "CONSTRUCTING" | "RECOVERING") {
             let evidence = format!("its state is `{state}`, which Grayfin does not know");
-            verdict.wait(Reason::new(Code::FactUnknown, example, evidence, wait));
+            verdict.wait(Reason::new(Code::FactUnknown, example, evidence, remedy));
         }
     }
     let placed = chunks.placed_count();
@@ -181,7 +180,7 @@ pub(super) fn recovery_idle(input: &GateInput<'_>) -> GateResult {
     if tasks == 0 {
         return Ok(GateVerdict::default());
     }
-    let elsewhere = input.host().filter(|_| input.moment == GatePhase::After);
+    let elsewhere = input.host().filter(|_| input.phase == GatePhase::After);
     let elsewhere = elsewhere.map_or(0, |host| copies_elsewhere(input.view, input.cluster, host));
     let mut evidence = format!("DolphinDB still copies chunks, {tasks} to go");
     let mut remedy = "it ends automatically; getRecoveryTaskStatus() on the leading DolphinDB controller shows the copies".to_owned();
@@ -207,7 +206,7 @@ fn check_host_versions(
     verdict: &mut GateVerdict,
 ) -> Result<(), Reason> {
     let target = &input.target_of(host);
-    let not = |alias: &NodeAlias, evidence: String| {
+    let not_reached = |alias: &NodeAlias, evidence: String| {
         Reason::new(
             Code::VersionNotReached,
             alias.to_string(),
@@ -216,42 +215,46 @@ fn check_host_versions(
         )
     };
     // A host that joined late would need a rollout of its own.
-    let late = input.rollout.is_some_and(|rollout| rollout.host(host).is_none());
-    let joined = if late { ", and its host joined after the rollout began" } else { "" };
+    let joined_late = input.rollout.is_some_and(|rollout| rollout.host(host).is_none());
+    let joined = if joined_late { ", and its host joined after the rollout began" } else { "" };
     // A restart may leave another failed host for later.
     let failed = input.failed_nodes();
     for alias in input.nodes_of(host)?.into_iter().filter(|it| !failed.contains(it)) {
         let Some(node) = facts.nodes.iter().find(|n| n.spec.alias == alias) else {
-            verdict
-                .wait(not(&alias, format!("the host agent of `{host}` does not see it any more")));
+            verdict.wait(not_reached(
+                &alias,
+                format!("the host agent of `{host}` does not see it any more"),
+            ));
             continue;
         };
         if !matches!(node.process, ProcessState::Running(_)) {
-            verdict.wait(not(&alias, format!("it has {}", node.no_process_message())));
+            verdict.wait(not_reached(&alias, format!("it has {}", node.no_process_message())));
         }
         match &node.version {
             Observed::Known(version) if is_target(version, target) => {}
             Observed::Known(version) => {
                 let evidence = format!("it answers with {version}, not {target}{joined}");
-                verdict.wait(not(&alias, evidence));
+                verdict.wait(not_reached(&alias, evidence));
             }
             Observed::Unknown(_) if input.is_vouched(host, VouchedFact::Version) => {}
             Observed::Unknown(why) => {
-                let unknown = not(&alias, format!("its version is unknown: {why}"));
+                let unknown = not_reached(&alias, format!("its version is unknown: {why}"));
                 verdict.wait(input.offer_vouch(host, VouchedFact::Version, unknown));
             }
         }
         match &node.ready {
             Observed::Known(true) => {}
-            Observed::Known(false) => verdict.wait(not(&alias, "it is not ready yet".to_owned())),
+            Observed::Known(false) => {
+                verdict.wait(not_reached(&alias, "it is not ready yet".to_owned()));
+            }
             Observed::Unknown(_) if input.is_vouched(host, VouchedFact::Readiness) => {}
             Observed::Unknown(why) => {
-                let unknown = not(&alias, format!("whether it is ready is unknown: {why}"));
+                let unknown = not_reached(&alias, format!("whether it is ready is unknown: {why}"));
                 verdict.wait(input.offer_vouch(host, VouchedFact::Readiness, unknown));
             }
         }
     }
-    if matches!(input.moment, GatePhase::After | GatePhase::End) && facts.nodes.is_empty() {
+    if matches!(input.phase, GatePhase::After | GatePhase::End) && facts.nodes.is_empty() {
         verdict.wait(GateInput::unknown_host_fact(host, "the list of its nodes", "it is empty"));
     }
     Ok(())

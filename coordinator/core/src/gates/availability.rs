@@ -23,45 +23,47 @@ fn outage_hosts<'a>(
     input: &GateInput<'a>,
     verdict: &mut GateVerdict,
 ) -> Vec<(&'a HostId, BTreeSet<NodeAlias>)> {
-    let mut known = Vec::new();
+    let mut hosts = Vec::new();
     for host in input.hosts_going_down() {
         match input.nodes_of(host) {
-            Ok(own) => known.push((host, own)),
+            Ok(host_nodes) => hosts.push((host, host_nodes)),
             Err(why) => verdict.wait(why),
         }
     }
-    known
+    hosts
 }
 
 /// DolphinDB's controllers alive now, minus this host's, are a majority of all configured.
 pub(super) fn controller_quorum(input: &GateInput<'_>) -> GateResult {
-    let (all, alive) = (input.controllers()?, input.live_nodes()?);
-    let dead: Vec<String> =
-        all.iter().filter(|c| !alive.contains(*c)).map(|c| format!("`{c}`")).collect();
+    let (controllers, alive) = (input.controllers()?, input.live_nodes()?);
+    let down: Vec<String> =
+        controllers.iter().filter(|c| !alive.contains(*c)).map(|c| format!("`{c}`")).collect();
     let mut verdict = GateVerdict::default();
-    for (host, own) in outage_hosts(input, &mut verdict) {
-        let left = Outage { up: &alive, gone: &own }.controller_margin(&all);
-        if left.enough {
+    for (host, host_nodes) in outage_hosts(input, &mut verdict) {
+        let margin = Outage { up: &alive, gone: &host_nodes }.controller_margin(&controllers);
+        if margin.enough {
             continue;
         }
-        let (stay, needed) = (left.stay, (left.of / 2).saturating_add(1));
-        let silent = if dead.is_empty() {
+        let (stay, needed) = (margin.stay, (margin.of / 2).saturating_add(1));
+        let down_summary = if down.is_empty() {
             "all are up now".to_owned()
         } else {
-            format!("not up now: {}", dead.join(", "))
+            format!("not up now: {}", down.join(", "))
         };
         let evidence = format!(
             "with `{host}` down, {stay} of {} DolphinDB controllers would be up, and {needed} are needed ({silent})",
-            all.len()
+            controllers.len(),
+            silent = down_summary
         );
-        let structural = all.iter().filter(|c| !own.contains(*c)).count() < needed;
-        let remedy = if structural {
+        let is_structural =
+            controllers.iter().filter(|c| !host_nodes.contains(*c)).count() < needed;
+        let remedy = if is_structural {
             "a rolling upgrade needs DolphinDB controllers on at least three hosts: add some, or plan an outage"
         } else {
             "start the DolphinDB controllers that do not answer; this has no override"
         };
         let why = Reason::new(Code::QuorumAtRisk, host.to_string(), evidence, remedy);
-        if structural { verdict.block(why) } else { verdict.block_at_start(input, why) }
+        if is_structural { verdict.block(why) } else { verdict.block_at_start(input, why) }
     }
     Ok(verdict)
 }
@@ -72,16 +74,16 @@ pub(super) fn raft_groups(input: &GateInput<'_>) -> GateResult {
         input.require_known(&input.cluster_facts()?.raft_groups, "the list of Raft groups")?;
     let alive = input.live_nodes()?;
     let mut verdict = GateVerdict::default();
-    for (host, own) in outage_hosts(input, &mut verdict) {
+    for (host, host_nodes) in outage_hosts(input, &mut verdict) {
         for group in groups {
-            let left = Outage { up: &alive, gone: &own }.raft_group_margin(group);
-            if !left.enough {
+            let margin = Outage { up: &alive, gone: &host_nodes }.raft_group_margin(group);
+            if !margin.enough {
                 let why = Reason::new(
                     Code::GroupAtRisk,
                     format!("{} group {}", group.kind, group.id),
                     format!(
                         "with `{host}` down, {} of its {} members would be up; a majority is needed",
-                        left.stay, left.of
+                        margin.stay, margin.of
                     ),
                     "start the members that are down, or move members to other hosts; this has no override",
                 );
@@ -99,32 +101,35 @@ pub(super) fn groups_caught_up(input: &GateInput<'_>) -> GateResult {
     let groups = input.require_known(&facts.raft_groups, "the list of Raft groups")?;
     let alive = input.live_nodes()?;
     // The failed members of the next host go down with it anyway.
-    let own = input.host().map(|host| input.nodes_of(host)).transpose()?.unwrap_or_default();
-    let leaving = &input.unstable_nodes() & &own;
+    let host_nodes = input.host().map(|host| input.nodes_of(host)).transpose()?.unwrap_or_default();
+    let leaving = &input.unstable_nodes() & &host_nodes;
     let mut verdict = GateVerdict::default();
-    for one in facts.group_progress.iter().flatten() {
-        let group = groups.iter().find(|group| (&group.kind, &group.id) == (&one.kind, &one.id));
+    for progress in facts.group_progress.iter().flatten() {
+        let group =
+            groups.iter().find(|group| (&group.kind, &group.id) == (&progress.kind, &progress.id));
         let members = group.map_or(&[][..], |group| &group.members);
         if members.iter().filter(|member| alive.contains(*member)).count() <= members.len() / 2 {
             // Without a quorum it can have no leader; the majority check reports that.
             continue;
         }
-        let name = format!("{} group {}", one.kind, one.id);
+        let name = format!("{} group {}", progress.kind, progress.id);
         let mut wait = |evidence: String| {
             let remedy = "it catches up automatically; if this stays, see the node's log. `--override groups-caught-up=REASON` does not wait: then writes to the group's tables can stop while a host is down";
             verdict.wait(Reason::new(Code::GroupBehind, name.clone(), evidence, remedy));
         };
-        if one.leader == Observed::Known(None) {
+        if progress.leader == Observed::Known(None) {
             wait("it has no leader now".to_owned());
             continue;
         }
-        for member in
-            one.apart.iter().filter(|member| alive.contains(*member) && !leaving.contains(*member))
+        for member in progress
+            .apart
+            .iter()
+            .filter(|member| alive.contains(*member) && !leaving.contains(*member))
         {
             wait(format!("`{member}` runs, and does not say that it follows the group's leader"));
         }
         for LaggingMember { node, table, has, needs } in
-            one.behind.known().into_iter().flatten().filter(|it| !leaving.contains(&it.node))
+            progress.behind.known().into_iter().flatten().filter(|it| !leaving.contains(&it.node))
         {
             wait(match has {
                 Some(has) => format!(
@@ -152,15 +157,15 @@ pub(super) fn replica_elsewhere(input: &GateInput<'_>) -> GateResult {
     // A failure record excuses no last copy.
     let needs_consent =
         |host: &HostId| input.is_repair(host) && !input.is_overridden(Gate::NodesUp.name());
-    let runs = |(host, own): &(&HostId, BTreeSet<NodeAlias>)| {
-        let ended = input.exited_nodes(host);
-        own.is_empty()
+    let may_lose_replicas = |(host, host_nodes): &(&HostId, BTreeSet<NodeAlias>)| {
+        let exited = input.exited_nodes(host);
+        host_nodes.is_empty()
             || input.rollback.is_some()
             || needs_consent(host)
-            || own.iter().any(|node| !ended.contains_key(node))
+            || host_nodes.iter().any(|node| !exited.contains_key(node))
     };
     let (hosts, nodes): (Vec<&HostId>, Vec<BTreeSet<NodeAlias>>) =
-        outage_hosts(input, &mut verdict).into_iter().filter(runs).unzip();
+        outage_hosts(input, &mut verdict).into_iter().filter(may_lose_replicas).unzip();
     for (host, loss) in hosts.into_iter().zip(chunks.replica_losses(|n| alive.contains(n), &nodes))
     {
         let mut remedy = "copy a replica to another host (`copyReplicas`), or start the data nodes that are down; this has no override".to_owned();
@@ -182,14 +187,16 @@ pub(super) fn replica_elsewhere(input: &GateInput<'_>) -> GateResult {
             ));
         }
         for placement in loss.lost {
-            let on: Vec<_> = placement.current_on.iter().map(|n| format!("`{n}`")).collect();
-            let on = if on.is_empty() { "no node".to_owned() } else { on.join(", ") };
+            let holders: Vec<_> = placement.current_on.iter().map(|n| format!("`{n}`")).collect();
+            let holders =
+                if holders.is_empty() { "no node".to_owned() } else { holders.join(", ") };
             let why = Reason::new(
                 Code::ReplicaAtRisk,
                 placement.example.clone(),
                 format!(
                     "{} chunk(s) like this one have current replicas on {on} only: with `{host}` down, no live node would have one",
-                    placement.chunks
+                    placement.chunks,
+                    on = holders
                 ),
                 remedy.clone(),
             );
@@ -217,7 +224,7 @@ fn can_stop_remaining(
     loss: &ReplicaLoss<'_>,
 ) -> bool {
     let is_gone = |lost: &&Placement| !lost.current_on.iter().any(|node| alive.contains(node));
-    matches!(input.moment, GatePhase::Start | GatePhase::Grant)
+    matches!(input.phase, GatePhase::Start | GatePhase::Grant)
         && input.has_exited_data_nodes(host)
         && loss.more == 0
         && loss.unsure.is_none()
@@ -251,16 +258,16 @@ pub(super) fn partition_capacity(input: &GateInput<'_>) -> GateResult {
     let level = *input.require_known(&facts.reliability_level, "dfsReplicaReliabilityLevel")?;
     let (nodes, alive) = (input.nodes()?, input.live_nodes()?);
     let owners: BTreeMap<NodeAlias, HostId> = input.node_owners();
-    let place = |node: &ClusterNode| {
+    let location_of = |node: &ClusterNode| {
         let host = owners.get(&node.spec.alias).map(ToString::to_string);
         host.unwrap_or_else(|| node.spec.address.clone())
     };
     let mut verdict = GateVerdict::default();
     for host in input.hosts_going_down() {
-        let own = input.nodes_of(host)?;
-        let outage = Outage { up: &alive, gone: &own };
+        let host_nodes = input.nodes_of(host)?;
+        let outage = Outage { up: &alive, gone: &host_nodes };
         for DataNodeShortage { stay, what, zone, needed } in
-            outage.data_node_shortages(facts, nodes, (factor, level), place)
+            outage.data_node_shortages(facts, nodes, (factor, level), location_of)
         {
             let why = Reason::new(
                 Code::PartitionCapacity,
@@ -282,11 +289,11 @@ fn sigterm_problem(
     version: &DdbVersion,
     lan_cluster: Option<bool>,
 ) -> Option<&'static ReleaseNote> {
-    let with = |lan: bool| {
-        let get = |key: &str| (key == "lanCluster").then(|| u8::from(lan).to_string());
-        controller_sigterm_fault(version, &get)
+    let fault_with = |lan: bool| {
+        let get_setting = |key: &str| (key == "lanCluster").then(|| u8::from(lan).to_string());
+        controller_sigterm_fault(version, &get_setting)
     };
-    lan_cluster.map_or_else(|| with(true).or_else(|| with(false)), with)
+    lan_cluster.map_or_else(|| fault_with(true).or_else(|| fault_with(false)), fault_with)
 }
 
 /// Returns a host's controllers that may not exit on SIGTERM, with the reason.
@@ -327,11 +334,11 @@ pub(super) fn controllers_end(input: &GateInput<'_>) -> GateResult {
 /// A host's controllers that an operator allowed to be killed, by overriding `controllers-end`.
 pub(crate) fn killable_controllers(input: &GateInput<'_>, host: &HostId) -> Vec<NodeAlias> {
     let gate = Gate::ControllersEnd.name();
-    let seen = input.view.facts(host, input.cluster);
-    let facts = seen.filter(|_| input.is_overridden(gate));
+    let observed = input.view.facts(host, input.cluster);
+    let facts = observed.filter(|_| input.is_overridden(gate));
     facts
         .into_iter()
-        .flat_map(|seen| controllers_ignoring_sigterm(&seen.value))
+        .flat_map(|observed| controllers_ignoring_sigterm(&observed.value))
         .map(|(alias, _)| alias.clone())
         .collect()
 }

@@ -80,7 +80,7 @@ pub(crate) fn has_recovered(rollout: &Rollout, record: &FailedHost, findings: &[
         (Code::SubscriptionFails, Gate::Subscriptions),
         (Code::SiteCheckFailed, Gate::SiteCheck),
     ];
-    let is_left_out = |gate: Gate| {
+    let is_skipped = |gate: Gate| {
         plan.is_overridden(gate.name())
             || gate == Gate::Subscriptions
                 && findings.iter().any(|it| it.gate == gate.name() && it.note.is_some())
@@ -88,7 +88,7 @@ pub(crate) fn has_recovered(rollout: &Rollout, record: &FailedHost, findings: &[
                 && plan.canary == CanarySpec::Off
     };
     let is_unjudged = record.failure.is_of(plan.target_of(&record.failure.host))
-        && checks.into_iter().any(|(code, gate)| record.codes.contains(&code) && is_left_out(gate));
+        && checks.into_iter().any(|(code, gate)| record.codes.contains(&code) && is_skipped(gate));
     let mut reasons = findings.iter().flat_map(|finding| finding.decision.reasons());
     !is_unjudged && !reasons.any(|why| record.nodes.iter().any(|node| why.is_about(node)))
 }

@@ -57,19 +57,19 @@ pub(super) fn cluster_free(input: &GateInput<'_>) -> GateResult {
 
 pub(super) fn agents_connected(input: &GateInput<'_>) -> GateResult {
     let mut verdict = GateVerdict::default();
-    let mut any = false;
+    let mut has_agents = false;
     for enrolment in input.state.hosts_of(input.cluster) {
-        any = true;
+        has_agents = true;
         let host = &enrolment.host;
         if let Some(why) =
             operator_actions::read_only_reason(input.state, input.cluster, host, false)
         {
             verdict.block(why);
         } else if !input.view.is_connected(host) {
-            let lost = input.view.hosts.get(host).and_then(|h| h.lost_ms);
-            let since = lost.map_or_else(
+            let lost_ms = input.view.hosts.get(host).and_then(|h| h.lost_ms);
+            let since = lost_ms.map_or_else(
                 || "since this coordinator took the lead".to_owned(),
-                |lost| format!("for {}", format_duration(input.now_ms.saturating_sub(lost))),
+                |lost_ms| format!("for {}", format_duration(input.now_ms.saturating_sub(lost_ms))),
             );
             let why = Reason::new(
                 Code::AgentMissing,
@@ -85,7 +85,7 @@ pub(super) fn agents_connected(input: &GateInput<'_>) -> GateResult {
         }
     }
     duplicates(input).for_each(|why| verdict.block_at_start(input, why));
-    if !any {
+    if !has_agents {
         verdict.block(Reason::new(
             Code::AgentMissing,
             input.cluster.to_string(),
@@ -108,21 +108,22 @@ pub(crate) fn duplicates(input: &GateInput<'_>) -> impl Iterator<Item = Reason> 
 
 pub(super) fn locks_closed(input: &GateInput<'_>) -> GateResult {
     let mut verdict = GateVerdict::default();
-    let own = input
+    let rollout_lock = input
         .rollout
         .and_then(|r| input.state.lock_of(&r.id))
-        .map(|held| (held.host.clone(), held.token));
+        .map(|lock| (lock.host.clone(), lock.token));
     // Only clusters of the hosts in question count. Other machines may be held for their own clusters.
     let hosts = input.hosts.iter();
-    let mut covers: BTreeSet<_> =
+    let mut covered: BTreeSet<_> =
         hosts.flat_map(|host| locks::covered_clusters(input.state, host, input.cluster)).collect();
-    covers.insert(input.cluster.clone());
-    for cluster in &covers {
+    covered.insert(input.cluster.clone());
+    for cluster in &covered {
         for enrolment in input.state.hosts_of(cluster) {
             let Some(token) = input.view.open_lock(&enrolment.host, cluster) else { continue };
-            let ours =
-                own.as_ref().is_some_and(|(host, of)| *host == enrolment.host && *of == token);
-            if ours {
+            let is_rollout_lock = rollout_lock
+                .as_ref()
+                .is_some_and(|(host, lock_token)| *host == enrolment.host && *lock_token == token);
+            if is_rollout_lock {
                 continue;
             }
             for why in open_lock_reasons(input, cluster, enrolment, token) {
@@ -130,7 +131,7 @@ pub(super) fn locks_closed(input: &GateInput<'_>) -> GateResult {
             }
         }
     }
-    for (cluster, record) in input.state.left_down_hosts(&covers) {
+    for (cluster, record) in input.state.left_down_hosts(&covered) {
         let is_next = input.hosts.contains(&record.failure.host)
             && (cluster == input.cluster || input.hosts.len() == 1);
         if !is_next && !mutant_active("left-down-host-first") {
@@ -141,10 +142,10 @@ pub(super) fn locks_closed(input: &GateInput<'_>) -> GateResult {
             verdict.block_at_start(input, why);
         }
     }
-    if let Some(other) = locks::conflicting_lock(input.state, input.cluster, &covers)
-        && input.moment != GatePhase::Start
+    if let Some(other) = locks::conflicting_lock(input.state, input.cluster, &covered)
+        && input.phase != GatePhase::Start
     {
-        let shared = covers.intersection(&other.covers).next().unwrap_or(input.cluster);
+        let shared = covered.intersection(&other.covers).next().unwrap_or(input.cluster);
         verdict.wait(Reason::new(
             Code::LockOpen,
             other.host.to_string(),
@@ -167,19 +168,21 @@ fn open_lock_reasons(
 ) -> Vec<Reason> {
     let host = &enrolment.host;
     let why = |evidence, remedy| vec![Reason::new(Code::LockOpen, host.as_str(), evidence, remedy)];
-    let works = format!("its host agent still works for {cluster} under fencing token {token}");
+    let lock_evidence =
+        format!("its host agent still works for {cluster} under fencing token {token}");
     if input.state.knows_lock(host, token) {
         if let Some(turn) = turns::find_lent_turn(input.state, token) {
             return turns::taken_reasons(input.view, turn, input.now_ms);
         }
         let remedy =
             "it ends automatically when the host is up and checked; `grayfin lock show` says more";
-        return why(works, remedy.to_owned());
+        return why(lock_evidence, remedy.to_owned());
     }
     // The close is reported immediately, but the facts show it only after the next probe.
-    let seen = input.view.facts(host, cluster).map(|seen| seen.value.standing.ledger_position);
-    let outdated = seen.is_none_or(|position| position < enrolment.ledger_position);
-    if token == enrolment.allotted && outdated && enrolment.stale_ledger.is_none() {
+    let observed_position =
+        input.view.facts(host, cluster).map(|it| it.value.standing.ledger_position);
+    let is_outdated = observed_position.is_none_or(|position| position < enrolment.ledger_position);
+    if token == enrolment.allotted && is_outdated && enrolment.stale_ledger.is_none() {
         let evidence =
             format!("its host agent has just closed the lock with fencing token {token}");
         return why(evidence, operator_actions::reprobe_remedy(Some(host)));
@@ -193,7 +196,7 @@ fn open_lock_reasons(
         return why(evidence, operator_actions::unknown_turn_remedy(cluster, host));
     }
     let remedy = operator_actions::unknown_lock_remedy(cluster, host);
-    why(format!("{works}, which the coordinators do not know"), remedy)
+    why(format!("{works}, which the coordinators do not know", works = lock_evidence), remedy)
 }
 
 pub(super) fn facts_fresh(input: &GateInput<'_>) -> GateResult {
@@ -206,7 +209,7 @@ pub(super) fn facts_fresh(input: &GateInput<'_>) -> GateResult {
     if let Err(why) = input.nodes() {
         verdict.wait(why);
     }
-    if input.moment == GatePhase::Start
+    if input.phase == GatePhase::Start
         && let Some(skew) = crate::clocks::cluster_skew(input.state, input.view, input.cluster)
     {
         verdict.set_note(format!("{skew} ({})", Code::ClockSkew));
@@ -227,14 +230,14 @@ pub(super) fn nodes_claimed(input: &GateInput<'_>) -> GateResult {
     }
     // No host agent claims the nodes of a host that an operator declared dead. If one of them is alive, the host is not
     // dead.
-    let gone = input.state.dead_nodes(input.cluster);
-    topology.configured.retain(|alias, _| !gone.contains(alias));
+    let dead = input.state.dead_nodes(input.cluster);
+    topology.configured.retain(|alias, _| !dead.contains(alias));
     // The process of a crash loop may be gone by the time its host agent looks.
     let unclaimed =
         topology.ownership_problems(&live.difference(&input.failed_nodes()).cloned().collect());
     // Do not advise joining a server again if its host agent is merely disconnected.
-    if let Some(away) = topology.unheard.first().filter(|_| !unclaimed.is_empty()) {
-        input.host_facts(away)?;
+    if let Some(unreported_host) = topology.unheard.first().filter(|_| !unclaimed.is_empty()) {
+        input.host_facts(unreported_host)?;
     }
     let mut verdict = GateVerdict::default();
     for why in unclaimed {
@@ -263,7 +266,7 @@ pub(super) fn config_equal(input: &GateInput<'_>) -> GateResult {
                 verdict.wait(GateInput::unknown_host_fact(&enrolment.host, "cluster.nodes", why));
             }
             (Observed::Known(digest), None) => first = Some((&enrolment.host, digest)),
-            (Observed::Known(digest), Some((other, of_other))) if digest != of_other => {
+            (Observed::Known(digest), Some((other, other_digest))) if digest != other_digest => {
                 verdict.block_at_start(
                     input,
                     Reason::new(
@@ -282,19 +285,19 @@ pub(super) fn config_equal(input: &GateInput<'_>) -> GateResult {
         Ok(nodes) => {
             let live: BTreeSet<_> =
                 nodes.iter().map(|n| (n.spec.alias.clone(), n.spec.role, n.spec.port)).collect();
-            let files: BTreeSet<_> = input
+            let in_files: BTreeSet<_> = input
                 .topology()
                 .configured
                 .values()
                 .map(|spec| (spec.alias.clone(), spec.role, spec.port))
                 .collect();
-            for (alias, role, port) in live.symmetric_difference(&files) {
-                let place = if files.contains(&(alias.clone(), *role, *port)) {
+            for (alias, role, port) in live.symmetric_difference(&in_files) {
+                let difference = if in_files.contains(&(alias.clone(), *role, *port)) {
                     "a host's cluster.nodes names it, the live configuration does not"
                 } else {
                     "the live configuration names it, no host's cluster.nodes does"
                 };
-                let evidence = format!("{role} on port {port}: {place}");
+                let evidence = format!("{role} on port {port}: {place}", place = difference);
                 verdict.block_at_start(
                     input,
                     Reason::new(Code::NodesDiffer, alias.to_string(), evidence, remedy),
@@ -309,7 +312,9 @@ pub(super) fn host_checks(input: &GateInput<'_>) -> GateResult {
     let mut verdict = GateVerdict::default();
     for (host, Problem { code, subject, detail }) in host_findings(input) {
         let remedy = match input.state.hosts.get(&host).filter(|_| code == Code::CertificateEnds) {
-            Some(known) => operator_actions::renew_certificate_remedy(&host, known.generation.0),
+            Some(enrolment) => {
+                operator_actions::renew_certificate_remedy(&host, enrolment.generation.0)
+            }
             None => format!("fix it on {host}; `grayfin help {code}` says how"),
         };
         verdict.block(Reason::new(code, format!("{host}: {subject}"), detail, remedy));
@@ -326,7 +331,7 @@ pub(crate) fn is_host_checks_overridden(input: &GateInput<'_>) -> bool {
 
 /// What `host-checks` finds, which is also what its override covers.
 pub(crate) fn host_findings(input: &GateInput<'_>) -> Vec<(HostId, Problem)> {
-    let mut found = Vec::new();
+    let mut findings = Vec::new();
     for host in input.state.hosts_of(input.cluster).map(|it| &it.host) {
         // `facts-fresh` reports missing facts.
         let problems = input.host_facts(host).into_iter().flat_map(|facts| &facts.problems);
@@ -334,17 +339,19 @@ pub(crate) fn host_findings(input: &GateInput<'_>) -> Vec<(HostId, Problem)> {
         let problems = problems.filter(|it| parse_name(&it.subject).is_none()).cloned();
         let problems = problems.filter(|it| !input.restart || it.code != Code::InitScriptChanged);
         // Without the override, staging looks again: the system may have been updated.
-        let staged = found_in_staging(input, host).filter(|_| is_host_checks_overridden(input));
-        found.extend(problems.chain(staged).map(|problem| (host.clone(), problem)));
+        let from_staging =
+            staging_problem(input, host).filter(|_| is_host_checks_overridden(input));
+        findings.extend(problems.chain(from_staging).map(|problem| (host.clone(), problem)));
     }
-    found
+    findings
 }
 
 /// What an earlier rollout to the same version found when it staged a host. No probe can see it.
-fn found_in_staging(input: &GateInput<'_>, host: &HostId) -> Option<Problem> {
-    let is_alike = |it: &&Rollout| it.cluster == *input.cluster && it.plan.target == *input.target;
+fn staging_problem(input: &GateInput<'_>, host: &HostId) -> Option<Problem> {
+    let is_same_upgrade =
+        |it: &&Rollout| it.cluster == *input.cluster && it.plan.target == *input.target;
     let is_due = input.hosts.contains(host);
-    input.state.rollouts.values().filter(is_alike).filter(|_| is_due).find_map(|rollout| {
+    input.state.rollouts.values().filter(is_same_upgrade).filter(|_| is_due).find_map(|rollout| {
         let StagingProgress::Failed { code: Code::MayNotRestart, message } =
             &rollout.host(host)?.staging
         else {
@@ -363,7 +370,7 @@ pub(super) fn other_tools(input: &GateInput<'_>) -> GateResult {
     let mut verdict = GateVerdict::default();
     for host in input.state.hosts_of(input.cluster).map(|it| &it.host) {
         let has_turn = input.turn.is_some_and(|turn| turn.host == *host);
-        if has_turn != (input.moment == GatePhase::After) {
+        if has_turn != (input.phase == GatePhase::After) {
             continue;
         }
         // Other checks report missing facts.
@@ -387,22 +394,23 @@ fn upgrade_next_hint(input: &GateInput<'_>, host: &HostId) -> Option<String> {
     if input.turn.is_some() {
         return None;
     }
-    let to_come = |run: &HostRun| {
+    let is_pending_run = |run: &HostRun| {
         matches!(run.phase(), HostPhase::Waiting | HostPhase::Staged | HostPhase::Granting)
     };
-    let is_to_come = match input.rollout {
+    let is_pending = match input.rollout {
         None => input.hosts.contains(host),
-        Some(rollout) => rollout.host(host).is_some_and(to_come),
+        Some(rollout) => rollout.host(host).is_some_and(is_pending_run),
     };
-    if !is_to_come {
+    if !is_pending {
         return None;
     }
-    let way = input.override_commands(Gate::NodesUp);
+    let commands = input.override_commands(Gate::NodesUp);
     if input.restart {
-        return Some(format!("to have all of `{host}` restarted next: {way}"));
+        return Some(format!("to have all of `{host}` restarted next: {way}", way = commands));
     }
     Some(format!(
-        "if it cannot start before `{host}` is upgraded, have that host upgraded next: {way}"
+        "if it cannot start before `{host}` is upgraded, have that host upgraded next: {way}",
+        way = commands
     ))
 }
 
@@ -413,14 +421,14 @@ pub(crate) struct DownNode {
     /// What was seen.
     evidence: String,
     /// It runs, but the leader controller does not see it.
-    apart: bool,
+    isolated: bool,
 }
 
 /// Every node is up: the leader counts it as alive, it answers the observer, and its own host
 /// agent sees its process. While a host is down, its own nodes do not count.
 pub(super) fn nodes_up(input: &GateInput<'_>) -> GateResult {
-    let at_work = matches!(input.moment, GatePhase::FirstPermit | GatePhase::Permit);
-    let without = match input.host().filter(|_| at_work) {
+    let is_stopping = matches!(input.phase, GatePhase::FirstPermit | GatePhase::Permit);
+    let exempt = match input.host().filter(|_| is_stopping) {
         Some(host) => input.nodes_of(host)?,
         None => BTreeSet::new(),
     };
@@ -436,17 +444,17 @@ pub(super) fn nodes_up(input: &GateInput<'_>) -> GateResult {
             failed.join(", ")
         ));
     }
-    for DownNode { alias, role, evidence, apart } in down {
-        if without.contains(&alias) {
+    for DownNode { alias, role, evidence, isolated } in down {
+        if exempt.contains(&alias) {
             continue;
         }
         let mut remedy =
-            if apart { unreachable_node_remedy(&alias) } else { start_node_remedy(&alias) };
+            if isolated { unreachable_node_remedy(&alias) } else { start_node_remedy(&alias) };
         let owner = owners.get(&alias);
-        if let Some((host, way)) =
+        if let Some((host, hint)) =
             owner.and_then(|host| Some((host, upgrade_next_hint(input, host)?)))
         {
-            remedy = format!("{remedy}; {way}");
+            remedy = format!("{remedy}; {way}", way = hint);
             if input.has_exited_data_nodes(host) && *copies_down {
                 remedy = format!("{remedy}. {}", last_copy_warning(input, host));
             }
@@ -468,19 +476,19 @@ pub(crate) fn unaccepted_down_nodes(input: &GateInput<'_>) -> Result<Vec<DownNod
 
 /// Lists the nodes that are not proven to be up.
 pub(crate) fn nodes_down(input: &GateInput<'_>) -> Result<Vec<DownNode>, Reason> {
-    let (mut down, mut apart): (Vec<DownNode>, Vec<DownNode>) = Default::default();
+    let (mut down, mut isolated): (Vec<DownNode>, Vec<DownNode>) = Default::default();
     let mut report = |alias: &NodeAlias, role: NodeRole, evidence: String| {
-        down.push(DownNode { alias: alias.clone(), role, evidence, apart: false });
+        down.push(DownNode { alias: alias.clone(), role, evidence, isolated: false });
     };
     for node in input.nodes()? {
         let (alias, role) = (&node.spec.alias, node.spec.role);
         match &node.answers {
             _ if node.up && mutant_active("node-answers-itself") => {}
-            Observed::Known(true) if !node.up => apart.push(DownNode {
+            Observed::Known(true) if !node.up => isolated.push(DownNode {
                 alias: alias.clone(),
                 role,
                 evidence: "runs and answers, but the leading controller does not see it".to_owned(),
-                apart: true,
+                isolated: true,
             }),
             _ if !node.up => report(alias, role, "is down, says the leading controller".to_owned()),
             Observed::Known(true) => {}
@@ -489,11 +497,11 @@ pub(crate) fn nodes_down(input: &GateInput<'_>) -> Result<Vec<DownNode>, Reason>
         }
     }
     for enrolment in input.state.hosts_of(input.cluster) {
-        let Some(seen) = input.view.facts(&enrolment.host, input.cluster) else { continue };
+        let Some(observed) = input.view.facts(&enrolment.host, input.cluster) else { continue };
         if mutant_active("node-answers-itself") {
             continue;
         }
-        for node in &seen.value.nodes {
+        for node in &observed.value.nodes {
             let (alias, role) = (&node.spec.alias, node.spec.role);
             let evidence = match &node.process {
                 ProcessState::Running(_) => continue,
@@ -503,17 +511,17 @@ pub(crate) fn nodes_down(input: &GateInput<'_>) -> Result<Vec<DownNode>, Reason>
                     format!("has {}", node.no_process_message())
                 }
                 ProcessState::Unknown(_)
-                    if down.iter().chain(&apart).any(|it| it.alias == *alias) =>
+                    if down.iter().chain(&isolated).any(|it| it.alias == *alias) =>
                 {
                     continue;
                 }
                 ProcessState::Unknown(why) => format!("may have no process: {why}"),
             };
-            down.push(DownNode { alias: alias.clone(), role, evidence, apart: false });
+            down.push(DownNode { alias: alias.clone(), role, evidence, isolated: false });
         }
     }
-    apart.retain(|it| down.iter().all(|known| known.alias != it.alias));
-    down.append(&mut apart);
+    isolated.retain(|it| down.iter().all(|listed| listed.alias != it.alias));
+    down.append(&mut isolated);
     Ok(down)
 }
 

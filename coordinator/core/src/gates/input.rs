@@ -49,7 +49,7 @@ pub struct GateInput<'a> {
     /// Now, by the view's clock.
     pub now_ms: u64,
     /// The phase in which the check runs.
-    pub moment: GatePhase,
+    pub phase: GatePhase,
     pub cluster: &'a ClusterId,
     /// Limits and timeouts.
     pub policy: &'a Policy,
@@ -114,7 +114,7 @@ impl<'a> GateInput<'a> {
         state: &'a State,
         view: &'a View,
         rollout: &'a Rollout,
-        moment: GatePhase,
+        phase: GatePhase,
         host: Option<&'a HostId>,
         now_ms: u64,
     ) -> Self {
@@ -123,7 +123,7 @@ impl<'a> GateInput<'a> {
             state,
             view,
             now_ms,
-            moment,
+            phase,
             cluster: &rollout.cluster,
             policy: &plan.policy,
             target: &plan.target,
@@ -172,7 +172,7 @@ impl<'a> GateInput<'a> {
     }
 
     /// The rollout, if its plan is for this cluster: a turn is also checked against the other clusters of its host.
-    fn own_rollout(&self) -> Option<&'a Rollout> {
+    fn cluster_rollout(&self) -> Option<&'a Rollout> {
         self.rollout.filter(|rollout| rollout.cluster == *self.cluster)
     }
 
@@ -186,8 +186,9 @@ impl<'a> GateInput<'a> {
         if let Some(rollout) = self.rollout {
             return rollout.plan.target_of(host).clone();
         }
-        let own = self.restart.then(|| host_version(self.state, host, self.host_facts(host)?));
-        own.and_then(Result::ok).unwrap_or_else(|| self.target.clone())
+        let running_version =
+            self.restart.then(|| host_version(self.state, host, self.host_facts(host)?));
+        running_version.and_then(Result::ok).unwrap_or_else(|| self.target.clone())
     }
 
     /// Returns the facts of a host, or why they do not count.
@@ -200,7 +201,7 @@ impl<'a> GateInput<'a> {
                 start_agent_remedy(host),
             ));
         }
-        let Some(seen) = self.view.facts(host, self.cluster) else {
+        let Some(observed) = self.view.facts(host, self.cluster) else {
             return Err(Reason::new(
                 Code::FactUnknown,
                 host.to_string(),
@@ -208,8 +209,8 @@ impl<'a> GateInput<'a> {
                 reprobe_remedy(Some(host)),
             ));
         };
-        self.ensure_fresh(seen.at_ms, host.as_str(), Some(host))?;
-        Ok(&seen.value)
+        self.ensure_fresh(observed.at_ms, host.as_str(), Some(host))?;
+        Ok(&observed.value)
     }
 
     pub(crate) fn workload(&self, host: &HostId) -> Option<&'a WorkloadFacts> {
@@ -224,8 +225,8 @@ impl<'a> GateInput<'a> {
 
     /// Returns the observer's latest facts about the cluster, or why they do not count.
     pub fn cluster_facts(&self) -> Result<&'a ClusterFacts, Reason> {
-        let seen = self.view.clusters.get(self.cluster).and_then(|c| c.facts.as_ref());
-        let Some(seen) = seen else {
+        let observed = self.view.clusters.get(self.cluster).and_then(|c| c.facts.as_ref());
+        let Some(observed) = observed else {
             return Err(Reason::new(
                 Code::FactUnknown,
                 self.cluster.to_string(),
@@ -233,8 +234,8 @@ impl<'a> GateInput<'a> {
                 reprobe_remedy(self.observer()),
             ));
         };
-        self.ensure_fresh(seen.at_ms, self.cluster.as_str(), self.observer())?;
-        Ok(&seen.value)
+        self.ensure_fresh(observed.at_ms, self.cluster.as_str(), self.observer())?;
+        Ok(&observed.value)
     }
 
     /// Returns the nodes of the live configuration.
@@ -249,32 +250,32 @@ impl<'a> GateInput<'a> {
     /// Returns the latest chunk scan. It may be older than other facts, since scans are rate-limited.
     pub fn chunks(&self) -> Result<&'a ChunkFacts, Reason> {
         let facts = self.cluster_facts()?;
-        let seen = self.view.clusters.get(self.cluster).and_then(|c| c.chunks.as_ref());
-        let Some(seen) = seen else {
+        let scan = self.view.clusters.get(self.cluster).and_then(|c| c.chunks.as_ref());
+        let Some(scan) = scan else {
             let why = facts.chunks.why_unknown().unwrap_or("no scan was made yet");
             return Err(self.unknown_fact("the state of the chunks", why));
         };
-        let age_ms = self.now_ms.saturating_sub(seen.scanned_ms);
+        let age_ms = self.now_ms.saturating_sub(scan.scanned_ms);
         let age_max_ms =
-            self.policy.fact_age_max_ms.saturating_add(seen.facts.staleness_allowance_ms());
+            self.policy.fact_age_max_ms.saturating_add(scan.facts.staleness_allowance_ms());
         if !check_rule("fact-recent", age_ms <= age_max_ms) {
             let why = facts.chunks.why_unknown().unwrap_or("the next scan is not there yet");
             return Err(self.stale_fact("the scan of the chunks", age_ms, why));
         }
-        if self.is_scan_outdated(seen) {
+        if self.is_scan_outdated(scan) {
             let why = "the host has come up since, and the next scan is not there yet";
             return Err(self.stale_fact("the scan of the chunks", age_ms, why));
         }
-        Ok(&seen.facts)
+        Ok(&scan.facts)
     }
 
     /// Whether a host whose soak is over would pass on a scan that began before it was up, and so cannot show what its
     /// replicas missed. In a large cluster the interval between scans is longer than a host's downtime.
-    fn is_scan_outdated(&self, seen: &ChunkScan) -> bool {
+    fn is_scan_outdated(&self, scan: &ChunkScan) -> bool {
         let soak = self.rollout.and_then(|rollout| self.view.soaks.get(&rollout.id));
-        let Some(soak) = soak.filter(|_| self.moment == GatePhase::After) else { return false };
-        let begun_ms = seen.scanned_ms.saturating_sub(seen.facts.scan_ms);
-        soak.soaked_ms() >= Some(self.policy.soak_ms) && begun_ms < soak.began_ms
+        let Some(soak) = soak.filter(|_| self.phase == GatePhase::After) else { return false };
+        let scan_start_ms = scan.scanned_ms.saturating_sub(scan.facts.scan_ms);
+        soak.soaked_ms() >= Some(self.policy.soak_ms) && scan_start_ms < soak.began_ms
     }
 
     /// Returns the leader, if a majority of the configured DolphinDB controllers names it.
@@ -307,16 +308,16 @@ impl<'a> GateInput<'a> {
     pub fn controllers(&self) -> Result<BTreeSet<NodeAlias>, Reason> {
         let live = self.nodes()?.iter().map(|n| &n.spec);
         let planned =
-            self.own_rollout().into_iter().flat_map(|r| &r.plan.hosts).flat_map(|h| &h.nodes);
-        let all: BTreeSet<NodeAlias> = live
+            self.cluster_rollout().into_iter().flat_map(|r| &r.plan.hosts).flat_map(|h| &h.nodes);
+        let aliases: BTreeSet<NodeAlias> = live
             .chain(planned)
             .filter(|spec| spec.role == NodeRole::Controller)
             .map(|spec| spec.alias.clone())
             .collect();
-        if all.is_empty() {
+        if aliases.is_empty() {
             return Err(self.unknown_fact("the list of DolphinDB controllers", "it is empty"));
         }
-        Ok(all)
+        Ok(aliases)
     }
 
     /// The nodes that count as alive: the leader reports them as up, and they responded to the observer.
@@ -327,11 +328,13 @@ impl<'a> GateInput<'a> {
     /// Returns the nodes that would go down with a host: those that its agent has in its
     /// installation, and those that the plan names.
     pub fn nodes_of(&self, host: &HostId) -> Result<BTreeSet<NodeAlias>, Reason> {
-        let planned = self.own_rollout().and_then(|r| r.plan.host(host));
+        let planned = self.cluster_rollout().and_then(|r| r.plan.host(host));
         let mut nodes: BTreeSet<NodeAlias> =
             planned.iter().flat_map(|h| h.nodes.iter().map(|n| n.alias.clone())).collect();
         match self.view.facts(host, self.cluster) {
-            Some(seen) => nodes.extend(seen.value.nodes.iter().map(|n| n.spec.alias.clone())),
+            Some(observed) => {
+                nodes.extend(observed.value.nodes.iter().map(|n| n.spec.alias.clone()));
+            }
             None if nodes.is_empty() => return self.host_facts(host).map(|_| nodes),
             None => {}
         }
@@ -341,7 +344,7 @@ impl<'a> GateInput<'a> {
     /// Returns the nodes that were down when the rollout was planned, and that an operator accepted as
     /// down, and the failed nodes. Once their host is done, they must be up like any other node.
     pub fn accepted_down(&self) -> BTreeSet<NodeAlias> {
-        let Some(rollout) = self.own_rollout() else { return self.failed_nodes() };
+        let Some(rollout) = self.cluster_rollout() else { return self.failed_nodes() };
         let mut down: BTreeSet<NodeAlias> = rollout.plan.down.iter().flatten().cloned().collect();
         if !down.is_empty() {
             let done = rollout.hosts.iter().filter(|run| run.phase() == HostPhase::Done);
@@ -370,14 +373,14 @@ impl<'a> GateInput<'a> {
     /// A host's nodes that have no process, where an operator accepted that. It may take the upgrade to start them
     /// again next to nodes that run the new version. So this host goes next, and its nodes are not waited for.
     pub fn accepted_exited_nodes(&self, host: &HostId) -> BTreeMap<NodeAlias, NodeRole> {
-        let planning = self.rollout.is_none() && self.is_overridden(Gate::NodesUp.name());
-        let mut ended = self.exited_nodes(host);
+        let accepts_all = self.rollout.is_none() && self.is_overridden(Gate::NodesUp.name());
+        let mut exited = self.exited_nodes(host);
         // This runs for each of thousands of hosts, and hardly any has such a node.
-        if !planning && !ended.is_empty() {
+        if !accepts_all && !exited.is_empty() {
             let accepted = self.accepted_down();
-            ended.retain(|alias, _| accepted.contains(alias));
+            exited.retain(|alias, _| accepted.contains(alias));
         }
-        ended
+        exited
     }
 
     /// The hosts that the cluster must be able to do without. Before a start these are all hosts. If one is down
@@ -391,7 +394,7 @@ impl<'a> GateInput<'a> {
         }
         let down: Vec<&HostId> =
             self.hosts.iter().filter(|host| !self.accepted_exited_nodes(host).is_empty()).collect();
-        if self.moment == GatePhase::Start && !down.is_empty() {
+        if self.phase == GatePhase::Start && !down.is_empty() {
             return down;
         }
         self.hosts.iter().collect()
@@ -400,9 +403,9 @@ impl<'a> GateInput<'a> {
     /// Whether a host that is accepted as down, and not done yet, has replicas. They come back with it, and are counted
     /// then.
     pub fn has_accepted_down_replicas(&self) -> bool {
-        let left =
+        let unfinished =
             self.rollout.iter().flat_map(|rollout| &rollout.hosts).filter(|run| !run.has_ended());
-        left.into_iter().any(|run| {
+        unfinished.into_iter().any(|run| {
             self.accepted_exited_nodes(&run.host).values().any(|role| *role == NodeRole::DataNode)
         })
     }
@@ -422,8 +425,8 @@ impl<'a> GateInput<'a> {
     }
 
     /// Returns a fact's value, or a reason that says why it is unknown.
-    pub fn require_known<T>(&self, probe: &'a Observed<T>, what: &str) -> Result<&'a T, Reason> {
-        match probe {
+    pub fn require_known<T>(&self, fact: &'a Observed<T>, what: &str) -> Result<&'a T, Reason> {
+        match fact {
             Observed::Known(value) => Ok(value),
             Observed::Unknown(why) => Err(self.unknown_fact(what, why)),
         }
@@ -459,7 +462,7 @@ impl<'a> GateInput<'a> {
         &self,
         at_ms: u64,
         subject: &str,
-        looks: Option<&HostId>,
+        probing_host: Option<&HostId>,
     ) -> Result<(), Reason> {
         let age_ms = self.now_ms.saturating_sub(at_ms);
         if check_rule("fact-recent", age_ms <= self.policy.fact_age_max_ms) {
@@ -473,7 +476,7 @@ impl<'a> GateInput<'a> {
                 format_duration(age_ms),
                 format_duration(self.policy.fact_age_max_ms)
             ),
-            reprobe_remedy(looks),
+            reprobe_remedy(probing_host),
         ))
     }
 
@@ -496,9 +499,9 @@ pub(crate) fn host_version(
     let has_failed = |node: &NodeAlias| {
         state.failed_host(&facts.cluster, host).is_some_and(|it| it.nodes.contains(node))
     };
-    let mut found: Option<DdbVersion> = None;
+    let mut common_version: Option<DdbVersion> = None;
     for node in &facts.nodes {
-        match (&node.version, &found) {
+        match (&node.version, &common_version) {
             // For a node that does not run, or has failed, the installed file's version counts.
             (Observed::Unknown(_), _)
                 if node.process == ProcessState::Absent || has_failed(&node.spec.alias) => {}
@@ -514,11 +517,11 @@ pub(crate) fn host_version(
                 );
                 return Err(GateInput::unknown_host_fact(host, what, &why));
             }
-            (Observed::Known(version), None) => found = Some(version.clone()),
+            (Observed::Known(version), None) => common_version = Some(version.clone()),
             (Observed::Known(_), Some(_)) => {}
         }
     }
-    match (found, &facts.installed) {
+    match (common_version, &facts.installed) {
         (Some(version), _) => Ok(version),
         (None, Observed::Known(version)) => Ok(version.clone()),
         (None, Observed::Unknown(why)) => {

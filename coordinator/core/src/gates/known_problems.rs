@@ -29,12 +29,12 @@ pub fn is_major_change(from: &DdbVersion, to: &DdbVersion) -> bool {
 /// The newest release of a version's line whose release notes the known problems cover.
 pub(crate) fn latest_covered_release(version: &DdbVersion) -> Option<&'static DdbVersion> {
     let line = |version: &DdbVersion| [version.release()[0], version.release()[1]];
-    release_notes().covers.iter().find(|read| line(read) == line(version))
+    release_notes().covers.iter().find(|covered| line(covered) == line(version))
 }
 
 /// Whether the known problems cover a version's release notes.
 pub(crate) fn has_release_notes(version: &DdbVersion) -> bool {
-    latest_covered_release(version).is_some_and(|read| version.release() <= read.release())
+    latest_covered_release(version).is_some_and(|covered| version.release() <= covered.release())
 }
 
 /// Whether a release note applies to an upgrade path.
@@ -48,18 +48,18 @@ fn path_verdict(entry: &ReleaseNote, from: &DdbVersion, to: &DdbVersion) -> Vers
     if !crossed || variant.is_some_and(|variant| variant != from.variant()) {
         return VersionVerdict::Clear;
     }
-    let mut found = VersionVerdict::Affected;
-    let mut all = |standing: VersionVerdict| found = verdict_and(found, standing);
+    let mut combined = VersionVerdict::Affected;
+    let mut combine = |verdict: VersionVerdict| combined = verdict_and(combined, verdict);
     if let Some(range) = &entry.running {
-        all(range.verdict(from));
+        combine(range.verdict(from));
     }
     if let Some(range) = &entry.target {
-        all(range.verdict(to));
+        combine(range.verdict(to));
     }
     if let Some(range) = &entry.either {
-        all(verdict_or(range.verdict(from), range.verdict(to)));
+        combine(verdict_or(range.verdict(from), range.verdict(to)));
     }
-    found
+    combined
 }
 
 /// A change that the hosts have behind them still keeps a node from starting with a setting that was saved since.
@@ -113,24 +113,27 @@ fn next_unaffected_version<'a>(
 ) -> Option<&'static DdbVersion> {
     let entries = &release_notes().entry;
     let faults = entries.iter().filter(|entry| entry.target.is_some() || entry.either.is_some());
-    let named = faults
+    let fixed_versions = faults
         .clone()
         .flat_map(|entry| entry.target.iter().chain(&entry.either).flat_map(|range| &range.fixed));
-    let clear = |candidate: &&DdbVersion| {
-        let fault = |entry: &ReleaseNote| {
-            let of = |range: &grayfin_types::known_problems::VersionRange| {
+    let is_unaffected_upgrade = |candidate: &&DdbVersion| {
+        let applies = |entry: &ReleaseNote| {
+            let may_include = |range: &grayfin_types::known_problems::VersionRange| {
                 range.verdict(candidate) != VersionVerdict::Clear
             };
-            let here = entry.target.iter().chain(&entry.either).any(of);
-            here && from
-                .clone()
-                .any(|from| path_verdict(entry, from, candidate) != VersionVerdict::Clear)
+            let in_range = entry.target.iter().chain(&entry.either).any(may_include);
+            in_range
+                && from
+                    .clone()
+                    .any(|from| path_verdict(entry, from, candidate) != VersionVerdict::Clear)
         };
         !is_major_change(to, candidate)
             && candidate.numbers() > to.numbers()
-            && !faults.clone().any(fault)
+            && !faults.clone().any(applies)
     };
-    named.filter(clear).min_by_key(|version| (!has_release_notes(version), version.numbers()))
+    fixed_versions
+        .filter(is_unaffected_upgrade)
+        .min_by_key(|version| (!has_release_notes(version), version.numbers()))
 }
 
 /// The settings of every node of the cluster.
@@ -148,13 +151,13 @@ pub(crate) struct ClusterNodeSettings<'a> {
 struct NodeWithSettings<'a> {
     host: &'a HostId,
     spec: &'a NodeSpec,
-    own: &'a SettingsFacts,
+    host_settings: &'a SettingsFacts,
 }
 
 impl NodeWithSettings<'_> {
     /// Whether the node's host agent looked for a setting: an older one knows fewer.
     fn is_reported(&self, condition: &Condition) -> bool {
-        self.own.looked_for.contains(&condition.key)
+        self.host_settings.looked_for.contains(&condition.key)
     }
 }
 
@@ -199,11 +202,11 @@ impl<'a> ClusterNodeSettings<'a> {
                 Some(((&it.node, it.key.as_str()), value))
             }));
             match &facts.settings {
-                Observed::Known(own) => {
+                Observed::Known(host_settings) => {
                     settings.nodes.extend(facts.nodes.iter().map(|node| NodeWithSettings {
                         host,
                         spec: &node.spec,
-                        own,
+                        host_settings,
                     }));
                 }
                 Observed::Unknown(why) => settings.unreported.push(unreported_evidence(host, why)),
@@ -215,10 +218,10 @@ impl<'a> ClusterNodeSettings<'a> {
     /// Why settings that `entries` need are missing, host by host.
     fn missing_settings(&self, entries: &[&ReleaseNote]) -> Vec<Evidence> {
         let mut missing = self.unreported.clone();
-        let mut told = BTreeSet::new();
+        let mut listed = BTreeSet::new();
         for condition in entries.iter().flat_map(|entry| &entry.when) {
             for node in self.readers(condition).filter(|node| !node.is_reported(condition)) {
-                if told.insert((node.host, &condition.key)) {
+                if listed.insert((node.host, &condition.key)) {
                     let why = format!("its host agent does not know {} yet", condition.key);
                     missing.push(unreported_evidence(node.host, &why));
                 }
@@ -236,23 +239,23 @@ impl<'a> ClusterNodeSettings<'a> {
 
     /// Checks an entry's conditions on the nodes: each must hold on one of them.
     pub(crate) fn match_note(&self, entry: &ReleaseNote) -> ConditionMatch {
-        let (mut shown, mut unknown) = (Vec::new(), Vec::new());
+        let (mut confirmed, mut unknown) = (Vec::new(), Vec::new());
         for condition in &entry.when {
-            let (yes, open) = self.evaluate_condition(condition);
-            if yes.is_empty() && open.is_empty() {
+            let (matching, uncertain) = self.evaluate_condition(condition);
+            if matching.is_empty() && uncertain.is_empty() {
                 // The condition may hold on a host whose settings are missing.
-                let whole = self.unreported.is_empty()
+                let all_reported = self.unreported.is_empty()
                     && self.readers(condition).all(|node| node.is_reported(condition));
-                return if whole { ConditionMatch::No } else { ConditionMatch::Unreported };
+                return if all_reported { ConditionMatch::No } else { ConditionMatch::Unreported };
             }
-            if yes.is_empty() {
-                unknown.extend(open);
+            if matching.is_empty() {
+                unknown.extend(uncertain);
             } else {
-                shown.extend(yes);
+                confirmed.extend(matching);
             }
         }
         if unknown.is_empty() {
-            ConditionMatch::Yes(shown)
+            ConditionMatch::Yes(confirmed)
         } else {
             ConditionMatch::Unknown(unknown)
         }
@@ -260,21 +263,22 @@ impl<'a> ClusterNodeSettings<'a> {
 
     /// Returns the nodes on which a condition holds, and those on which it may.
     fn evaluate_condition(&self, condition: &Condition) -> (Vec<Evidence>, Vec<Evidence>) {
-        let (mut yes, mut open) = (Vec::new(), Vec::new());
+        let (mut matching, mut uncertain) = (Vec::new(), Vec::new());
         for node in self.readers(condition).filter(|node| node.is_reported(condition)) {
-            let get = |key: &str| self.effective_value(node, key).map(|found| found.value.clone());
-            match condition.evaluate(&get) {
+            let get_setting =
+                |key: &str| self.effective_value(node, key).map(|setting| setting.value.clone());
+            match condition.evaluate(&get_setting) {
                 ConditionResult::No if condition.is == SettingPredicate::UnsetEverywhere => {
                     return Default::default();
                 }
                 ConditionResult::No => {}
-                ConditionResult::Yes => yes.push(self.evidence(node, condition)),
+                ConditionResult::Yes => matching.push(self.evidence(node, condition)),
                 ConditionResult::Unknown(why) => {
-                    open.push(Evidence { value: why, ..node_evidence(node, "") });
+                    uncertain.push(Evidence { value: why, ..node_evidence(node, "") });
                 }
             }
         }
-        (yes, open)
+        (matching, uncertain)
     }
 
     /// The value that the node starts with next time: the live `cluster.cfg` takes precedence over its running value.
@@ -287,28 +291,31 @@ impl<'a> ClusterNodeSettings<'a> {
         if let Some(pending) = self.pending.get(&(alias, key)) {
             return Some(pending);
         }
-        let worker = matches!(node.spec.role, NodeRole::DataNode | NodeRole::ComputeNode);
-        if worker && let Some(live) = self.cluster.get(&(alias, key)) {
+        let is_worker = matches!(node.spec.role, NodeRole::DataNode | NodeRole::ComputeNode);
+        if is_worker && let Some(live) = self.cluster.get(&(alias, key)) {
             return Some(*live);
         }
-        node.own.values.iter().find(|found| found.node == *alias && found.key == key)
+        node.host_settings
+            .values
+            .iter()
+            .find(|setting| setting.node == *alias && setting.key == key)
     }
 
     fn evidence(&self, node: &NodeWithSettings<'a>, condition: &Condition) -> Evidence {
-        let Some(found) = condition.names().find_map(|name| self.effective_value(node, name))
+        let Some(setting) = condition.names().find_map(|name| self.effective_value(node, name))
         else {
             return Evidence {
                 value: format!("{} is not set", condition.key),
                 ..node_evidence(node, "")
             };
         };
-        let mut value = format!("{}={}", found.key, found.value);
+        let mut value = format!("{}={}", setting.key, setting.value);
         if let (SettingPredicate::AboveHalfOfMemory, Some(memory)) =
             (condition.is, self.effective_value(node, MEMORY))
         {
             value.push_str(&format!(", {MEMORY}={}", memory.value));
         }
-        Evidence { value, ..node_evidence(node, &found.place) }
+        Evidence { value, ..node_evidence(node, &setting.place) }
     }
 }
 
@@ -384,20 +391,20 @@ const STEPS_MAX: u16 = 64;
 /// What is published about the path from one version to another, and whether that is sufficient evidence for a rolling
 /// upgrade.
 pub fn compatibility_between(from: &DdbVersion, to: &DdbVersion) -> Compatibility {
-    let found = published_compatibility(from, to);
+    let published = published_compatibility(from, to);
     let evidence = |kind, source: &str| {
         Some(proofs::Evidence { kind, source: source.to_owned(), first: false })
     };
     let tutorial =
         TUTORIALS.iter().find(|(old, new, _)| *old == from.release() && *new == to.release());
-    let evidence = if found.patch {
+    let evidence = if published.patch {
         evidence(EvidenceKind::Patch, PATCH_PAGE)
-    } else if found.level.is_some_and(|level| level >= ROLLING_LEVEL) {
+    } else if published.level.is_some_and(|level| level >= ROLLING_LEVEL) {
         evidence(EvidenceKind::Level, LEVELS_PAGE)
     } else {
         tutorial.and_then(|(_, _, page)| evidence(EvidenceKind::Tutorial, page))
     };
-    Compatibility { evidence, ..found }
+    Compatibility { evidence, ..published }
 }
 
 fn published_compatibility(from: &DdbVersion, to: &DdbVersion) -> Compatibility {
@@ -417,18 +424,18 @@ fn published_compatibility(from: &DdbVersion, to: &DdbVersion) -> Compatibility 
         return Compatibility { level: None, patch: false, why, evidence: None };
     }
     let steps = release_steps(from.release(), to.release());
-    let mut words = Vec::new();
+    let mut step_texts = Vec::new();
     let mut level = Some(5);
     let mut lowest = None;
     for (name, step) in &steps {
         match step {
             Some(published) => {
-                words.push(format!("{name}: level {published}"));
+                step_texts.push(format!("{name}: level {published}"));
                 lowest = Some(lowest.map_or(*published, |low: u8| low.min(*published)));
                 level = level.map(|so_far: u8| so_far.min(*published));
             }
             None => {
-                words.push(format!("{name}: nothing published"));
+                step_texts.push(format!("{name}: nothing published"));
                 level = None;
             }
         }
@@ -439,19 +446,22 @@ fn published_compatibility(from: &DdbVersion, to: &DdbVersion) -> Compatibility 
     }
     if steps.is_empty() {
         level = None;
-        words.push("no path of published releases".to_owned());
+        step_texts.push("no path of published releases".to_owned());
     }
-    Compatibility { level, patch: false, why: words.join(", "), evidence: None }
+    Compatibility { level, patch: false, why: step_texts.join(", "), evidence: None }
 }
 
 /// Adds the operator's acceptance of the risk as evidence, if the vendor provides none.
-pub(crate) fn with_accepted_risk(found: Compatibility, request: &PlanRequest) -> Compatibility {
-    let word = request.accept_compat_risk.as_ref().map(|reason| proofs::Evidence {
+pub(crate) fn with_accepted_risk(
+    compatibility: Compatibility,
+    request: &PlanRequest,
+) -> Compatibility {
+    let acceptance = request.accept_compat_risk.as_ref().map(|reason| proofs::Evidence {
         kind: EvidenceKind::Operator,
         source: format!("{}: {reason}", request.by),
         first: false,
     });
-    Compatibility { evidence: found.evidence.or(word), ..found }
+    Compatibility { evidence: compatibility.evidence.or(acceptance), ..compatibility }
 }
 
 /// Returns the steps of a path with their levels, oldest first.
@@ -476,7 +486,7 @@ fn release_steps(from: [u16; 3], to: [u16; 3]) -> Vec<(String, Option<u8>)> {
 }
 
 fn push_release_step(steps: &mut Vec<(String, Option<u8>)>, release: [u16; 3]) {
-    let level = LEVELS.iter().find(|(of, _)| *of == release).map(|(_, level)| *level);
+    let level = LEVELS.iter().find(|(listed, _)| *listed == release).map(|(_, level)| *level);
     steps.push((format!("{}.{:02}.{}", release[0], release[1], release[2]), level));
 }
 
@@ -497,19 +507,21 @@ pub(crate) struct AssessedRisk {
 /// Returns what keeps a node from starting with the target, or may do so and cannot be determined.
 pub(crate) fn blockers(input: &GateInput<'_>) -> Vec<Reason> {
     let (versions, _) = hosts_by_version(input);
-    let blocking = assess_release_notes(input, &versions).into_iter().filter(|found| found.blocks);
+    let blocking =
+        assess_release_notes(input, &versions).into_iter().filter(|assessed| assessed.blocks);
     blocking
         .map(|AssessedRisk { risk, .. }| {
             let unknown = risk.severity == Severity::Unknown;
             let code = if unknown { Code::FactUnknown } else { Code::StartBlocked };
             let hosts: BTreeSet<&HostId> =
-                risk.evidence.iter().filter_map(|seen| seen.host.as_ref()).collect();
+                risk.evidence.iter().filter_map(|evidence| evidence.host.as_ref()).collect();
             let subject = join_truncated(hosts.iter().map(|host| host.as_str()), ", ");
-            let seen = join_truncated(risk.evidence.iter().map(|seen| seen.value.as_str()), "; ");
+            let values =
+                join_truncated(risk.evidence.iter().map(|evidence| evidence.value.as_str()), "; ");
             Reason::new(
                 code,
                 subject,
-                format!("{}: {} ({seen})", risk.what, risk.effect),
+                format!("{}: {} ({seen})", risk.what, risk.effect, seen = values),
                 risk.remedy,
             )
         })
@@ -517,13 +529,17 @@ pub(crate) fn blockers(input: &GateInput<'_>) -> Vec<Reason> {
 }
 
 /// Joins the first few distinct texts, and counts the rest.
-fn join_truncated<'a>(texts: impl Iterator<Item = &'a str>, between: &str) -> String {
-    const SHOWN: usize = 3;
-    let all: BTreeSet<&str> = texts.collect();
-    let first: Vec<&str> = all.iter().copied().take(SHOWN).collect();
-    let more = all.len().saturating_sub(SHOWN);
-    let end = if more == 0 { String::new() } else { format!("{between}and {more} more") };
-    format!("{}{end}", first.join(between))
+fn join_truncated<'a>(texts: impl Iterator<Item = &'a str>, separator: &str) -> String {
+    const SHOWN_MAX: usize = 3;
+    let distinct: BTreeSet<&str> = texts.collect();
+    let first: Vec<&str> = distinct.iter().copied().take(SHOWN_MAX).collect();
+    let more = distinct.len().saturating_sub(SHOWN_MAX);
+    let end = if more == 0 {
+        String::new()
+    } else {
+        format!("{between}and {more} more", between = separator)
+    };
+    format!("{}{end}", first.join(separator))
 }
 
 /// Returns the versions that the input's hosts run, and a risk for each that is not known.
@@ -556,12 +572,12 @@ pub(crate) fn hosts_by_version(
 
 /// Evidence that these hosts run a version.
 pub(crate) fn running_version_evidence(from: &DdbVersion, hosts: &[HostId]) -> Vec<Evidence> {
-    let of = |host: &HostId| Evidence {
+    let host_evidence = |host: &HostId| Evidence {
         host: Some(host.clone()),
         subject: String::new(),
         value: format!("runs {from}"),
     };
-    hosts.iter().map(of).collect()
+    hosts.iter().map(host_evidence).collect()
 }
 
 /// Matches every release note against the versions and the settings.
@@ -575,18 +591,18 @@ pub(crate) fn assess_release_notes(
         Some(next) if has_release_notes(next) => next.to_string(),
         Some(next) => format!("{next} (read its notes first: Grayfin does not know them)"),
     };
-    let mut all = Vec::new();
+    let mut risks = Vec::new();
     let mut unassessed: Vec<&ReleaseNote> = Vec::new();
     for entry in &release_notes().entry {
-        let concerned: Vec<_> = versions
+        let affected: Vec<_> = versions
             .iter()
             .map(|(from, hosts)| (start_verdict(input, entry, from, hosts), from, hosts))
-            .filter(|(standing, ..)| *standing != VersionVerdict::Clear)
+            .filter(|(verdict, ..)| *verdict != VersionVerdict::Clear)
             .collect();
-        if concerned.is_empty() {
+        if affected.is_empty() {
             continue;
         }
-        let open = concerned.iter().all(|(standing, ..)| *standing == VersionVerdict::Unclear);
+        let is_unclear = affected.iter().all(|(verdict, ..)| *verdict == VersionVerdict::Unclear);
         let (severity, mut evidence) = match settings.match_note(entry) {
             ConditionMatch::No => continue,
             ConditionMatch::Unreported => {
@@ -597,17 +613,17 @@ pub(crate) fn assess_release_notes(
             ConditionMatch::Unknown(evidence) => (Severity::Unknown, evidence),
         };
         if evidence.is_empty() {
-            evidence = concerned
+            evidence = affected
                 .iter()
                 .flat_map(|(_, from, hosts)| running_version_evidence(from, hosts))
                 .collect();
         }
         let mut effect = entry.effect.clone();
-        if open {
+        if is_unclear {
             effect
                 .push_str("; the vendor's notes leave open whether your versions have this fault");
         }
-        all.push(AssessedRisk {
+        risks.push(AssessedRisk {
             blocks: entry.severity == Severity::Blocks,
             risk: Risk {
                 id: entry.id.clone(),
@@ -620,8 +636,8 @@ pub(crate) fn assess_release_notes(
             },
         });
     }
-    all.extend(unreported_settings_risk(&settings, &unassessed));
-    all
+    risks.extend(unreported_settings_risk(&settings, &unassessed));
+    risks
 }
 
 /// One risk for all that cannot be assessed because host agents do not report settings.
@@ -630,20 +646,20 @@ fn unreported_settings_risk(
     unassessed: &[&ReleaseNote],
 ) -> Option<AssessedRisk> {
     // A mere change of behaviour is no reason to hold up a rollout.
-    let grave: Vec<&ReleaseNote> =
+    let serious: Vec<&ReleaseNote> =
         unassessed.iter().copied().filter(|e| e.severity != Severity::Note).collect();
-    if grave.is_empty() {
+    if serious.is_empty() {
         return None;
     }
-    let open: Vec<&str> = grave.iter().map(|entry| entry.what.as_str()).collect();
+    let titles: Vec<&str> = serious.iter().map(|entry| entry.what.as_str()).collect();
     Some(AssessedRisk {
-        blocks: grave.iter().any(|entry| entry.severity == Severity::Blocks),
+        blocks: serious.iter().any(|entry| entry.severity == Severity::Blocks),
         risk: Risk {
             id: UNREPORTED.to_owned(),
             severity: Severity::Unknown,
             what: "not every node's settings are known".to_owned(),
-            effect: format!("it cannot be told whether these concern you: {}", open.join("; ")),
-            evidence: settings.missing_settings(&grave),
+            effect: format!("it cannot be told whether these concern you: {}", titles.join("; ")),
+            evidence: settings.missing_settings(&serious),
             remedy: "upgrade the host agents that do not report them, then assess again".to_owned(),
             source: String::new(),
         },

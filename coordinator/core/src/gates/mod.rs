@@ -3,6 +3,8 @@
 //! Each check is one function from a [`GateInput`] to a `GateResult`. This file has the only list of them, which
 //! defines when each runs.
 
+#![expect(clippy::uninlined_format_args, reason = "a released placeholder is a key of `facts`")]
+
 mod after_host;
 mod availability;
 pub(crate) mod failures;
@@ -81,8 +83,8 @@ impl Gate {
     }
 
     /// The checks that run in a phase, in order.
-    pub fn for_phase(moment: GatePhase) -> impl Iterator<Item = Self> {
-        Self::ALL.into_iter().filter(move |gate| gate.spec().moments.contains(&moment))
+    pub fn for_phase(phase: GatePhase) -> impl Iterator<Item = Self> {
+        Self::ALL.into_iter().filter(move |gate| gate.spec().phases.contains(&phase))
     }
 
     pub fn evaluate(self, input: &GateInput<'_>) -> Decision {
@@ -94,7 +96,7 @@ impl Gate {
         if mutant_active(self.name()) {
             return (Decision::Pass, None);
         }
-        let (decision, note) = match (self.spec().ask)(input) {
+        let (decision, note) = match (self.spec().check)(input) {
             Ok(mut verdict) => {
                 let note = verdict.note.take();
                 verdict.prefer(|why| !input.is_in_override_scope(self, why));
@@ -102,8 +104,8 @@ impl Gate {
             }
             Err(why) => (Decision::Wait { reasons: vec![why] }, None),
         };
-        let unknown = decision.reasons().iter().all(|why| why.code == Code::FactUnknown);
-        if unknown && mutant_active("gate-knows") {
+        let all_unknown = decision.reasons().iter().all(|why| why.code == Code::FactUnknown);
+        if all_unknown && mutant_active("gate-knows") {
             (Decision::Pass, None)
         } else {
             (decision, note)
@@ -124,7 +126,7 @@ pub fn evaluate_gates(
 
 /// Evaluates every check of the input's phase.
 pub fn evaluate_all(input: &GateInput<'_>) -> Vec<Finding> {
-    let counts = |gate: &Gate| match gate.spec().scope {
+    let applies = |gate: &Gate| match gate.spec().scope {
         GateScope::All => true,
         GateScope::Rollouts => input.turn.is_none(),
         GateScope::Software => input.replaces_software(),
@@ -134,10 +136,10 @@ pub fn evaluate_all(input: &GateInput<'_>) -> Vec<Finding> {
         GateScope::FirstHost => input.schedule.first.is_some(),
         GateScope::StartTime => input.schedule.not_before.is_some(),
     };
-    let mut findings = evaluate_gates(Gate::for_phase(input.moment).filter(counts), input);
+    let mut findings = evaluate_gates(Gate::for_phase(input.phase).filter(applies), input);
     // That a window is open would not be true: before the start it only matters whether one will be.
     findings.retain(|it| {
-        input.moment != Start || it.gate != Gate::Window.name() || !it.decision.is_pass()
+        input.phase != Start || it.gate != Gate::Window.name() || !it.decision.is_pass()
     });
     for cluster in input.state.colocated_clusters(input.cluster, input.turn) {
         findings.extend(colocated_cluster_findings(cluster, input));
@@ -150,9 +152,9 @@ fn colocated_cluster_findings(cluster: &ClusterId, input: &GateInput<'_>) -> Vec
     let mut overrides = input.overrides.to_vec();
     overrides.retain(|it| it.gate != Gate::NodesUp.name());
     // These concern the lock, which covers all of the host's clusters.
-    let of_the_lock = [Gate::LocksClosed, Gate::FleetRollout];
-    let gates = Gate::for_phase(input.moment)
-        .filter(|gate| gate.spec().scope == GateScope::All && !of_the_lock.contains(gate));
+    let lock_gates = [Gate::LocksClosed, Gate::FleetRollout];
+    let gates = Gate::for_phase(input.phase)
+        .filter(|gate| gate.spec().scope == GateScope::All && !lock_gates.contains(gate));
     let mut findings =
         evaluate_gates(gates, &GateInput { cluster, overrides: &overrides, ..*input });
     findings.retain(|finding| !finding.decision.is_pass());
@@ -172,16 +174,20 @@ fn build_finding(
     input: &GateInput<'_>,
 ) -> Finding {
     // Once a rollout has begun, the check itself knows which nodes the override covers.
-    let by_name = gate == Gate::NodesUp && input.rollout.is_some_and(|r| r.plan.down.is_some());
+    let is_per_node = gate == Gate::NodesUp && input.rollout.is_some_and(|r| r.plan.down.is_some());
     // Not overridable: the host agent would still refuse before it stops a node.
-    let stays = decision.reasons().iter().any(|why| why.code == Code::StopScriptTooWide);
+    let is_mandatory = decision.reasons().iter().any(|why| why.code == Code::StopScriptTooWide);
     let is_in_scope = decision.reasons().iter().all(|why| input.is_in_override_scope(gate, why));
-    let may_be = gate.is_overridable() && is_in_scope && !by_name && !stays && !decision.is_pass();
-    let set_aside = input.overrides.iter().find(|o| may_be && o.gate == gate.name());
+    let may_override = gate.is_overridable()
+        && is_in_scope
+        && !is_per_node
+        && !is_mandatory
+        && !decision.is_pass();
+    let applied_override = input.overrides.iter().find(|o| may_override && o.gate == gate.name());
     Finding {
         gate: gate.name().to_owned(),
         rule: gate.rule().to_owned(),
-        overridden: set_aside.map(|o| format!("{} (`{}`)", quoted(&o.reason), o.by)),
+        overridden: applied_override.map(|o| format!("{} (`{}`)", quoted(&o.reason), o.by)),
         decision,
         note,
     }
@@ -257,12 +263,12 @@ type GateResult = Result<GateVerdict, Reason>;
 /// Runs a check on every host of the input. Missing facts of a host become a wait.
 fn check_each_host(
     input: &GateInput<'_>,
-    ask: impl Fn(&HostId, &HostFacts, &mut GateVerdict) -> Result<(), Reason>,
+    check: impl Fn(&HostId, &HostFacts, &mut GateVerdict) -> Result<(), Reason>,
 ) -> GateVerdict {
     let mut verdict = GateVerdict::default();
     for host in input.hosts {
-        let asked = input.host_facts(host).and_then(|facts| ask(host, facts, &mut verdict));
-        if let Err(why) = asked {
+        let result = input.host_facts(host).and_then(|facts| check(host, facts, &mut verdict));
+        if let Err(why) = result {
             verdict.wait(why);
         }
     }
@@ -275,7 +281,7 @@ pub(crate) struct GateVerdict {
     waits: Vec<Reason>,
     blocks: Vec<Reason>,
     /// The number of similar reasons that were only counted.
-    more: usize,
+    omitted: usize,
     /// No reason is left out, however many there are.
     lists_all: bool,
     /// A note for operators that does not fail the check.
@@ -309,7 +315,7 @@ impl GateVerdict {
     /// Blocks before a rollout starts, when an operator is there to fix it; later it waits, since it may clear
     /// automatically.
     fn block_at_start(&mut self, input: &GateInput<'_>, reason: Reason) {
-        if input.moment == Start { self.block(reason) } else { self.wait(reason) }
+        if input.phase == Start { self.block(reason) } else { self.wait(reason) }
     }
 
     /// Sets a note for operators that does not fail the check.
@@ -319,7 +325,7 @@ impl GateVerdict {
 
     /// Counts further similar reasons without listing them.
     const fn add_omitted(&mut self, count: usize) {
-        self.more = self.more.saturating_add(count);
+        self.omitted = self.omitted.saturating_add(count);
     }
 
     /// An operator who accepts the reasons one by one must see every one.
@@ -342,7 +348,7 @@ impl GateVerdict {
         if reasons.is_empty() {
             return Decision::Pass;
         }
-        let more = reasons.len().saturating_sub(REASONS_MAX).saturating_add(self.more);
+        let more = reasons.len().saturating_sub(REASONS_MAX).saturating_add(self.omitted);
         if more > 0 && !self.lists_all {
             reasons.truncate(REASONS_MAX);
             if let Some(last) = reasons.last_mut() {
@@ -362,8 +368,8 @@ struct GateSpec {
     /// The name that operators see and `--override` takes.
     name: &'static str,
     rule: &'static str,
-    moments: &'static [GatePhase],
-    ask: fn(&GateInput<'_>) -> GateResult,
+    phases: &'static [GatePhase],
+    check: fn(&GateInput<'_>) -> GateResult,
     overridable: bool,
     may_wait: bool,
     scope: GateScope,
@@ -389,14 +395,14 @@ enum GateScope {
 const fn row(
     name: &'static str,
     rule: &'static str,
-    moments: &'static [GatePhase],
-    ask: fn(&GateInput<'_>) -> GateResult,
+    phases: &'static [GatePhase],
+    check: fn(&GateInput<'_>) -> GateResult,
 ) -> GateSpec {
     GateSpec {
         name,
         rule,
-        moments,
-        ask,
+        phases,
+        check,
         overridable: false,
         may_wait: false,
         scope: GateScope::All,
@@ -431,7 +437,7 @@ impl GateSpec {
 }
 
 macro_rules! gates {
-    ($($(#[$doc:meta])+ $gate:ident: $proves:literal => $row:expr,)+) => {
+    ($($(#[$doc:meta])+ $gate:ident: $pass_text:literal => $row:expr,)+) => {
         /// The checks, in the order in which they run.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
         pub enum Gate {
@@ -445,7 +451,7 @@ macro_rules! gates {
             /// Describes what is true when the check passes.
             pub(crate) const fn pass_text(self) -> &'static str {
                 match self {
-                    $(Self::$gate => $proves,)+
+                    $(Self::$gate => $pass_text,)+
                 }
             }
 

@@ -10,16 +10,17 @@ use crate::gates::{
 
 /// The old nodes that answered before the first host, and fail now.
 pub(crate) fn newly_failing<'a>(input: &GateInput<'a>) -> impl Iterator<Item = ProbedNode<'a>> {
-    let served = |node: &ProbedNode<'_>| node.before.is_some_and(|it| it.failing().is_none());
-    failing_nodes(input).filter(move |node| !node.upgraded && served(node))
+    let served_before =
+        |node: &ProbedNode<'_>| node.before.is_some_and(|it| it.failing().is_none());
+    failing_nodes(input).filter(move |node| !node.upgraded && served_before(node))
 }
 
 pub(super) fn old_nodes_serve(input: &GateInput<'_>) -> GateResult {
     let mut verdict = GateVerdict::default();
-    let mixed = input
+    let mixed_rollout = input
         .rollout
         .filter(|it| it.plan.replaces_software() && it.upgraded_hosts().next().is_some());
-    let Some(rollout) = mixed else { return Ok(verdict) };
+    let Some(rollout) = mixed_rollout else { return Ok(verdict) };
     let is_accepted = |alias| {
         rollout.accepted_old_nodes.contains(alias) || input.is_overridden_for(Gate::Serves, alias)
     };

@@ -125,22 +125,22 @@ pub(crate) fn mismatched_plugins<'a>(
     facts: &'a HostFacts,
 ) -> impl Iterator<Item = (&'a str, &'a str)> + use<'a> {
     let (target, archives) = (input.target, archives(input));
-    let wanted = target.release();
+    let target_release = target.release();
     let from = host_version(input.state, host, facts).ok();
     let bundled = package_of(facts, target).map_or(&[][..], |package| &package.plugins);
-    let stays = move |(name, version): &&(String, String)| {
+    let stays_mismatched = move |(name, version): &&(String, String)| {
         let mut bundled = bundled.iter().filter(|(other, _)| other == name);
         // Up to 2.00.8 a package's plugins name no version.
-        let will_do = |(_, new): &(String, String)| {
-            new.is_empty()
-                || is_of_release(new, wanted)
+        let is_acceptable = |(_, bundled_version): &(String, String)| {
+            bundled_version.is_empty()
+                || is_of_release(bundled_version, target_release)
                 || is_unused(from.as_ref(), facts, name, version)
         };
         let is_added = archives.iter().any(|(it, _)| it.plugin.eq_ignore_ascii_case(name));
-        !is_of_release(version, wanted) && !is_added && !bundled.any(will_do)
+        !is_of_release(version, target_release) && !is_added && !bundled.any(is_acceptable)
     };
     let installed = facts.plugins.known().into_iter().flatten();
-    installed.filter(stays).map(|(name, version)| (name.as_str(), version.as_str()))
+    installed.filter(stays_mismatched).map(|(name, version)| (name.as_str(), version.as_str()))
 }
 
 /// Outside the installation's own `plugins`, a place follows the name.
@@ -192,10 +192,11 @@ pub(super) fn plugins(input: &GateInput<'_>) -> GateResult {
             return Ok(());
         }
         // An uninspected package's plugins are unknown; the check that needs the package reports that.
-        let is_read = package.is_some_and(|package| package.sha256.known().is_some());
-        let misfits = mismatched_plugins(input, host, facts);
-        for (name, version) in misfits.filter(|(_, version)| is_read || !version.is_empty()) {
-            let is = match version {
+        let is_inspected = package.is_some_and(|package| package.sha256.known().is_some());
+        let mismatched = mismatched_plugins(input, host, facts);
+        for (name, version) in mismatched.filter(|(_, version)| is_inspected || !version.is_empty())
+        {
+            let version_text = match version {
                 "" => "its description names no version".to_owned(),
                 version => format!("installed is {version}"),
             };
@@ -216,7 +217,11 @@ pub(super) fn plugins(input: &GateInput<'_>) -> GateResult {
             verdict.block(Reason::new(
                 Code::PluginMismatch,
                 format!("{host}: {name}"),
-                format!("{is}; its first three numbers must be those of {}", input.target),
+                format!(
+                    "{is}; its first three numbers must be those of {}",
+                    input.target,
+                    is = version_text
+                ),
                 remedy,
             ));
         }

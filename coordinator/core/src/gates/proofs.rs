@@ -54,44 +54,45 @@ pub(crate) struct PathEvidence<'a> {
 /// The evidence for the path from a version to the target on the input's cluster.
 pub(crate) fn path_evidence<'a>(input: &GateInput<'a>, from: &DdbVersion) -> PathEvidence<'a> {
     let compatibility = known_problems::compatibility_between(from, input.target);
-    let mut known = PathEvidence { compatibility, ask: None, lacking: Vec::new() };
-    let enough = known.compatibility.evidence.is_some();
-    if enough || is_target(from, input.target) || is_major_change(from, input.target) {
-        return known;
+    let mut path = PathEvidence { compatibility, ask: None, lacking: Vec::new() };
+    let has_evidence = path.compatibility.evidence.is_some();
+    if has_evidence || is_target(from, input.target) || is_major_change(from, input.target) {
+        return path;
     }
     let (proofs, pair) = (&input.state.proofs, VersionPair::new(from, input.target));
     let uses = input
         .cluster_facts()
         .and_then(|facts| input.require_known(&facts.uses, "what the cluster uses of DolphinDB"));
-    let other = |cluster: &ClusterId| cluster != input.cluster;
-    for proven in proofs.proven.iter().rev().filter(|it| it.pair == pair && other(&it.cluster)) {
-        let lacks = match &uses {
-            Ok(uses) => unproven_features(proven, uses),
+    let is_other = |cluster: &ClusterId| cluster != input.cluster;
+    for proof in proofs.proven.iter().rev().filter(|it| it.pair == pair && is_other(&it.cluster)) {
+        let unproven = match &uses {
+            Ok(uses) => unproven_features(proof, uses),
             Err(why) => {
                 let why = format!("it works there, but {}", why.evidence);
-                known.lacking.push((&proven.cluster, why));
+                path.lacking.push((&proof.cluster, why));
                 continue;
             }
         };
-        if lacks.is_empty() {
+        if unproven.is_empty() {
             let agreed = proofs.agreed.contains(&pair);
             if agreed || input.proof_accepted {
-                let source = proven.cluster.to_string();
+                let source = proof.cluster.to_string();
                 let kind = EvidenceKind::Site;
-                known.compatibility.evidence = Some(Evidence { kind, source, first: !agreed });
+                path.compatibility.evidence = Some(Evidence { kind, source, first: !agreed });
             } else {
-                known.ask = Some(&proven.cluster);
+                path.ask = Some(&proof.cluster);
             }
-            known.lacking.clear();
-            return known;
+            path.lacking.clear();
+            return path;
         }
-        let why = format!("it works there, but {} also uses {}", input.cluster, lacks.join(", "));
-        known.lacking.push((&proven.cluster, why));
+        let why =
+            format!("it works there, but {} also uses {}", input.cluster, unproven.join(", "));
+        path.lacking.push((&proof.cluster, why));
     }
-    let trials = proofs.trials.iter().filter(|(cluster, it)| it.pair == pair && other(cluster));
-    known.lacking.extend(trials.map(|(cluster, trial)| (cluster, describe_trial(trial))));
-    known.lacking.truncate(NAMED_MAX);
-    known
+    let trials = proofs.trials.iter().filter(|(cluster, it)| it.pair == pair && is_other(cluster));
+    path.lacking.extend(trials.map(|(cluster, trial)| (cluster, describe_trial(trial))));
+    path.lacking.truncate(NAMED_MAX);
+    path
 }
 
 /// The worst compatibility among the input's hosts, which may run different versions.
@@ -114,28 +115,28 @@ pub fn find_unaccepted_proof<'a>(
     clusters: impl Iterator<Item = &'a ClusterId>,
     target: &DdbVersion,
 ) -> Option<&'a ProofRecord> {
-    let open = |proven: &&ProofRecord| {
-        is_target(&proven.pair.to, target) && !state.proofs.agreed.contains(&proven.pair)
+    let is_unaccepted = |proof: &&ProofRecord| {
+        is_target(&proof.pair.to, target) && !state.proofs.agreed.contains(&proof.pair)
     };
-    let open: Vec<&ProofRecord> = state.proofs.proven.iter().filter(open).collect();
-    if open.is_empty() {
+    let unaccepted: Vec<&ProofRecord> = state.proofs.proven.iter().filter(is_unaccepted).collect();
+    if unaccepted.is_empty() {
         return None;
     }
     clusters.flat_map(|cluster| state.hosts_of(cluster).map(move |it| (cluster, it))).find_map(
         |(cluster, host)| {
             let facts = &view.facts(&host.host, cluster)?.value;
             let from = host_version(state, &host.host, facts).ok()?;
-            open.iter().copied().find(|it| it.pair.from == from && &it.cluster != cluster)
+            unaccepted.iter().copied().find(|it| it.pair.from == from && &it.cluster != cluster)
         },
     )
 }
 
 /// The engines and features that a cluster uses and that the proving cluster did not.
-fn unproven_features(proven: &ProofRecord, uses: &FeaturesInUse) -> Vec<String> {
-    let engines = uses.engines.difference(&proven.engines);
-    let features = uses.features.difference(&proven.features);
-    let lacks: Vec<String> = engines.chain(features).cloned().collect();
-    if check_rule("proof-covers-all-in-use", lacks.is_empty()) { Vec::new() } else { lacks }
+fn unproven_features(proof: &ProofRecord, uses: &FeaturesInUse) -> Vec<String> {
+    let engines = uses.engines.difference(&proof.engines);
+    let features = uses.features.difference(&proof.features);
+    let unproven: Vec<String> = engines.chain(features).cloned().collect();
+    if check_rule("proof-covers-all-in-use", unproven.is_empty()) { Vec::new() } else { unproven }
 }
 
 /// Describes another cluster's progress towards a proof.
@@ -157,16 +158,16 @@ fn describe_trial(trial: &Trial) -> String {
 }
 
 pub(crate) fn begin_trial(plan: &Plan, rollout: &grayfin_types::RolloutId) -> Trial {
-    let froms: BTreeSet<&DdbVersion> =
+    let from_versions: BTreeSet<&DdbVersion> =
         plan.hosts.iter().filter_map(|it| it.from.as_ref()).collect();
     let done = plan.hosts.iter().find(|host| host.already_done);
-    let why = match (done, froms.len()) {
+    let why = match (done, from_versions.len()) {
         (Some(done), _) => Some(format!("{} ran {} before its rollout", done.host, plan.target)),
         (None, 1) => None,
         (None, _) => Some("its hosts ran different versions".to_owned()),
     };
-    let todo = plan.hosts.iter().filter(|host| !host.already_done);
-    let from = todo.filter_map(|host| host.from.as_ref()).next().unwrap_or(&plan.target);
+    let pending = plan.hosts.iter().filter(|host| !host.already_done);
+    let from = pending.filter_map(|host| host.from.as_ref()).next().unwrap_or(&plan.target);
     Trial {
         pair: VersionPair::new(from, &plan.target),
         rollout: rollout.clone(),
@@ -195,8 +196,10 @@ pub(crate) fn proof_shortfall(trial: &Trial, rollout: &Rollout) -> Option<String
             format_duration(trial.side_by_side_ms)
         ));
     }
-    if let Some(host) = rollout.hosts.iter().find(|run| !trial.processes.contains_key(&run.host)) {
-        return Some(format!("the nodes of {} were not seen at its end", host.host));
+    if let Some(unobserved) =
+        rollout.hosts.iter().find(|run| !trial.processes.contains_key(&run.host))
+    {
+        return Some(format!("the nodes of {} were not seen at its end", unobserved.host));
     }
     let total = rollout.canary.total(None);
     if total.lost > 0 || total.verified == 0 || !rollout.canary.is_round_answered() {
@@ -208,12 +211,13 @@ pub(crate) fn proof_shortfall(trial: &Trial, rollout: &Rollout) -> Option<String
 
 /// Tells whether rows were written to an engine, and all of them were read back.
 fn is_read_back(rollout: &Rollout, engine: &str) -> bool {
-    let answers = rollout.canary.checks.values().filter_map(|check| check.result.as_ref());
-    let rows = answers.flat_map(|it| &it.engines).filter(|it| it.engine == engine);
-    let (mut acknowledged, mut whole) = (0_u64, true);
+    let results = rollout.canary.checks.values().filter_map(|check| check.result.as_ref());
+    let rows = results.flat_map(|it| &it.engines).filter(|it| it.engine == engine);
+    let (mut acknowledged, mut all_verified) = (0_u64, true);
     for rows in rows {
         acknowledged = acknowledged.saturating_add(rows.acknowledged);
-        whole &= rows.lost == 0 && rows.problem.is_none() && rows.verified >= rows.acknowledged;
+        all_verified &=
+            rows.lost == 0 && rows.problem.is_none() && rows.verified >= rows.acknowledged;
     }
-    whole && acknowledged > 0
+    all_verified && acknowledged > 0
 }

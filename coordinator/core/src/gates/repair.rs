@@ -91,13 +91,13 @@ pub(crate) fn most_urgent<'a>(
     hosts: impl IntoIterator<Item = &'a HostId>,
 ) -> Option<&'a HostId> {
     let is_up = |host: &HostId| input.accepted_exited_nodes(host).is_empty();
-    let objections = |host: &HostId, checks: &[Gate]| {
-        let alone = GateInput { hosts: std::slice::from_ref(host), ..*input };
-        gates::failures(&gates::evaluate_gates(checks.iter().copied(), &alone))
+    let blockers = |host: &HostId, checks: &[Gate]| {
+        let host_input = GateInput { hosts: std::slice::from_ref(host), ..*input };
+        gates::failures(&gates::evaluate_gates(checks.iter().copied(), &host_input))
     };
     let has_last_serving_node = |host: &HostId| {
-        input.moment != GatePhase::Start
-            && objections(host, &[Gate::ServingElsewhere])
+        input.phase != GatePhase::Start
+            && blockers(host, &[Gate::ServingElsewhere])
                 .iter()
                 .any(|why| why.code == Code::LastServing)
     };
@@ -109,8 +109,8 @@ pub(crate) fn most_urgent<'a>(
     candidates.min_by_key(|host| {
         (
             !is_left_down(host),
-            !objections(host, &[Gate::ControllerQuorum, Gate::RaftGroups]).is_empty(),
-            !objections(host, &[Gate::ReplicaElsewhere, Gate::PartitionCapacity]).is_empty(),
+            !blockers(host, &[Gate::ControllerQuorum, Gate::RaftGroups]).is_empty(),
+            !blockers(host, &[Gate::ReplicaElsewhere, Gate::PartitionCapacity]).is_empty(),
             is_up(host),
             input.schedule.first.as_ref() != Some(host),
         )

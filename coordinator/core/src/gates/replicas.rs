@@ -27,7 +27,7 @@ pub(super) fn replicas_complete(input: &GateInput<'_>) -> GateResult {
     if input.has_failed_replicas() {
         return Ok(GateVerdict::excused());
     }
-    if input.moment == GatePhase::Grant && input.has_accepted_down_replicas() {
+    if input.phase == GatePhase::Grant && input.has_accepted_down_replicas() {
         // Another check ensures that each chunk has a replica elsewhere.
         return Ok(GateVerdict::default());
     }
@@ -35,27 +35,27 @@ pub(super) fn replicas_complete(input: &GateInput<'_>) -> GateResult {
     let factor = *input.require_known(&facts.replication_factor, "dfsReplicationFactor")?;
     let chunks = input.chunks()?;
     let alive = input.live_nodes()?;
-    let short = under_replicated(chunks, factor);
+    let short_chunks = under_replicated(chunks, factor);
     let mut verdict = GateVerdict::default();
     // There is no baseline for the other clusters of a host in turn: there, each chunk needs all of its replicas.
     let before = match input.rollout {
         Some(rollout) if rollout.cluster != *input.cluster => Some((None, &[][..])),
         Some(rollout) => {
-            let listed = Some(rollout).filter(|it| !it.lists.is_empty());
-            rollout.baseline.as_deref().map(|baseline| (listed, baseline))
+            let rollout_with_lists = Some(rollout).filter(|it| !it.lists.is_empty());
+            rollout.baseline.as_deref().map(|baseline| (rollout_with_lists, baseline))
         }
         None => None,
     };
-    let Some((listed, baseline)) = before else {
+    let Some((rollout_with_lists, baseline)) = before else {
         check_before_baseline(input, chunks, factor, &mut verdict);
         return Ok(verdict);
     };
-    let allowed = |chunk: &UnsettledChunk| {
+    let is_within_baseline = |chunk: &UnsettledChunk| {
         baseline.iter().any(|b| b.id == chunk.id && b.replica_count <= chunk.replica_count)
     };
-    let given = if let Some(rollout) = listed {
-        let compared = baseline_comparison(input, rollout, chunks)?;
-        for chunk in &compared.examples {
+    let accounted = if let Some(rollout) = rollout_with_lists {
+        let comparison = baseline_comparison(input, rollout, chunks)?;
+        for chunk in &comparison.examples {
             verdict.wait(missing_replicas_reason(
                 &chunk.path,
                 &chunk.id,
@@ -63,37 +63,38 @@ pub(super) fn replicas_complete(input: &GateInput<'_>) -> GateResult {
                 chunk.needed,
             ));
         }
-        let named = compared.examples.len();
+        let example_count = comparison.examples.len();
         verdict.add_omitted(
-            usize::try_from(compared.fewer).unwrap_or(usize::MAX).saturating_sub(named),
+            usize::try_from(comparison.fewer).unwrap_or(usize::MAX).saturating_sub(example_count),
         );
         // Each of them has what it needs, or is named above.
         chunks.short.as_ref().map_or(0, |short| short.complete)
     } else {
-        for chunk in short.iter().filter(|c| !allowed(c)) {
+        for chunk in short_chunks.iter().filter(|c| !is_within_baseline(c)) {
             let before = baseline.iter().find(|b| b.id == chunk.id);
             let needed = before.map_or(factor, |b| b.replica_count);
-            let (id, has) = (&chunk.id, chunk.replica_count);
-            verdict.wait(missing_replicas_reason(&chunk.path, id, has, needed));
+            let (id, replica_count) = (&chunk.id, chunk.replica_count);
+            verdict.wait(missing_replicas_reason(&chunk.path, id, replica_count, needed));
         }
-        short.iter().filter(|c| c.state == "COMPLETE" && allowed(c)).count() as u64
+        short_chunks.iter().filter(|c| c.state == "COMPLETE" && is_within_baseline(c)).count()
+            as u64
     };
     // Nodes may have gone down since the scan. This can only find more under-replicated chunks.
-    let (found, example) = match chunks.count_under_replicated(factor, |node| alive.contains(node))
-    {
-        Ok(found) => found,
-        Err(node) => {
-            let why = format!("`{node}` has gone down since they were counted");
-            verdict.wait(input.unknown_fact("how many replicas chunks have", &why));
-            return Ok(verdict);
-        }
-    };
-    if found > given {
+    let (short_count, example) =
+        match chunks.count_under_replicated(factor, |node| alive.contains(node)) {
+            Ok(counted) => counted,
+            Err(node) => {
+                let why = format!("`{node}` has gone down since they were counted");
+                verdict.wait(input.unknown_fact("how many replicas chunks have", &why));
+                return Ok(verdict);
+            }
+        };
+    if short_count > accounted {
         verdict.wait(Reason::new(
             Code::ReplicasMissing,
             example,
             format!(
-                "{found} chunk(s) have fewer than {factor} current replicas on live nodes; {given} had so before"
+                "{found} chunk(s) have fewer than {factor} current replicas on live nodes; {given} had so before", found = short_count, given = accounted
             ),
             REMEDY,
         ));
@@ -117,13 +118,13 @@ fn check_before_baseline(
     factor: u32,
     verdict: &mut GateVerdict,
 ) {
-    let (short, max) = (under_replicated(chunks, factor), input.policy.baseline_max);
-    let listed = short.len() as u64;
+    let (short_chunks, max) = (under_replicated(chunks, factor), input.policy.baseline_max);
+    let listed = short_chunks.len() as u64;
     let all = chunks.short.as_ref().map_or(listed, |it| it.chunks.max(listed));
     if chunks.short.is_none() && exceeds_baseline_max(chunks, factor, max) {
         verdict.block(Reason::new(
             Code::BaselineTooLarge,
-            short.first().map_or_else(String::new, |c| c.path.clone()),
+            short_chunks.first().map_or_else(String::new, |c| c.path.clone()),
             format!(
                 "at least {all} chunks have fewer than {factor} replicas, and an older host agent cannot keep a list of more than {max}"
             ),
@@ -146,21 +147,21 @@ fn baseline_comparison<'a>(
     chunks: &'a ChunkFacts,
 ) -> Result<&'a BaselineComparison, Reason> {
     let what = "how many replicas the chunks had before the rollout";
-    let told = chunks.short.as_ref().and_then(|short| short.list.as_ref());
+    let reported = chunks.short.as_ref().and_then(|short| short.list.as_ref());
     let is_known = |it: &BaselineComparison| {
         it.rollout == *rollout.lists_id() && rollout.lists.values().any(|list| *list == it.list)
     };
-    match told {
+    match reported {
         Some(Observed::Known(it)) if check_rule("list-from-before", is_known(it)) => return Ok(it),
         Some(Observed::Unknown(why)) => return Err(input.unknown_fact(what, why)),
         Some(Observed::Known(_)) | None => {}
     }
-    let keepers = rollout.lists.keys();
-    if keepers.clone().any(|host| input.view.is_connected(host) && !input.hosts.contains(host)) {
+    let list_hosts = rollout.lists.keys();
+    if list_hosts.clone().any(|host| input.view.is_connected(host) && !input.hosts.contains(host)) {
         return Err(input.unknown_fact(what, "the next scan is not there yet"));
     }
-    let names: Vec<String> = keepers.clone().map(|host| format!("`{host}`")).collect();
-    let away = keepers.clone().find(|host| !input.view.is_connected(host));
+    let names: Vec<String> = list_hosts.clone().map(|host| format!("`{host}`")).collect();
+    let disconnected = list_hosts.clone().find(|host| !input.view.is_connected(host));
     Err(Reason::new(
         Code::FactUnknown,
         input.cluster.to_string(),
@@ -168,6 +169,7 @@ fn baseline_comparison<'a>(
             "{what} is known on {} alone, and no host agent there can probe now",
             names.join(", ")
         ),
-        away.map_or_else(|| "it continues when the host is up".to_owned(), start_agent_remedy),
+        disconnected
+            .map_or_else(|| "it continues when the host is up".to_owned(), start_agent_remedy),
     ))
 }

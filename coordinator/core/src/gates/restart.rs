@@ -21,23 +21,25 @@ pub(crate) fn running_version(
     state: &State,
     view: &View,
     cluster: &ClusterId,
-    named: &[HostId],
+    named_hosts: &[HostId],
 ) -> Result<DdbVersion, Reason> {
-    let mut found: BTreeMap<DdbVersion, Vec<&str>> = BTreeMap::new();
+    let mut hosts_by_version: BTreeMap<DdbVersion, Vec<&str>> = BTreeMap::new();
     for host in state.hosts_of(cluster).map(|it| &it.host) {
-        let seen = view.facts(host, cluster).ok_or_else(|| unknown_host(host))?;
-        let version = host_version(state, host, &seen.value)?;
-        let same = found.keys().find(|it| is_target(it, &version)).cloned();
-        found.entry(same.unwrap_or(version)).or_default().push(host.as_str());
+        let observed = view.facts(host, cluster).ok_or_else(|| unknown_host(host))?;
+        let version = host_version(state, host, &observed.value)?;
+        let equivalent = hosts_by_version.keys().find(|it| is_target(it, &version)).cloned();
+        hosts_by_version.entry(equivalent.unwrap_or(version)).or_default().push(host.as_str());
     }
-    found
-        .retain(|_, hosts| named.is_empty() || named.iter().any(|it| hosts.contains(&it.as_str())));
-    let each = found.iter().map(|(version, hosts)| format!("{version} ({})", hosts.join(", ")));
-    let each = each.collect::<Vec<_>>().join("; ");
-    match (found.pop_last(), found.is_empty() || !named.is_empty()) {
+    hosts_by_version.retain(|_, hosts| {
+        named_hosts.is_empty() || named_hosts.iter().any(|it| hosts.contains(&it.as_str()))
+    });
+    let listing =
+        hosts_by_version.iter().map(|(version, hosts)| format!("{version} ({})", hosts.join(", ")));
+    let listing = listing.collect::<Vec<_>>().join("; ");
+    match (hosts_by_version.pop_last(), hosts_by_version.is_empty() || !named_hosts.is_empty()) {
         (Some((version, _)), true) => Ok(version),
         (Some((newest, _)), false) => {
-            let evidence = format!("its hosts run different versions: {each}");
+            let evidence = format!("its hosts run different versions: {each}", each = listing);
             let finish = finish_upgrade_remedy(state, cluster, &newest);
             let remedy = format!(
                 "{finish}. To restart hosts in the versions that they have, name each with `--host`"

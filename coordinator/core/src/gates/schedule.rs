@@ -10,7 +10,7 @@ use crate::{
 pub(super) fn first_host(input: &GateInput<'_>) -> GateResult {
     let mut verdict = GateVerdict::default();
     let Some(first) = &input.schedule.first else { return Ok(verdict) };
-    if let Some(evidence) = objection(input, first)? {
+    if let Some(evidence) = first_host_blocker(input, first)? {
         let remedy = "name another host, or leave `--first` out";
         verdict.block(Reason::new(Code::BadRequest, first.as_str(), evidence, remedy));
     }
@@ -18,7 +18,7 @@ pub(super) fn first_host(input: &GateInput<'_>) -> GateResult {
 }
 
 /// Says why a host must not go first, if there is a reason.
-fn objection(input: &GateInput<'_>, first: &HostId) -> Result<Option<String>, Reason> {
+fn first_host_blocker(input: &GateInput<'_>, first: &HostId) -> Result<Option<String>, Reason> {
     if !input.hosts.contains(first) {
         return Ok(Some("it is not among the hosts that this rollout stops".to_owned()));
     }
@@ -40,8 +40,8 @@ fn objection(input: &GateInput<'_>, first: &HostId) -> Result<Option<String>, Re
     }
     let leader = input.leader()?;
     let is_forced = input.hosts.len() == 1 || urgency(first) != (false, false, false);
-    let leads = input.topology().host_of(leader) == Some(first);
-    Ok((leads && !is_forced).then(|| {
+    let has_leader = input.topology().host_of(leader) == Some(first);
+    Ok((has_leader && !is_forced).then(|| {
         format!("it has the leading DolphinDB controller, {leader}: writes would pause for two elections instead of one")
     }))
 }

@@ -96,7 +96,7 @@ pub(super) fn jobs_due(input: &GateInput<'_>) -> GateResult {
     let granted_ms = rollout
         .host(host)
         .and_then(|run| run.started_ms)
-        .filter(|_| input.moment == GatePhase::FirstPermit);
+        .filter(|_| input.phase == GatePhase::FirstPermit);
     let elapsed_ms = granted_ms
         .map_or(0, |at_ms| input.view.fleet.wall_ms.saturating_sub(at_ms))
         .min(FREQUENT_WAIT_MS);

@@ -94,7 +94,7 @@ pub(crate) fn probed_nodes<'a>(input: &GateInput<'a>) -> Result<Vec<ProbedNode<'
         // The probes rest from a host's first stop on. It has passed this check before that.
         Observed::Known(_) | Observed::Unknown(_) => {
             let why = "no node was queried yet";
-            return Err(match input.moment {
+            return Err(match input.phase {
                 GatePhase::Start | GatePhase::FirstPermit | GatePhase::Permit => {
                     Unjudged::Never(why)
                 }
@@ -139,7 +139,7 @@ pub(super) fn serves(input: &GateInput<'_>) -> GateResult {
         let is_required = old_serves || node.before.is_some_and(|it| it.successes > 0);
         let may_be_required = is_required || old().any(|node| node.now.is_empty());
         let Some(streak) = &node.now.failure else {
-            if input.rollout.is_some() && input.moment != GatePhase::FirstPermit {
+            if input.rollout.is_some() && input.phase != GatePhase::FirstPermit {
                 let evidence = "it has not answered a query yet".to_owned();
                 verdict.wait(probing_reason(input, Gate::Serves, node.alias.as_str(), evidence));
             }
@@ -183,13 +183,13 @@ pub(super) fn serves(input: &GateInput<'_>) -> GateResult {
 /// Whether a failure below the threshold holds the rollout back. It does not restart the soak of a node that has
 /// answered, nor turn back a host that is locked.
 pub(super) fn holds_back(input: &GateInput<'_>, results: &ProbeResults) -> bool {
-    input.moment == GatePhase::Grant || input.moment == GatePhase::After && results.successes == 0
+    input.phase == GatePhase::Grant || input.phase == GatePhase::After && results.successes == 0
 }
 
 /// Whether a node has failed for long enough to halt the rollout. A resume gives it that time again.
 pub(super) fn has_lasted(input: &GateInput<'_>, streak: &FailureStreak) -> bool {
     let Some(rollout) = input.rollout else { return true };
-    let since_ms = input.view.stages.get(&rollout.id).map_or(input.now_ms, |seen| seen.at_ms);
+    let since_ms = input.view.stages.get(&rollout.id).map_or(input.now_ms, |stage| stage.at_ms);
     let lasted_ms = streak.lasted_ms.min(input.now_ms.saturating_sub(since_ms));
     lasted_ms >= input.policy.soak_ms.clamp(FAILING_MS.0, FAILING_MS.1)
 }
@@ -238,11 +238,11 @@ pub(super) fn serving_elsewhere(input: &GateInput<'_>) -> GateResult {
     let (Some(host), Some(rollout)) = (input.host(), input.rollout) else {
         return Ok(GateVerdict::default());
     };
-    let own = input.nodes_of(host)?;
-    let data = nodes.iter().filter(|node| node.role == NodeRole::DataNode);
-    let (here, others): (Vec<&ProbedNode<'_>>, Vec<_>) =
-        data.partition(|node| own.contains(node.alias));
-    let last = here.iter().find(|node| node.now.serves() || node.now.is_empty());
+    let host_nodes = input.nodes_of(host)?;
+    let data_nodes = nodes.iter().filter(|node| node.role == NodeRole::DataNode);
+    let (on_host, others): (Vec<&ProbedNode<'_>>, Vec<_>) =
+        data_nodes.partition(|node| host_nodes.contains(node.alias));
+    let last = on_host.iter().find(|node| node.now.serves() || node.now.is_empty());
     let Some(last) = last.filter(|_| !others.iter().any(|node| node.now.serves())) else {
         return Ok(GateVerdict::default());
     };
@@ -291,7 +291,7 @@ pub(crate) fn failing_before_note(input: &GateInput<'_>) -> Option<String> {
 
 /// Whether a host has one of these nodes.
 pub(crate) fn has_any(input: &GateInput<'_>, host: &HostId, nodes: &BTreeSet<NodeAlias>) -> bool {
-    !nodes.is_empty() && input.nodes_of(host).is_ok_and(|own| !own.is_disjoint(nodes))
+    !nodes.is_empty() && input.nodes_of(host).is_ok_and(|host_nodes| !host_nodes.is_disjoint(nodes))
 }
 
 /// The results of old nodes that are to be recorded before the next host, or what is still missing for that. Until the
@@ -305,19 +305,19 @@ pub(crate) fn baseline_probes(
         Err(Unjudged::NotYet(why)) => return Err(why),
     };
     let has_begun = input.rollout.is_some_and(|rollout| rollout.has_begun());
-    let lacking =
+    let to_record =
         nodes.iter().filter(|node| !node.upgraded && (!has_begun || node.before.is_none()));
     // A fix for slowness is measured against the time before it. So are the other nodes, which are its control.
     let mut slow_hosts =
         input.state.failed_hosts(input.cluster).filter(|it| it.codes.contains(&Code::NodeSlow));
-    let healthy = slow_hosts
+    let healthy_probes = slow_hosts
         .find_map(|it| Some(&input.state.rollouts.get(&it.failure.rollout)?.probes_before));
     let unstable = input.unstable_nodes();
-    let lacking = lacking
+    let to_record = to_record
         .filter(|node| !unstable.contains(node.alias) || node.now.successes >= BASELINE_PROBES);
-    let baseline = lacking.map(|node| {
+    let baseline = to_record.map(|node| {
         if node.now.successes >= BASELINE_PROBES || node.now.failing().is_some() {
-            let earlier = healthy
+            let earlier = healthy_probes
                 .and_then(|it| it.get(node.alias))
                 .filter(|it| it.serves() && node.now.serves());
             return Ok((node.alias.clone(), earlier.unwrap_or(node.now).clone()));

@@ -41,7 +41,7 @@ pub(super) fn site_check(input: &GateInput<'_>) -> GateResult {
     let Some(rollout) = input.rollout.filter(|it| it.check_moment().is_some()) else {
         return Ok(verdict);
     };
-    if rollout.state == RolloutState::Halted && input.moment != GatePhase::After {
+    if rollout.state == RolloutState::Halted && input.phase != GatePhase::After {
         // It does not run now, and is asked again after the resume.
         return Ok(verdict);
     }
@@ -54,12 +54,17 @@ pub(super) fn site_check(input: &GateInput<'_>) -> GateResult {
     };
     let Some(result) = current_result(input) else {
         let evidence = "the site check has no result yet";
-        return Err(Reason::new(Code::SiteCheckWaits, input.cluster.as_str(), evidence, AGAIN));
+        return Err(Reason::new(
+            Code::SiteCheckWaits,
+            input.cluster.as_str(),
+            evidence,
+            WAIT_REMEDY,
+        ));
     };
     let (_, evidence) = describe(result);
     match result.verdict {
         CheckVerdict::Pass => verdict.set_note(evidence),
-        CheckVerdict::Wait => verdict.wait(why(Code::SiteCheckWaits, evidence, AGAIN)),
+        CheckVerdict::Wait => verdict.wait(why(Code::SiteCheckWaits, evidence, WAIT_REMEDY)),
         CheckVerdict::Halt => {
             let mut failure = why(Code::SiteCheckFailed, evidence, "find the cause");
             if !spares_version(rollout, &failure) {
@@ -77,4 +82,4 @@ pub(super) fn site_check(input: &GateInput<'_>) -> GateResult {
     Ok(verdict)
 }
 
-const AGAIN: &str = "it continues automatically when the check passes";
+const WAIT_REMEDY: &str = "it continues automatically when the check passes";

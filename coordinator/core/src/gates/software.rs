@@ -57,13 +57,17 @@ pub(crate) fn transfer_state(
     cluster: &ClusterId,
     file: &str,
 ) -> TransferState {
-    let said = view
+    let reported = view
         .packages
         .transfer_state(host, cluster, file)
         .cloned()
         .unwrap_or(TransferState::Unknown);
-    let past = is_needed(state, view, host, cluster, file) == Some(false);
-    if said == TransferState::Unknown && past { TransferState::NotNeeded } else { said }
+    let is_unneeded = is_needed(state, view, host, cluster, file) == Some(false);
+    if reported == TransferState::Unknown && is_unneeded {
+        TransferState::NotNeeded
+    } else {
+        reported
+    }
 }
 
 /// The added packages of a version: there is one per CPU architecture.
@@ -71,8 +75,9 @@ pub(crate) fn added_packages<'a>(
     state: &'a State,
     target: &'a DdbVersion,
 ) -> impl Iterator<Item = (&'a String, &'a PackageRecord)> {
-    let is_of = |file: &str| parse_name(file).is_some_and(|(_, found)| is_target(&found, target));
-    state.packages.iter().filter(move |(file, _)| is_of(file))
+    let is_target_package =
+        |file: &str| parse_name(file).is_some_and(|(_, version)| is_target(&version, target));
+    state.packages.iter().filter(move |(file, _)| is_target_package(file))
 }
 
 /// Disk space on top of the known needs: logs, the ledger, journals.
@@ -96,9 +101,9 @@ pub(super) fn compat(input: &GateInput<'_>) -> GateResult {
             ));
             return Ok(());
         }
-        let PathEvidence { compatibility: found, ask, lacking } =
+        let PathEvidence { compatibility, ask: proven_on, lacking } =
             proofs::path_evidence(input, &from);
-        if found.evidence.is_some() || input.compat_accepted.is_some() {
+        if compatibility.evidence.is_some() || input.compat_accepted.is_some() {
             return Ok(());
         }
         // The vendor's support does not help with a downgrade.
@@ -107,7 +112,7 @@ pub(super) fn compat(input: &GateInput<'_>) -> GateResult {
             return Ok(());
         }
         let host = host.to_string();
-        if let Some(cluster) = ask {
+        if let Some(cluster) = proven_on {
             verdict.block(Reason::new(
                 Code::ProofNew,
                 host,
@@ -120,7 +125,7 @@ pub(super) fn compat(input: &GateInput<'_>) -> GateResult {
             return Ok(());
         }
         let target = input.target;
-        let published = found.level.map_or_else(
+        let published = compatibility.level.map_or_else(
             || format!("nothing is published for {from} to {target}"),
             |level| {
                 let needed = known_problems::ROLLING_LEVEL;
@@ -134,7 +139,7 @@ pub(super) fn compat(input: &GateInput<'_>) -> GateResult {
             host,
             format!(
                 "DolphinDB does not promise that old and new nodes work together: {published} ({}){others}",
-                found.why
+                compatibility.why
             ),
             "ask the vendor; then `--accept-compat-risk REASON` accepts it",
         ));
@@ -197,9 +202,9 @@ pub(super) fn variant(input: &GateInput<'_>) -> GateResult {
         }
         // The architecture is in the package's name. Without a package, check `package` blocks.
         let on_arm64 = package_of(facts, input.target)
-            .is_none_or(|found| matches!(parse_name(&found.file), Some((Platform::Arm64, _))));
+            .is_none_or(|package| matches!(parse_name(&package.file), Some((Platform::Arm64, _))));
         if !input.target.is_successor_variant(&from, on_arm64) {
-            let word = |v: &DdbVersion| {
+            let variant_name = |v: &DdbVersion| {
                 if v.variant().is_empty() { "plain".to_owned() } else { v.variant().to_owned() }
             };
             verdict.block(Reason::new(
@@ -207,8 +212,8 @@ pub(super) fn variant(input: &GateInput<'_>) -> GateResult {
                 host.to_string(),
                 format!(
                     "installed is the {} build, the target is {}",
-                    word(&from),
-                    word(input.target)
+                    variant_name(&from),
+                    variant_name(input.target)
                 ),
                 "name the target with its build, e.g. `2.00.12.3_JIT`; from 3.00.6 on `_ABI` continues `_JIT`, and on ARM64 every build",
             ));
@@ -231,26 +236,26 @@ pub(crate) fn package_of<'a>(
 
 pub(super) fn check_package(input: &GateInput<'_>) -> GateVerdict {
     let mut verdict = check_each_host(input, |host, facts, verdict| {
-        let Some(found) = package_of(facts, input.target) else {
+        let Some(package) = package_of(facts, input.target) else {
             report_missing_package(input, host, &facts.packages, verdict);
             return Ok(());
         };
-        match &found.intact {
+        match &package.intact {
             Observed::Known(true) => {}
             Observed::Known(false) => {
                 // Report the specific problem: a package can be the wrong one without being damaged.
                 let problem = facts.problems.iter().find(|problem| {
                     matches!(problem.code, Code::PackageCorrupt | Code::PackageWrongVersion)
-                        && parse_name(&problem.subject) == parse_name(&found.file)
+                        && parse_name(&problem.subject) == parse_name(&package.file)
                 });
-                let (code, seen) = problem.map_or(
+                let (code, evidence) = problem.map_or(
                     (Code::PackageCorrupt, "reading it through failed: the zip is damaged"),
                     |problem| (problem.code, problem.detail.as_str()),
                 );
-                let file = &found.file;
+                let file = &package.file;
                 // A copy of another size is not the one that was added.
                 let added = input.state.packages.get(file);
-                let remedy = if added.is_some_and(|added| added.bytes == found.bytes) {
+                let remedy = if added.is_some_and(|added| added.bytes == package.bytes) {
                     format!(
                         "`grayfin package remove {file}`; then download it again, compare its checksum with the vendor's, and `grayfin package add` it"
                     )
@@ -259,7 +264,7 @@ pub(super) fn check_package(input: &GateInput<'_>) -> GateVerdict {
                         "replace it on `{host}` with the vendor's zip as it was downloaded, and compare checksums"
                     )
                 };
-                verdict.block(Reason::new(code, format!("{host}: {file}"), seen, remedy));
+                verdict.block(Reason::new(code, format!("{host}: {file}"), evidence, remedy));
                 return Ok(());
             }
             Observed::Unknown(why) => {
@@ -270,12 +275,12 @@ pub(super) fn check_package(input: &GateInput<'_>) -> GateVerdict {
                 ));
             }
         }
-        match &found.sha256 {
+        match &package.sha256 {
             Observed::Unknown(why) => {
                 verdict.wait(GateInput::unknown_host_fact(host, "the package's checksum", why));
             }
             Observed::Known(digest) => {
-                if let Some(why) = added_package_mismatch(input, host, found, digest) {
+                if let Some(why) = added_package_mismatch(input, host, package, digest) {
                     verdict.block(why);
                 }
             }
@@ -285,9 +290,9 @@ pub(super) fn check_package(input: &GateInput<'_>) -> GateVerdict {
     let mut digests: BTreeMap<&str, &HostId> = BTreeMap::new();
     let mut files = BTreeSet::new();
     for host in input.hosts {
-        let found = input.host_facts(host).ok().and_then(|f| package_of(f, input.target));
-        files.extend(found.map(|it| &it.file));
-        if let Some(Observed::Known(digest)) = found.map(|p| &p.sha256) {
+        let package = input.host_facts(host).ok().and_then(|f| package_of(f, input.target));
+        files.extend(package.map(|it| &it.file));
+        if let Some(Observed::Known(digest)) = package.map(|p| &p.sha256) {
             digests.entry(digest).or_insert(host);
         }
     }
@@ -317,10 +322,10 @@ pub(super) fn check_package(input: &GateInput<'_>) -> GateVerdict {
 fn added_package_mismatch(
     input: &GateInput<'_>,
     host: &HostId,
-    found: &PackageFacts,
+    package: &PackageFacts,
     digest: &str,
 ) -> Option<Reason> {
-    let file = &found.file;
+    let file = &package.file;
     let added = input.state.packages.get(file).filter(|added| added.sha256 != digest)?;
     Some(Reason::new(
         Code::PackageDiffers,
@@ -340,15 +345,15 @@ pub(crate) const WITHOUT_SHOULD: &str = "backup-should";
 
 /// Sums what would be written on each volume: the backup, and the package unpacked next to the installation.
 pub(super) fn disk_space(input: &GateInput<'_>) -> GateResult {
-    let without = input.is_overridden(WITHOUT_SHOULD);
-    let least = if without { BackupClass::Must } else { BackupClass::Should };
+    let omits_should = input.is_overridden(WITHOUT_SHOULD);
+    let lowest_class = if omits_should { BackupClass::Must } else { BackupClass::Should };
     Ok(check_each_host(input, |host, facts, verdict| {
-        let found = package_of(facts, input.target).filter(|_| !input.restart);
-        let unpacked = match found.map(|p| &p.unpacked_bytes) {
+        let package = package_of(facts, input.target).filter(|_| !input.restart);
+        let unpacked_bytes = match package.map(|p| &p.unpacked_bytes) {
             Some(Observed::Known(bytes)) => *bytes,
             // Check `package` reports that it is invalid.
             Some(Observed::Unknown(_))
-                if found.is_some_and(|p| p.intact == Observed::Known(false)) =>
+                if package.is_some_and(|p| p.intact == Observed::Known(false)) =>
             {
                 0
             }
@@ -358,14 +363,14 @@ pub(super) fn disk_space(input: &GateInput<'_>) -> GateResult {
             // Check `package` reports that it is missing.
             None => 0,
         };
-        let (mut backup, mut should) = (0u64, 0u64);
-        for part in facts.backup.iter().filter(|p| p.class <= least) {
+        let (mut backup_bytes, mut should_bytes) = (0u64, 0u64);
+        for part in facts.backup.iter().filter(|p| p.class <= lowest_class) {
             match &part.bytes {
                 Observed::Known(bytes) => {
                     let bytes = bytes.unwrap_or(0);
-                    backup = backup.saturating_add(bytes);
+                    backup_bytes = backup_bytes.saturating_add(bytes);
                     if part.class == BackupClass::Should {
-                        should = should.saturating_add(bytes);
+                        should_bytes = should_bytes.saturating_add(bytes);
                     }
                 }
                 Observed::Unknown(why) => {
@@ -380,14 +385,14 @@ pub(super) fn disk_space(input: &GateInput<'_>) -> GateResult {
         let mut needs: BTreeMap<u64, (u64, &VolumeFacts)> = BTreeMap::new();
         for volume in facts.volumes.iter().filter(|v| v.purpose != VolumeFacts::DATA) {
             let bytes = match volume.purpose.as_str() {
-                "backup" => backup,
-                "installation" => unpacked,
+                "backup" => backup_bytes,
+                "installation" => unpacked_bytes,
                 "ledger" => SPARE_BYTES,
                 _ => 0,
             };
             let entry = needs.entry(volume.device).or_insert((0, volume));
-            let apart = mutant_active("room-adds-up");
-            entry.0 = if apart { entry.0.max(bytes) } else { entry.0.saturating_add(bytes) };
+            let skips_sum = mutant_active("room-adds-up");
+            entry.0 = if skips_sum { entry.0.max(bytes) } else { entry.0.saturating_add(bytes) };
         }
         for purpose in ["backup", "installation"] {
             if !facts.volumes.iter().any(|v| v.purpose == purpose) {
@@ -401,10 +406,12 @@ pub(super) fn disk_space(input: &GateInput<'_>) -> GateResult {
         }
         for (bytes, volume) in needs.values() {
             let floor = input.policy.free_floor_bytes;
-            let wanted = bytes.saturating_add(floor);
-            let missing = wanted.saturating_sub(volume.free_bytes);
-            if missing > 0 {
-                let leaner = if volume.purpose == "backup" && should >= missing {
+            let required_bytes = bytes.saturating_add(floor);
+            let missing_bytes = required_bytes.saturating_sub(volume.free_bytes);
+            if missing_bytes > 0 {
+                let smaller_backup_hint = if volume.purpose == "backup"
+                    && should_bytes >= missing_bytes
+                {
                     format!(
                         ", or leave out persisted streams and redo logs: `--override {WITHOUT_SHOULD}=REASON`"
                     )
@@ -422,7 +429,8 @@ pub(super) fn disk_space(input: &GateInput<'_>) -> GateResult {
                     ),
                     format!(
                         "free {} there, or point `backup_dir` to another volume{leaner}",
-                        text::format_bytes(missing)
+                        text::format_bytes(missing_bytes),
+                        leaner = smaller_backup_hint
                     ),
                 ));
             }
@@ -514,36 +522,39 @@ const MIB: u64 = 1 << 20;
 const NAMED_MAX: usize = 5;
 
 /// Names the versions of which there is a package: perhaps the target was mistyped.
-fn available_versions_hint(input: &GateInput<'_>, there: &[PackageFacts]) -> String {
+fn available_versions_hint(input: &GateInput<'_>, host_packages: &[PackageFacts]) -> String {
     let added = input.state.packages.keys().filter_map(|file| parse_name(file));
-    let known = there.iter().map(|package| package.version.clone());
-    let known: BTreeSet<DdbVersion> = known.chain(added.map(|(_, version)| version)).collect();
-    let named: Vec<String> = known.iter().rev().take(NAMED_MAX).map(ToString::to_string).collect();
-    if named.is_empty() { String::new() } else { format!("; there is {}", named.join(", ")) }
+    let versions = host_packages.iter().map(|package| package.version.clone());
+    let versions: BTreeSet<DdbVersion> =
+        versions.chain(added.map(|(_, version)| version)).collect();
+    let names: Vec<String> =
+        versions.iter().rev().take(NAMED_MAX).map(ToString::to_string).collect();
+    if names.is_empty() { String::new() } else { format!("; there is {}", names.join(", ")) }
 }
 
 /// Adds to `verdict` why the target's package is not on a host yet, with the remedy.
 fn report_missing_package(
     input: &GateInput<'_>,
     host: &HostId,
-    there: &[PackageFacts],
+    host_packages: &[PackageFacts],
     verdict: &mut GateVerdict,
 ) {
-    let arrival = |file: &str| transfer_state(input.state, input.view, host, input.cluster, file);
-    let mut found: Vec<(&String, &PackageRecord, TransferState)> =
+    let transfer_of =
+        |file: &str| transfer_state(input.state, input.view, host, input.cluster, file);
+    let mut transfers: Vec<(&String, &PackageRecord, TransferState)> =
         added_packages(input.state, input.target)
-            .map(|(file, added)| (file, added, arrival(file)))
+            .map(|(file, added)| (file, added, transfer_of(file)))
             .collect();
     // Prefer the package for this host's architecture.
-    found.sort_by_key(|(_, _, arrival)| *arrival == TransferState::OtherPlatform);
-    let Some((file, added, arrival)) = found.into_iter().next() else {
+    transfers.sort_by_key(|(_, _, transfer)| *transfer == TransferState::OtherPlatform);
+    let Some((file, added, transfer)) = transfers.into_iter().next() else {
         let target = input.target;
         verdict.block(Reason::new(
             Code::PackageMissing,
             host.to_string(),
             format!(
                 "no file for {target} is in its package directory, and none was added{}",
-                available_versions_hint(input, there)
+                available_versions_hint(input, host_packages)
             ),
             format!(
                 "`grayfin package add FILE` brings the vendor's zip of {target} to every host; or put it into the package directory of each host, named exactly as the vendor names it"
@@ -552,15 +563,15 @@ fn report_missing_package(
         return;
     };
     let subject = format!("{host}: {file}");
-    let travels = |evidence: String, remedy: &str| {
+    let in_transit = |evidence: String, remedy: &str| {
         Reason::new(Code::PackageTravels, subject.clone(), evidence, remedy)
     };
-    match arrival {
-        TransferState::InTransit { bytes } => verdict.wait(travels(
+    match transfer {
+        TransferState::InTransit { bytes } => verdict.wait(in_transit(
             format!("{} of {} MiB are there", bytes / MIB, added.bytes.div_ceil(MIB)),
             "it comes automatically; `grayfin package list` shows how far it is",
         )),
-        TransferState::Present => verdict.wait(travels(
+        TransferState::Present => verdict.wait(in_transit(
             "it has just arrived and is read through next".to_owned(),
             "check again in a moment",
         )),
@@ -576,7 +587,7 @@ fn report_missing_package(
             format!("`{file}` is for another kind of processor than this host has"),
             "`grayfin package add` the one for this host too",
         )),
-        TransferState::NotNeeded => verdict.wait(travels(
+        TransferState::NotNeeded => verdict.wait(in_transit(
             "it is not fetched: this host cannot be upgraded to it".to_owned(),
             "the other checks say why",
         )),
@@ -590,7 +601,7 @@ fn report_missing_package(
                 "upgrade the host agent, or put the file into the host's package directory",
             ));
         }
-        TransferState::Unknown => verdict.wait(travels(
+        TransferState::Unknown => verdict.wait(in_transit(
             "its host agent has just been told of it".to_owned(),
             "it comes automatically; `grayfin package list` shows how far it is",
         )),

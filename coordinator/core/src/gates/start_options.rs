@@ -29,7 +29,7 @@ const CANARY_RATE_MAX: u32 = 10_000;
 
 pub(super) fn memory_loss(input: &GateInput<'_>) -> GateResult {
     Ok(check_each_host(input, |host, facts, verdict| {
-        if input.moment == GatePhase::After {
+        if input.phase == GatePhase::After {
             check_memory_restored(input, host, facts, verdict);
         } else {
             check_memory_at_risk(input, facts.known_memory(), verdict);
@@ -118,36 +118,37 @@ fn check_memory_restored(
 pub(super) fn lost_rows(input: &GateInput<'_>) -> GateResult {
     let blocks = data_loss::blocking_losses(input.state, input.cluster).collect();
     let mut verdict = GateVerdict { blocks, ..GateVerdict::default() };
-    if let Some(rollout) = input.rollout.filter(|_| input.moment == GatePhase::FirstPermit) {
+    if let Some(rollout) = input.rollout.filter(|_| input.phase == GatePhase::FirstPermit) {
         verdict.blocks.extend(data_loss::vanished_table(rollout));
         verdict.waits.extend(data_loss::rest_obstacle(rollout));
     }
     // The event log of the rollout that lost the rows is closed, so the next one's records who acknowledged them.
-    let before =
+    let previous =
         input.state.newest_rollout(Some(input.cluster)).filter(|_| input.rollout.is_none());
     let unverified = data_loss::unverified_rollout(input.state, input.cluster);
     if let Some(id) = unverified.filter(|_| input.rollout.is_none()).map(|it| &it.id) {
         verdict.set_note(format!(
             "the canary's rows of rollout {id} are unverified: the next rollout with a canary reads them back first"
         ));
-    } else if let Some(rollout) = before
+    } else if let Some(rollout) = previous
         && let Some(loss) = &rollout.loss
-        && let Some(known) = &loss.acknowledged
+        && let Some(acknowledgement) = &loss.acknowledged
     {
         verdict.set_note(format!(
             "{} acknowledged the lost rows of rollout {}: {}",
-            known.by,
+            acknowledgement.by,
             rollout.id,
-            quoted(&known.reason)
+            quoted(&acknowledgement.reason)
         ));
-    } else if let Some(rollout) = before
-        && let Some(known) = rollout.unverified.as_ref().and_then(|it| it.acknowledged.as_ref())
+    } else if let Some(rollout) = previous
+        && let Some(acknowledgement) =
+            rollout.unverified.as_ref().and_then(|it| it.acknowledged.as_ref())
     {
         verdict.set_note(format!(
             "{} acknowledged the unverified rows of rollout {}: {}",
-            known.by,
+            acknowledgement.by,
             rollout.id,
-            quoted(&known.reason)
+            quoted(&acknowledgement.reason)
         ));
     }
     Ok(verdict)
@@ -159,11 +160,11 @@ pub(super) fn recovery_wait(input: &GateInput<'_>) -> GateResult {
         // that it no longer needs, so operators are told if those would not fit.
         RecoveryPolicy::Suspend => {
             let mut verdict = GateVerdict::default();
-            let room = check_recovery_space(input).ok();
-            if let Some(lacking) = room.as_ref().and_then(GateVerdict::first_reason) {
+            let space_verdict = check_recovery_space(input).ok();
+            if let Some(shortage) = space_verdict.as_ref().and_then(GateVerdict::first_reason) {
                 verdict.set_note(format!(
                     "recovery is suspended while a host is down. If DolphinDB still makes copies afterwards, they may not fit: {}: {}",
-                    lacking.subject, lacking.evidence
+                    shortage.subject, shortage.evidence
                 ));
             }
             Ok(verdict)
@@ -183,10 +184,10 @@ fn check_recovery_space(input: &GateInput<'_>) -> GateResult {
     }
     let volumes = |host: &HostId| {
         let facts = input.host_facts(host)?;
-        let stores = facts.nodes.iter().any(|node| node.spec.role == NodeRole::DataNode);
-        let found: Vec<&VolumeFacts> =
+        let has_data_nodes = facts.nodes.iter().any(|node| node.spec.role == NodeRole::DataNode);
+        let data_volumes: Vec<&VolumeFacts> =
             facts.volumes.iter().filter(|volume| volume.purpose == VolumeFacts::DATA).collect();
-        if stores && found.is_empty() {
+        if has_data_nodes && data_volumes.is_empty() {
             let why = "its host agent does not report it";
             return Err(GateInput::unknown_host_fact(
                 host,
@@ -194,21 +195,21 @@ fn check_recovery_space(input: &GateInput<'_>) -> GateResult {
                 why,
             ));
         }
-        Ok(found)
+        Ok(data_volumes)
     };
     let floor = input.policy.free_floor_bytes;
-    let room = |host: &HostId| -> Result<u64, Reason> {
+    let usable_bytes = |host: &HostId| -> Result<u64, Reason> {
         let free = volumes(host)?.into_iter().map(|it| it.free_bytes.saturating_sub(floor));
         Ok(free.fold(0, u64::saturating_add))
     };
-    let mut everywhere = 0u64;
-    for enrolled in input.state.hosts_of(input.cluster) {
-        everywhere = everywhere.saturating_add(room(&enrolled.host)?);
+    let mut cluster_usable_bytes = 0u64;
+    for enrolment in input.state.hosts_of(input.cluster) {
+        cluster_usable_bytes = cluster_usable_bytes.saturating_add(usable_bytes(&enrolment.host)?);
     }
     for host in input.hosts {
         let used = |volume: &&VolumeFacts| volume.total_bytes.saturating_sub(volume.free_bytes);
         let needed = volumes(host)?.iter().map(used).fold(0, u64::saturating_add);
-        let free = everywhere.saturating_sub(room(host)?);
+        let free = cluster_usable_bytes.saturating_sub(usable_bytes(host)?);
         if free < needed {
             verdict.block(Reason::new(
                 Code::RecoveryWait,
@@ -266,18 +267,24 @@ fn canary_placement_risk(input: &GateInput<'_>) -> Option<Reason> {
         return None;
     }
     let owners = input.node_owners();
-    let mut data: BTreeMap<&HostId, BTreeSet<&NodeAlias>> = BTreeMap::new();
+    let mut data_nodes_by_host: BTreeMap<&HostId, BTreeSet<&NodeAlias>> = BTreeMap::new();
     for node in input.nodes().ok()?.iter().filter(|n| n.spec.role == NodeRole::DataNode) {
-        data.entry(owners.get(&node.spec.alias)?).or_default().insert(&node.spec.alias);
+        data_nodes_by_host
+            .entry(owners.get(&node.spec.alias)?)
+            .or_default()
+            .insert(&node.spec.alias);
     }
-    let all = data.values().flatten().copied().collect();
-    let needed = facts.replica_requirements(factor, &all);
+    let data_nodes = data_nodes_by_host.values().flatten().copied().collect();
+    let needed = facts.replica_requirements(factor, &data_nodes);
     // With zones, a host has all replicas only if it has those of every zone.
-    let takes_all = |own: &BTreeSet<&NodeAlias>| {
-        needed.iter().all(|(_, needed, members)| own.intersection(members).count() >= *needed)
+    let can_hold_all_replicas = |host_nodes: &BTreeSet<&NodeAlias>| {
+        needed
+            .iter()
+            .all(|(_, needed, members)| host_nodes.intersection(members).count() >= *needed)
     };
-    let (host, own) = data.into_iter().find(|(_, own)| takes_all(own))?;
-    let count = own.len();
+    let (host, host_nodes) =
+        data_nodes_by_host.into_iter().find(|(_, host_nodes)| can_hold_all_replicas(host_nodes))?;
+    let count = host_nodes.len();
     Some(Reason::new(
         Code::ReplicaAtRisk,
         "canary",
@@ -291,9 +298,11 @@ fn canary_placement_risk(input: &GateInput<'_>) -> Option<Reason> {
 /// Whether the canary's writer has yet to show that it writes at its full rate, in every storage engine.
 fn is_ramping_up(input: &GateInput<'_>, rollout: &Rollout, live: &LiveCanary) -> bool {
     let enrolment = input.state.hosts.get(&live.host);
-    let untold = enrolment
+    let is_start_pending = enrolment
         .is_some_and(|it| it.is_order_pending(input.cluster, &rollout.id, OrderKind::CanaryStart));
-    rollout.canary.idle || untold || matches!(live.status.state.as_str(), "idle" | "starting")
+    rollout.canary.idle
+        || is_start_pending
+        || matches!(live.status.state.as_str(), "idle" | "starting")
 }
 
 pub(super) fn canary(input: &GateInput<'_>) -> GateResult {
@@ -351,21 +360,21 @@ pub(super) fn canary(input: &GateInput<'_>) -> GateResult {
             }
         }
     }
-    let seen = input.view.canaries.get(&rollout.id);
-    let live = seen.filter(|s| s.value.epoch == rollout.canary.epoch);
+    let latest = input.view.canaries.get(&rollout.id);
+    let live = latest.filter(|s| s.value.epoch == rollout.canary.epoch);
     match live {
         None => {
             verdict.wait(down("its host agent has not told yet whether rows arrive".to_owned()));
         }
-        Some(seen) => {
-            let age_ms = input.now_ms.saturating_sub(seen.at_ms);
+        Some(report) => {
+            let age_ms = input.now_ms.saturating_sub(report.at_ms);
             if age_ms > input.policy.fact_age_max_ms {
                 verdict.wait(down(format!("its last report is {} old", format_duration(age_ms))));
-            } else if let Some(problem) = &seen.value.status.problem {
+            } else if let Some(problem) = &report.value.status.problem {
                 verdict.wait(down(problem.clone()));
-            } else if seen.value.status.acknowledged == 0 {
+            } else if report.value.status.acknowledged == 0 {
                 verdict.wait(down("no row was acknowledged yet".to_owned()));
-            } else if input.host().is_some() && is_ramping_up(input, rollout, &seen.value) {
+            } else if input.host().is_some() && is_ramping_up(input, rollout, &report.value) {
                 let mut why = down("the canary is about to write at its full rate".to_owned());
                 // The order is written to the ledger before the writer gets it.
                 "if that lasts, see whether the disk with its host agent's state answers"
@@ -377,8 +386,8 @@ pub(super) fn canary(input: &GateInput<'_>) -> GateResult {
     Ok(verdict)
 }
 
-fn pass_unless(against: Option<Reason>) -> GateResult {
-    against.map_or_else(|| Ok(GateVerdict::default()), Err)
+fn pass_unless(blocker: Option<Reason>) -> GateResult {
+    blocker.map_or_else(|| Ok(GateVerdict::default()), Err)
 }
 
 /// A window is open, and the next host's predicted duration fits into the rest of it.
@@ -388,56 +397,58 @@ pub(super) fn window(input: &GateInput<'_>) -> GateResult {
         return Ok(GateVerdict::default());
     }
     // Once the host has its lock, only the window itself must still be open.
-    let begins = input.rollout.filter(|_| input.moment == GatePhase::Grant);
-    let host_ms = begins.and_then(|rollout| {
+    let granting = input.rollout.filter(|_| input.phase == GatePhase::Grant);
+    let host_ms = granting.and_then(|rollout| {
         let host = rollout.plan.host(input.host()?)?;
         Some(Forecast::new(input.state, &rollout.plan, Some(rollout)).host_ms(host))
     });
     let closed = closed_reason(input.state, input.view, input.cluster, host_ms.unwrap_or_default());
     // A rollout may start long before its window, but should know if none will come.
-    let counts = |why: &Reason| input.moment != GatePhase::Start || why.code == Code::NoWindow;
-    pass_unless(closed.map(|(why, _)| why).filter(counts))
+    let applies = |why: &Reason| input.phase != GatePhase::Start || why.code == Code::NoWindow;
+    pass_unless(closed.map(|(why, _)| why).filter(applies))
 }
 
 /// No partner of the cluster is being upgraded, or was left with a host that may be down. Partners may have been
 /// declared while both were being upgraded: then the one that began first continues, as soon as the other one's host is
 /// up.
 pub(super) fn partners(input: &GateInput<'_>) -> GateResult {
-    let place = |rollout: &Rollout| (rollout.started_ms, rollout.id.clone());
-    let first = |other: &Rollout| input.rollout.is_none_or(|own| place(other) < place(own));
+    let start_order = |rollout: &Rollout| (rollout.started_ms, rollout.id.clone());
+    let started_earlier = |other: &Rollout| {
+        input.rollout.is_none_or(|current| start_order(other) < start_order(current))
+    };
     let (state, cluster) = (input.state, input.cluster);
-    let own = input.host().and_then(|host| input.rollout?.host(host));
-    let is_begun = own.is_some_and(|run| run.is_disturbed());
+    let host_run = input.host().and_then(|host| input.rollout?.host(host));
+    let is_disturbed = host_run.is_some_and(|run| run.is_disturbed());
     for partner in state.fleet.partners(cluster) {
         let active = state.active_rollout(partner);
         let lock = active.and_then(|rollout| state.lock_of(&rollout.id));
         let is_locked = lock.is_some_and(|lock| lock.stage != LockStage::Asking);
         // The partner waits for the lock of a host that was begun, so that host is finished first. Its undo may have
         // failed: if it were turned back again, the two would deadlock.
-        let is_finished_first = is_begun && !is_locked;
-        let goes_first = !is_finished_first && active.is_some_and(first);
+        let is_finished_first = is_disturbed && !is_locked;
+        let goes_first = !is_finished_first && active.is_some_and(started_earlier);
         if goes_first || state.is_partner_down(cluster, partner) {
             return Err(partner_busy_reason(state, cluster, partner));
         }
     }
-    pass_unless(partner_lock_conflict(input, first))
+    pass_unless(partner_lock_conflict(input, started_earlier))
 }
 
 /// Names a host that must finish first, because its lock covers a partner. A machine that serves several clusters
 /// counts for each of them (S1), whichever is upgraded there.
 fn partner_lock_conflict(
     input: &GateInput<'_>,
-    first: impl Fn(&Rollout) -> bool,
+    started_earlier: impl Fn(&Rollout) -> bool,
 ) -> Option<Reason> {
     let (state, cluster, host) = (input.state, input.cluster, input.host()?);
-    let own = input.rollout.map(|rollout| &rollout.id);
+    let rollout_id = input.rollout.map(|rollout| &rollout.id);
     let is_ahead = |lock: &HostLock| {
         // Of two rollouts that request their locks at the same time, the one that began first goes first.
-        let asks_first = || {
-            input.moment == GatePhase::Grant
-                && state.rollouts.get(&lock.rollout).is_some_and(&first)
+        let has_priority = || {
+            input.phase == GatePhase::Grant
+                && state.rollouts.get(&lock.rollout).is_some_and(&started_earlier)
         };
-        own != Some(&lock.rollout) && (lock.stage != LockStage::Asking || asks_first())
+        rollout_id != Some(&lock.rollout) && (lock.stage != LockStage::Asking || has_priority())
     };
     for served in locks::covered_clusters(state, host, cluster) {
         for partner in state.fleet.partners(&served) {
@@ -447,7 +458,7 @@ fn partner_lock_conflict(
             let mut locks = state.locks.values();
             let ahead = locks.find(|lock| lock.covers.contains(partner) && is_ahead(lock));
             let Some(HostLock { host: other, rollout, .. }) = ahead else { continue };
-            let never = if served == *cluster {
+            let constraint = if served == *cluster {
                 "the two must not be upgraded at the same time (`never_with`)".to_owned()
             } else {
                 format!(
@@ -457,7 +468,10 @@ fn partner_lock_conflict(
             return Some(Reason::new(
                 Code::PartnerBusy,
                 cluster.as_str(),
-                format!("`{other}` of `{partner}` is being upgraded, and {never}"),
+                format!(
+                    "`{other}` of `{partner}` is being upgraded, and {never}",
+                    never = constraint
+                ),
                 format!("it continues when that host is done: `grayfin rollout status {rollout}`"),
             ));
         }

@@ -52,9 +52,10 @@ pub(crate) fn replaced_executables(input: &GateInput<'_>) -> impl Iterator<Item 
     runs.filter(move |(_, host)| is_replaced(host)).map(|(rollout, host)| {
         let target = rollout.plan.target_of(host).to_string();
         let upgrade = PlanRequest { target, restart: None, ..rollout.repeat_request() };
-        let again = upgrade.replace_commands(&rollout.id);
+        let commands = upgrade.replace_commands(&rollout.id);
         let remedy = format!(
-            "keep whoever replaced it from doing so again; to install it once more: {again}"
+            "keep whoever replaced it from doing so again; to install it once more: {again}",
+            again = commands
         );
         Reason::new(
             Code::ExecutableReplaced,
@@ -84,10 +85,10 @@ fn compare_host(input: &GateInput<'_>, run: &HostRun) -> Result<ProcessChanges, 
     let (host, facts) = (&run.host, input.host_facts(&run.host)?);
     // A ledger that was replaced has begun its positions again.
     let committed = input.state.hosts.get(host).map_or(0, |it| it.committed_position);
-    let since = run.watched.as_ref().map_or(committed, |it| it.position.min(committed));
+    let min_position = run.watched.as_ref().map_or(committed, |it| it.position.min(committed));
     let position = facts.standing.ledger_position;
     let mut running = facts.running_processes();
-    if position < since && run.watched.as_ref().is_none_or(|it| it.processes != running) {
+    if position < min_position && run.watched.as_ref().is_none_or(|it| it.processes != running) {
         let evidence = "waiting for news from its host agent";
         return Err(Reason::new(
             Code::FactUnknown,

@@ -90,7 +90,7 @@ pub(crate) fn unjudged_note<'a>(
 
 pub(super) fn subscriptions(input: &GateInput<'_>) -> GateResult {
     let Some(rollout) = input.rollout else { return Ok(GateVerdict::default()) };
-    if input.moment != GatePhase::After && input.host().is_some_and(|host| input.is_repair(host)) {
+    if input.phase != GatePhase::After && input.host().is_some_and(|host| input.is_repair(host)) {
         return Ok(GateVerdict::excused());
     }
     let note = unjudged_note(input, rollout.upgraded_hosts().map(|run| &run.host));
@@ -104,7 +104,7 @@ pub(super) fn subscriptions(input: &GateInput<'_>) -> GateResult {
     // Samples are taken without the soak, so a suspicion delays its end and does not restart it.
     let soaked_ms = input.view.soaks.get(&rollout.id).and_then(crate::view::Soak::soaked_ms);
     let extension_ms = soaked_ms.and_then(|ms| ms.checked_sub(input.policy.soak_ms));
-    if input.moment == GatePhase::After && extension_ms.is_some_and(|ms| ms < EXTENSION_MAX_MS) {
+    if input.phase == GatePhase::After && extension_ms.is_some_and(|ms| ms < EXTENSION_MAX_MS) {
         for (node, status) in suspected {
             let topic = quoted(&status.topic);
             let evidence = format!(

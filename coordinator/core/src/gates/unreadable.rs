@@ -26,15 +26,15 @@ impl GateInput<'_> {
     /// What a host's nodes returned instead of a fact; `None` if the fact is known, or if a node does not respond.
     pub(crate) fn unreadable_response(&self, host: &HostId, fact: VouchedFact) -> Option<String> {
         let facts = self.host_facts(host).ok()?;
-        let of_nodes = |why: fn(&NodeFacts) -> Option<&str>| {
+        let first_node_response = |why: fn(&NodeFacts) -> Option<&str>| {
             facts.nodes.iter().find_map(|node| Some(format!("{}: {}", node.spec.alias, why(node)?)))
         };
-        let answer = match fact {
+        let response = match fact {
             VouchedFact::Memory => facts.memory.why_unknown().map(str::to_owned),
-            VouchedFact::Version => of_nodes(|node| node.version.why_unknown()),
-            VouchedFact::Readiness => of_nodes(|node| node.ready.why_unknown()),
+            VouchedFact::Version => first_node_response(|node| node.version.why_unknown()),
+            VouchedFact::Readiness => first_node_response(|node| node.ready.why_unknown()),
         };
-        answer.filter(|_| self.are_all_responsive(host))
+        response.filter(|_| self.are_all_responsive(host))
     }
 
     /// Whether an operator's vouch stands in for an unknown fact of a host.

@@ -24,12 +24,12 @@ pub(crate) fn write_results<'a>(
     let Some(rollout) = input.rollout.filter(|it| it.canary.phase != CanaryPhase::Ended) else {
         return Err(Unjudged::Never("the canary has ended"));
     };
-    let live = input.view.canaries.get(&rollout.id).filter(|seen| {
-        seen.value.epoch == rollout.canary.epoch
-            && input.now_ms.saturating_sub(seen.at_ms) <= input.policy.fact_age_max_ms
+    let live = input.view.canaries.get(&rollout.id).filter(|report| {
+        report.value.epoch == rollout.canary.epoch
+            && input.now_ms.saturating_sub(report.at_ms) <= input.policy.fact_age_max_ms
     });
     let nodes = match live {
-        Some(seen) => seen.value.status.nodes.as_ref(),
+        Some(report) => report.value.status.nodes.as_ref(),
         None => {
             rollout.canary.writers.last().and_then(|it| it.status.nodes.as_ref()).map(|_| &NONE)
         }
@@ -55,14 +55,14 @@ pub(super) fn accepts_writes(input: &GateInput<'_>) -> GateResult {
     };
     let (gate, up, mut verdict) =
         (Gate::AcceptsWrites, input.live_nodes()?, GateVerdict::default());
-    let unserving = left_to_serves(input);
+    let failing_queries = left_to_serves(input);
     let nodes = input.rollout.iter().flat_map(|rollout| rollout.upgraded_nodes());
-    let nodes = nodes.filter(|spec| !unserving.contains(&&spec.alias));
+    let nodes = nodes.filter(|spec| !failing_queries.contains(&&spec.alias));
     for spec in nodes.filter(|spec| spec.role == NodeRole::DataNode && up.contains(&spec.alias)) {
         let (alias, results) =
             (spec.alias.as_str(), results.get(&spec.alias).filter(|it| !it.is_empty()));
         let Some(results) = results else {
-            if input.moment != GatePhase::FirstPermit {
+            if input.phase != GatePhase::FirstPermit {
                 verdict.wait(probing_reason(
                     input,
                     gate,

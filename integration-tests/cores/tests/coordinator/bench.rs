@@ -90,7 +90,7 @@ impl Bench {
             state: &self.world.state,
             view: &self.world.view,
             now_ms: self.world.now_ms,
-            moment: self.moment,
+            phase: self.moment,
             cluster: &cluster,
             policy: &self.policy,
             target: &target,
