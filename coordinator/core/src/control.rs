@@ -47,17 +47,18 @@ impl Applier<'_> {
             matches!(control.action, ControlAction::GiveBack | ControlAction::AwaitReboot { .. });
         if entry.state.is_final() && !ends_turn {
             let ended = entry.state;
-            let again = operator_actions::fix_remedy(self.state, entry).unwrap_or_else(|| {
-                format!(
-                    "`{}` begins another one and skips the hosts that are done",
-                    operator_actions::next_request(self.state, entry).start_command()
-                )
-            });
+            let next_rollout_remedy = operator_actions::fix_remedy(self.state, entry)
+                .unwrap_or_else(|| {
+                    format!(
+                        "`{}` begins another one and skips the hosts that are done",
+                        operator_actions::next_request(self.state, entry).start_command()
+                    )
+                });
             let acknowledge = data_loss::unacknowledged(entry).map(|why| why.remedy);
             if matches!(control.action, ControlAction::Abort | ControlAction::Retry)
-                && let Some(answer) = self.bring_up_broken(id, &control.action)
+                && let Some(response) = self.bring_up_broken(id, &control.action)
             {
-                return answer;
+                return response;
             }
             let next = if self.state.broken.iter().any(|broken| &broken.rollout == id) {
                 "Grayfin closes its broken lock automatically when the host and its agent are back"
@@ -66,11 +67,11 @@ impl Applier<'_> {
             } else if is_turn {
                 "`grayfin turn` takes another one"
             } else {
-                &again
+                &next_rollout_remedy
             };
             return wrong_state(format!("rollout `{id}` has ended ({ended}): {next}"));
         }
-        let answer = match &control.action {
+        let response = match &control.action {
             ControlAction::Pause => self.pause(id),
             ControlAction::Resume => self.resume(id),
             ControlAction::Abort | ControlAction::LeaveDown => self.abort(id),
@@ -93,10 +94,10 @@ impl Applier<'_> {
             | ControlAction::AcknowledgeHost { .. }
             | ControlAction::AcknowledgeLoss => Response::Done,
         };
-        if answer == Response::Done {
+        if response == Response::Done {
             self.emit_control_event(control);
         }
-        answer
+        response
     }
 
     pub(crate) fn emit_control_event(&mut self, control: &Control) {
@@ -127,7 +128,7 @@ impl Applier<'_> {
             self.record_vouch(id, host, vouch);
         }
         let action = if resume { ControlAction::Resume } else { ControlAction::Retry };
-        let answer = match state {
+        let response = match state {
             RolloutState::Halted => self.retry(id),
             RolloutState::Paused if resume => self.resume(id),
             RolloutState::Paused
@@ -141,7 +142,7 @@ impl Applier<'_> {
             | RolloutState::Failed => return Response::Done,
         };
         self.emit_control_event(&Control { action, ..control.clone() });
-        answer
+        response
     }
 
     fn pause(&mut self, id: &RolloutId) -> Response {
@@ -163,7 +164,7 @@ impl Applier<'_> {
                 self.continue_rollout(id);
                 Response::Done
             }
-            Some(RolloutState::Halted) => match self.held_sequence(id) {
+            Some(RolloutState::Halted) => match self.locked_host_sequence(id) {
                 Some(Some(SequenceState::Up)) | None => self.retry(id),
                 Some(_) => wrong_state(format!(
                     "say first what becomes of the host that failed: `grayfin explain {id}` names the commands"
@@ -194,9 +195,10 @@ impl Applier<'_> {
                 run.attempt = run.attempt.saturating_add(1);
             }
         }
-        let to = if entry.all_staged() { RolloutState::Running } else { RolloutState::Staging };
+        let next_state =
+            if entry.all_staged() { RolloutState::Running } else { RolloutState::Staging };
         self.set_waiting(id, Vec::new());
-        self.set_state(id, to);
+        self.set_state(id, next_state);
     }
 
     fn retry(&mut self, id: &RolloutId) -> Response {
@@ -212,12 +214,12 @@ impl Applier<'_> {
             return refuse_busy(&run.host);
         }
         let cluster = entry.cluster.clone();
-        let held = self.state.locks.get(&cluster).filter(|h| h.stage == LockStage::Held);
-        if held.is_some_and(|held| held.restored_since) {
+        let lock = self.state.locks.get(&cluster).filter(|it| it.stage == LockStage::Held);
+        if lock.is_some_and(|lock| lock.restored_since) {
             // The restore aborted the rollout, so the retry only brings this host up.
             return self.begin_abort(id, &ControlAction::Retry);
         }
-        let held = held.map(|h| (h.host.clone(), h.token));
+        let lock = lock.map(|it| (it.host.clone(), it.token));
         for run in &mut entry.hosts {
             if matches!(run.staging, StagingProgress::Failed { .. }) && !run.has_ended() {
                 run.staging = StagingProgress::Ordered;
@@ -226,7 +228,7 @@ impl Applier<'_> {
                 }
             }
         }
-        if let Some((host, token)) = held
+        if let Some((host, token)) = lock
             && let Some(run) = entry.host_mut(&host)
             && run.phase() == HostPhase::Failed
         {
@@ -251,8 +253,8 @@ impl Applier<'_> {
         self.drop_pending(id);
         self.set_state(id, RolloutState::Aborting);
         self.set_waiting(id, Vec::new());
-        let held = self.state.lock_of(id).filter(|h| h.stage == LockStage::Held);
-        let Some((host, token)) = held.map(|h| (h.host.clone(), h.token)) else {
+        let lock = self.state.lock_of(id).filter(|it| it.stage == LockStage::Held);
+        let Some((host, token)) = lock.map(|it| (it.host.clone(), it.token)) else {
             return Response::Done;
         };
         let untrusted = is_untrusted(self.state, &host);
@@ -280,7 +282,12 @@ impl Applier<'_> {
         Response::Done
     }
 
-    fn skip(&mut self, id: &RolloutId, named: Option<&HostId>, control: &Control) -> Response {
+    fn skip(
+        &mut self,
+        id: &RolloutId,
+        requested_host: Option<&HostId>,
+        control: &Control,
+    ) -> Response {
         let Some(entry) = self.state.rollouts.get_mut(id) else {
             return no_such_rollout(id);
         };
@@ -290,7 +297,7 @@ impl Applier<'_> {
                 entry.state
             ));
         }
-        let chosen = named.cloned().or_else(|| {
+        let chosen = requested_host.cloned().or_else(|| {
             let failed = |h: &&HostRun| matches!(h.staging, StagingProgress::Failed { .. });
             let in_turn = entry.current_host();
             in_turn.or_else(|| entry.hosts.iter().find(failed)).map(|h| h.host.clone())
@@ -306,7 +313,7 @@ impl Applier<'_> {
         }
         let reason = format!("{} (`{}`)", control.reason, control.by);
         let cluster = entry.cluster.clone();
-        let against = is_untrusted(self.state, &host)
+        let read_only = is_untrusted(self.state, &host)
             .then(|| operator_actions::read_only_reason(self.state, &cluster, &host, true))
             .flatten();
         let entry = self.state.rollouts.get_mut(id);
@@ -322,8 +329,8 @@ impl Applier<'_> {
                 self.drop_pending(id);
                 self.mark_skipped(id, &host, reason);
             }
-            (HostPhase::Failed, _) if against.is_some() => {
-                let why = against.map(|why| format!("{}: {}", why.evidence, why.remedy));
+            (HostPhase::Failed, _) if read_only.is_some() => {
+                let why = read_only.map(|why| format!("{}: {}", why.evidence, why.remedy));
                 return Response::refused(Code::StaleLedger, why.unwrap_or_default());
             }
             (
@@ -352,10 +359,10 @@ impl Applier<'_> {
         let Some(entry) = self.state.rollouts.get_mut(id) else { return };
         let cluster = entry.cluster.clone();
         let failed = |run: &HostRun| matches!(run.staging, StagingProgress::Failed { .. });
-        let mut was_why = false;
+        let mut caused_halt = false;
         if let Some(run) = entry.host_mut(host) {
             run.on_left_out();
-            was_why = failed(run);
+            caused_halt = failed(run);
         }
         let others_failed = entry.hosts.iter().any(|run| !run.has_ended() && failed(run));
         let halted = entry.state == RolloutState::Halted;
@@ -364,7 +371,7 @@ impl Applier<'_> {
         }
         self.emit(id, "coordinator", EventBody::Skipped { host: host.clone(), reason });
         // Skipping a host does not clear a halt with another cause.
-        if halted && was_why && !others_failed && self.state.lock_of(id).is_none() {
+        if halted && caused_halt && !others_failed && self.state.lock_of(id).is_none() {
             self.continue_rollout(id);
         }
         self.finish_staging_if_done(id);
@@ -376,8 +383,8 @@ impl Applier<'_> {
                 "no host failed: only one that did can roll back to the old version".to_owned(),
             );
         }
-        let held = self.state.lock_of(id).filter(|h| h.stage == LockStage::Held);
-        let Some((host, token)) = held.map(|h| (h.host.clone(), h.token)) else {
+        let lock = self.state.lock_of(id).filter(|it| it.stage == LockStage::Held);
+        let Some((host, token)) = lock.map(|it| (it.host.clone(), it.token)) else {
             return wrong_state("no host is locked, so none can roll back".to_owned());
         };
         let Some(entry) = self.state.rollouts.get_mut(id) else {
@@ -433,9 +440,9 @@ impl Applier<'_> {
     }
 
     /// The held host's sequence state; `None` if no lock is in force.
-    fn held_sequence(&self, id: &RolloutId) -> Option<Option<SequenceState>> {
-        let held = self.state.lock_of(id).filter(|h| h.stage != LockStage::Asking)?;
-        let run = self.state.rollouts.get(id)?.host(&held.host)?;
+    fn locked_host_sequence(&self, id: &RolloutId) -> Option<Option<SequenceState>> {
+        let lock = self.state.lock_of(id).filter(|it| it.stage != LockStage::Asking)?;
+        let run = self.state.rollouts.get(id)?.host(&lock.host)?;
         Some(run.sequence().cloned())
     }
 }

@@ -60,7 +60,7 @@ pub fn conflicting_lock<'a>(
     state
         .locks
         .iter()
-        .filter(|(of, _)| *of != cluster)
+        .filter(|(lock_cluster, _)| *lock_cluster != cluster)
         .map(|(_, lock)| lock)
         .find(|lock| !lock.covers.is_disjoint(covers))
 }
@@ -95,16 +95,19 @@ pub fn outdated_reason(state: &State, lock: &HostLock) -> Option<String> {
         return Some("the coordinators' state was restored after this lock was granted: it may have been closed since".to_owned());
     }
     // Nobody promises a later token before the earlier one is closed, so a later promise proves the close.
-    let unknown = |of: &HostId, token: Token| {
-        let known = state.hosts.get(of).map(|known| known.allotted);
+    let is_unknown = |host: &HostId, token: Token| {
+        let enrolled_token = state.hosts.get(host).map(|it| it.allotted);
         // Another cluster's host may have been locked meanwhile, and have left since.
-        let left = || state.joining.hosts.get(of).map(|known| known.allotted);
-        token > lock.token && token > known.or_else(left).unwrap_or_default()
+        let departed_token = || state.joining.hosts.get(host).map(|it| it.allotted);
+        token > lock.token && token > enrolled_token.or_else(departed_token).unwrap_or_default()
     };
-    let (of, later) = state.witnessed.iter().find(|(of, word)| unknown(of, word.token))?;
+    let (host, later) =
+        state.witnessed.iter().find(|(host, promise)| is_unknown(host, promise.token))?;
     Some(format!(
         "`{}` promised fencing token {} so that `{of}` could be locked, which these coordinators did not allot: their state was restored or copied, and this lock may have been closed since",
-        later.by, later.token
+        later.by,
+        later.token,
+        of = host
     ))
 }
 
@@ -113,9 +116,9 @@ pub(crate) fn sync_promises(lock: &mut HostLock, required: Vec<(HostId, ClusterI
     if lock.stage != LockStage::Asking {
         return;
     }
-    let mut left: BTreeSet<(HostId, ClusterId)> = required.into_iter().collect();
-    lock.promises.retain(|p| left.remove(&(p.host.clone(), p.cluster.clone())));
-    lock.promises.extend(left.into_iter().map(|(host, cluster)| Promise {
+    let mut unlisted: BTreeSet<(HostId, ClusterId)> = required.into_iter().collect();
+    lock.promises.retain(|p| unlisted.remove(&(p.host.clone(), p.cluster.clone())));
+    lock.promises.extend(unlisted.into_iter().map(|(host, cluster)| Promise {
         host,
         cluster,
         promised: false,
@@ -150,7 +153,7 @@ impl Applier<'_> {
         let token = self.state.last_token.next();
         self.state.last_token = token;
         let required = required_promises(self.state, host, &covers);
-        let mut held = HostLock {
+        let mut lock = HostLock {
             token,
             host: host.clone(),
             rollout: rollout.clone(),
@@ -162,8 +165,8 @@ impl Applier<'_> {
             restored_since: false,
             forgotten: false,
         };
-        sync_promises(&mut held, required);
-        self.state.locks.insert(cluster, held);
+        sync_promises(&mut lock, required);
+        self.state.locks.insert(cluster, lock);
         if let Some(enrolment) = self.state.hosts.get_mut(host) {
             enrolment.allotted = token;
         }
@@ -175,11 +178,11 @@ impl Applier<'_> {
     }
 
     pub(crate) fn abandon_token(&mut self, rollout: &RolloutId, token: Token) -> Response {
-        let fits = self
+        let lock_matches = self
             .state
             .lock_of(rollout)
-            .is_some_and(|h| h.token == token && h.stage == LockStage::Asking);
-        if !fits {
+            .is_some_and(|it| it.token == token && it.stage == LockStage::Asking);
+        if !lock_matches {
             return Response::ignored("there is no such fencing token to abandon");
         }
         self.drop_pending(rollout);
@@ -189,9 +192,9 @@ impl Applier<'_> {
     /// Abandons a fencing token that no order ever carried. It is never reused.
     pub(crate) fn drop_pending(&mut self, rollout: &RolloutId) {
         let Some(entry) = self.state.rollouts.get_mut(rollout) else { return };
-        let asking = self.state.locks.get(&entry.cluster);
-        let Some(held) = asking.filter(|h| h.stage == LockStage::Asking) else { return };
-        let host = held.host.clone();
+        let cluster_lock = self.state.locks.get(&entry.cluster);
+        let Some(lock) = cluster_lock.filter(|it| it.stage == LockStage::Asking) else { return };
+        let host = lock.host.clone();
         self.state.locks.remove(&entry.cluster);
         if let Some(run) = entry.host_mut(&host) {
             run.on_lock_given_up();
@@ -200,39 +203,41 @@ impl Applier<'_> {
 
     /// Abandons every pending fencing token that was requested to take this host down.
     pub(crate) fn drop_all_pending(&mut self, host: &HostId) {
-        let held = self.state.locks.values().filter(|held| &held.host == host);
-        let rollouts: Vec<RolloutId> = held.map(|held| held.rollout.clone()).collect();
+        let host_locks = self.state.locks.values().filter(|lock| &lock.host == host);
+        let rollouts: Vec<RolloutId> = host_locks.map(|lock| lock.rollout.clone()).collect();
         rollouts.iter().for_each(|rollout| self.drop_pending(rollout));
     }
 
-    pub(crate) fn record_promise(&mut self, answer: &PromiseAnswered) -> Response {
-        let Some(enrolment) = self.state.hosts.get_mut(&answer.host) else {
+    pub(crate) fn record_promise(&mut self, response: &PromiseAnswered) -> Response {
+        let Some(enrolment) = self.state.hosts.get_mut(&response.host) else {
             return Response::ignored("the host is not enrolled");
         };
         if enrolment.stale_ledger.is_some() {
             return Response::ignored("the host agent is read-only");
         }
-        enrolment.record_ledger_position(answer.ledger_position, &answer.chain);
-        if answer.promised {
-            enrolment.floor = enrolment.floor.max(answer.token);
+        enrolment.record_ledger_position(response.ledger_position, &response.chain);
+        if response.promised {
+            enrolment.floor = enrolment.floor.max(response.token);
         }
-        let Some(held) = self.state.locks.values_mut().find(|h| h.token == answer.token) else {
+        let Some(lock) = self.state.locks.values_mut().find(|it| it.token == response.token) else {
             return Response::ignored("no lock has this fencing token");
         };
-        let rollout = held.rollout.clone();
-        let asked =
-            held.promises.iter_mut().find(|p| p.host == answer.host && p.cluster == answer.cluster);
-        let Some(promise) = asked else {
+        let rollout = lock.rollout.clone();
+        let requested = lock
+            .promises
+            .iter_mut()
+            .find(|p| p.host == response.host && p.cluster == response.cluster);
+        let Some(promise) = requested else {
             return Response::ignored("this promise was not asked for");
         };
         if promise.promised {
             return Response::Done;
         }
-        promise.promised = check_rule("refusal-is-no-promise", answer.promised);
-        promise.refusal = (!answer.promised)
-            .then(|| (answer.code.unwrap_or(Code::PromiseMissing), answer.why.clone()));
-        if answer.promised {
-            let (host, token) = (answer.host.clone(), answer.token);
+        promise.promised = check_rule("refusal-is-no-promise", response.promised);
+        promise.refusal = (!response.promised)
+            .then(|| (response.code.unwrap_or(Code::PromiseMissing), response.why.clone()));
+        if response.promised {
+            let (host, token) = (response.host.clone(), response.token);
             let by = format!("host {host}");
             self.emit(&rollout, &by, EventBody::Promised { host, token });
         }
@@ -252,27 +257,27 @@ impl Applier<'_> {
             return Response::ignored("no such rollout");
         };
         let cluster = entry.cluster.clone();
-        let runs = entry.state == RolloutState::Running
+        let is_running = entry.state == RolloutState::Running
             || entry.state == RolloutState::Paused && mutant_active("pause-between-hosts");
-        if !runs {
+        if !is_running {
             return Response::ignored("the rollout does not run");
         }
         // A problem may have been observed in another cluster since this was decided.
         if windows::hold_reason(self.state, entry).is_some() {
             return Response::ignored("its fleet rollout is held");
         }
-        let Some(held) = self.state.locks.get(&cluster) else {
+        let Some(lock) = self.state.locks.get(&cluster) else {
             return Response::ignored("there is no lock to grant");
         };
-        let fits = &held.rollout == rollout
-            && &held.host == host
-            && held.token == token
-            && held.stage == LockStage::Asking;
-        if !fits || !missing_promises(self.state, held).is_empty() {
+        let lock_matches = &lock.rollout == rollout
+            && &lock.host == host
+            && lock.token == token
+            && lock.stage == LockStage::Asking;
+        if !lock_matches || !missing_promises(self.state, lock).is_empty() {
             return Response::ignored("the lock changed, or promises are missing");
         }
-        if conflicting_lock(self.state, &cluster, &held.covers).is_some()
-            || is_other_left_down(self.state, host, &held.covers)
+        if conflicting_lock(self.state, &cluster, &lock.covers).is_some()
+            || is_other_left_down(self.state, host, &lock.covers)
         {
             return Response::ignored("another lock covers the machine");
         }
@@ -281,9 +286,9 @@ impl Applier<'_> {
             return Response::ignored("the host agent may not work");
         };
         enrolment.push_order(&cluster, token, OrderKind::Run, rollout, OrderBody::Plan);
-        if let Some(held) = self.state.locks.get_mut(&cluster) {
-            held.stage = LockStage::Held;
-            held.granted_ms = Some(self.at_ms);
+        if let Some(lock) = self.state.locks.get_mut(&cluster) {
+            lock.stage = LockStage::Held;
+            lock.granted_ms = Some(self.at_ms);
         }
         if let Some(run) = self.state.rollouts.get_mut(rollout).and_then(|r| r.host_mut(host)) {
             run.on_granted(self.at_ms);
@@ -299,48 +304,48 @@ impl Applier<'_> {
         Response::Done
     }
 
-    pub(crate) fn record_permit(&mut self, decided: &PermitDecision) -> Response {
+    pub(crate) fn record_permit(&mut self, decision: &PermitDecision) -> Response {
         let denied = |why: &str| Response::Permit {
             allowed: false,
             reasons: vec![Reason::new(
                 Code::NoPermit,
-                decided.host.to_string(),
+                decision.host.to_string(),
                 why,
                 "the host agent brings back what it stopped",
             )],
         };
-        let held = self.state.lock_of(&decided.rollout);
-        let fits = held.is_some_and(|h| {
-            h.token == decided.token && h.host == decided.host && h.stage == LockStage::Held
+        let lock = self.state.lock_of(&decision.rollout);
+        let lock_matches = lock.is_some_and(|it| {
+            it.token == decision.token && it.host == decision.host && it.stage == LockStage::Held
         });
-        let Some(entry) = self.state.rollouts.get_mut(&decided.rollout) else {
+        let Some(entry) = self.state.rollouts.get_mut(&decision.rollout) else {
             return denied("there is no such rollout");
         };
-        let drives = check_rule(
+        let is_active = check_rule(
             "abort-stops-nothing-more",
             matches!(entry.state, RolloutState::Running | RolloutState::Paused),
         );
-        if !fits || !drives {
+        if !lock_matches || !is_active {
             return denied("the lock or the rollout's state changed meanwhile");
         }
-        let record = PermitRecord { request: decided.request, allowed: decided.allowed };
-        let Some(run) = entry.host_mut(&decided.host) else {
+        let record = PermitRecord { request: decision.request, allowed: decision.allowed };
+        let Some(run) = entry.host_mut(&decision.host) else {
             return denied("the host is not part of the rollout");
         };
-        let repeat = run.last_go.as_ref() == Some(&record);
+        let is_duplicate = run.last_go.as_ref() == Some(&record);
         let can_wait = |code: Code| windows::is_postponement(code) || code.is_version_fault();
-        run.on_permit_answered(record, decided.reasons.iter().any(|why| can_wait(why.code)));
-        if !repeat {
+        run.on_permit_answered(record, decision.reasons.iter().any(|why| can_wait(why.code)));
+        if !is_duplicate {
             let body = EventBody::Permit {
-                host: decided.host.clone(),
-                token: decided.token,
-                action: decided.action.clone(),
-                allowed: decided.allowed,
-                reasons: decided.reasons.clone(),
+                host: decision.host.clone(),
+                token: decision.token,
+                action: decision.action.clone(),
+                allowed: decision.allowed,
+                reasons: decision.reasons.clone(),
             };
-            self.emit(&decided.rollout, "coordinator", body);
+            self.emit(&decision.rollout, "coordinator", body);
         }
-        Response::Permit { allowed: decided.allowed, reasons: decided.reasons.clone() }
+        Response::Permit { allowed: decision.allowed, reasons: decision.reasons.clone() }
     }
 
     pub(crate) fn close_lock(
@@ -350,17 +355,18 @@ impl Applier<'_> {
         token: Token,
         soaked_ms: u64,
     ) -> Response {
-        let held = self.state.lock_of(rollout);
-        let fits =
-            held.is_some_and(|h| h.token == token && &h.host == host && h.stage == LockStage::Held);
+        let lock = self.state.lock_of(rollout);
+        let lock_matches = lock
+            .is_some_and(|it| it.token == token && &it.host == host && it.stage == LockStage::Held);
         let aborting = self.state_of(rollout) == Some(RolloutState::Aborting);
         let up = self.state.rollouts.get(rollout).is_some_and(|r| {
-            let runs = matches!(r.state, RolloutState::Running | RolloutState::Paused);
+            let is_active = matches!(r.state, RolloutState::Running | RolloutState::Paused);
             r.host(host).is_some_and(|run| {
-                (runs || aborting && run.must_soak()) && run.sequence() == Some(&SequenceState::Up)
+                (is_active || aborting && run.must_soak())
+                    && run.sequence() == Some(&SequenceState::Up)
             })
         });
-        if !fits || !up {
+        if !lock_matches || !up {
             return Response::ignored("the host is not up under this lock");
         }
         if is_untrusted(self.state, host) {
@@ -390,9 +396,9 @@ impl Applier<'_> {
     ) {
         let Some(entry) = self.state.rollouts.get_mut(rollout) else { return };
         let cluster = entry.cluster.clone();
-        let Some(held) = self.state.locks.get_mut(&cluster) else { return };
-        held.stage = LockStage::Closing;
-        let token = held.token;
+        let Some(lock) = self.state.locks.get_mut(&cluster) else { return };
+        lock.stage = LockStage::Closing;
+        let token = lock.token;
         if let Some(run) = entry.host_mut(host) {
             run.on_close_ordered(close_as.into());
         }
@@ -458,9 +464,9 @@ impl Applier<'_> {
 
     /// What S3 forbids: releasing a lock on a timeout.
     pub(crate) fn release_overdue(&mut self, rollout: &RolloutId) {
-        let Some(held) = self.state.lock_of(rollout) else { return };
-        let (host, token) = (held.host.clone(), held.token);
-        if held.granted_ms.is_some_and(|at_ms| self.at_ms > at_ms.saturating_add(500)) {
+        let Some(lock) = self.state.lock_of(rollout) else { return };
+        let (host, token) = (lock.host.clone(), lock.token);
+        if lock.granted_ms.is_some_and(|at_ms| self.at_ms > at_ms.saturating_add(500)) {
             self.release_lock(rollout, &host, token);
         }
     }
@@ -493,5 +499,5 @@ fn is_read_only(hosts: &Hosts, host: &HostId) -> bool {
 /// re-enrolled since.
 pub(crate) fn is_untrusted(state: &State, host: &HostId) -> bool {
     is_read_only(&state.hosts, host)
-        || state.locks.values().any(|held| &held.host == host && held.forgotten)
+        || state.locks.values().any(|lock| &lock.host == host && lock.forgotten)
 }

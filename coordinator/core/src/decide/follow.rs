@@ -107,8 +107,8 @@ impl RolloutDecider<'_> {
     fn wait_for_nodes(&mut self, run: &HostRun) {
         let findings =
             gates::evaluate_after_host(self.state, self.view, self.rollout, &run.host, self.now_ms);
-        let against = gates::failures(&findings).into_iter();
-        self.waiting.extend(against.filter(|why| why.code == Code::NodeDown));
+        let blockers = gates::failures(&findings).into_iter();
+        self.waiting.extend(blockers.filter(|why| why.code == Code::NodeDown));
     }
 
     /// The host is up: waits until the cluster has been healthy for the soak time (S7).
@@ -158,9 +158,9 @@ impl RolloutDecider<'_> {
         soak: &Soak,
         findings: &[Finding],
     ) -> Option<u64> {
-        let against = gates::failures(findings);
-        if !against.is_empty() {
-            self.waiting.extend(against);
+        let blockers = gates::failures(findings);
+        if !blockers.is_empty() {
+            self.waiting.extend(blockers);
             return None;
         }
         let needed_ms = self.rollout.plan.policy.soak_ms;
@@ -190,20 +190,24 @@ impl RolloutDecider<'_> {
         let limit_ms = self.rollout.plan.policy.recovery_limit_ms();
         // A soak that has begun in time may end.
         let is_healthy = self.waiting.iter().all(|why| why.code == Code::Soaking);
-        let passed_ms = soak
+        let elapsed_ms = soak
             .good_since_ms
             .filter(|_| is_healthy)
             .unwrap_or(self.now_ms)
             .saturating_sub(soak.began_ms);
-        if passed_ms <= limit_ms {
+        if elapsed_ms <= limit_ms {
             return;
         }
         if run.must_soak() && !mutant_active("turn-never-times-out") {
             // Not even an abort skips these checks, so the remedy names the only other option.
             let first = self.waiting.first_mut().filter(|why| why.code != Code::Soaking);
             if let Some((why, lock)) = first.zip(self.state.lock_of(&self.rollout.id)) {
-                let breaks = operator_actions::break_command(self.state, lock);
-                why.remedy = format!("{}; only if that cannot be repaired: `{breaks}`", why.remedy);
+                let command = operator_actions::break_command(self.state, lock);
+                why.remedy = format!(
+                    "{}; only if that cannot be repaired: `{breaks}`",
+                    why.remedy,
+                    breaks = command
+                );
             }
             return;
         }
@@ -274,7 +278,7 @@ fn soaking_reason(run: &HostRun, evidence: String) -> Reason {
 
 /// A wait is recorded only after it has lasted this long: promises and probes arrive within milliseconds, and such
 /// waits are noise.
-const WAIT_TOLD_AFTER_MS: u64 = 400;
+const WAIT_DEBOUNCE_MS: u64 = 400;
 
 impl View {
     /// Stores a host agent's facts about its own host; they are dropped unless it is connected. Returns whether its
@@ -297,11 +301,11 @@ impl View {
         now_ms: u64,
     ) -> bool {
         let cluster = facts.cluster.clone();
-        let newer = self.store_cluster_facts(state, facts, now_ms);
-        if newer {
+        let is_accepted = self.store_cluster_facts(state, facts, now_ms);
+        if is_accepted {
             self.sample_soak(state, &cluster, now_ms, true);
         }
-        newer
+        is_accepted
     }
 
     /// Applies the changes caused by time alone. Call it before each [`crate::decide::decide()`].
@@ -315,31 +319,37 @@ impl View {
     /// Holds back a rollout's wait reasons until the wait has lasted a moment. Call it after each
     /// [`crate::decide::decide()`] whose commands are proposed.
     pub fn debounce(&mut self, decision: &mut Decision, now_ms: u64) {
-        let mut since = BTreeMap::new();
+        let mut waits_since = BTreeMap::new();
         decision.commands.retain(|command| {
             let Cmd::Waiting { rollout, reasons } = command else { return true };
-            let began = self.waits_since.get(rollout).copied().unwrap_or(now_ms);
-            since.insert(rollout.clone(), began);
-            reasons.is_empty() || now_ms.saturating_sub(began) >= WAIT_TOLD_AFTER_MS
+            let since_ms = self.waits_since.get(rollout).copied().unwrap_or(now_ms);
+            waits_since.insert(rollout.clone(), since_ms);
+            reasons.is_empty() || now_ms.saturating_sub(since_ms) >= WAIT_DEBOUNCE_MS
         });
-        self.waits_since = since;
+        self.waits_since = waits_since;
     }
 
     /// Evaluates one soak sample. Every probe counts, so that a bad one between two good ones is not missed.
-    fn sample_soak(&mut self, state: &State, cluster: &ClusterId, now_ms: u64, look: bool) {
+    fn sample_soak(
+        &mut self,
+        state: &State,
+        cluster: &ClusterId,
+        now_ms: u64,
+        is_cluster_probe: bool,
+    ) {
         let Some(rollout) = state.active_rollout(cluster) else { return };
-        let waiting =
+        let recovering =
             rollout.hosts.iter().find(|h| h.is_current() && h.phase() == HostPhase::Recovering);
-        let locked = waiting.and_then(|run| Some((run, run.token?)));
-        let late =
+        let locked = recovering.and_then(|run| Some((run, run.token?)));
+        let unsoaked =
             rollout.unsoaked_hosts().next().filter(|_| rollout.state == RolloutState::Running);
-        let Some((run, token)) = locked.or_else(|| Some((late?, Token(0)))) else {
+        let Some((run, token)) = locked.or_else(|| Some((unsoaked?, Token(0)))) else {
             self.soaks.remove(&rollout.id);
             return;
         };
         // A completed soak may still wait for a chunk scan. That must not make a sample bad, so the checks run here
         // with the soak removed.
-        let before = self.soaks.remove(&rollout.id).filter(|soak| {
+        let previous = self.soaks.remove(&rollout.id).filter(|soak| {
             soak.host == run.host && soak.token == token && soak.attempt == run.attempt
         });
         let findings = if locked.is_some() {
@@ -347,13 +357,13 @@ impl View {
         } else {
             gates::evaluate_late_soak(state, self, rollout, now_ms)
         };
-        let good = check_rule("soak-begins-again", findings.iter().all(gates::is_passing));
+        let is_healthy = check_rule("soak-begins-again", findings.iter().all(gates::is_passing));
         let leader = self
             .clusters
             .get(cluster)
             .and_then(|c| c.facts.as_ref())
-            .and_then(|seen| seen.value.leader.known().cloned());
-        let mut soak = before.unwrap_or_else(|| Soak {
+            .and_then(|facts| facts.value.leader.known().cloned());
+        let mut soak = previous.unwrap_or_else(|| Soak {
             host: run.host.clone(),
             token,
             attempt: run.attempt,
@@ -365,14 +375,14 @@ impl View {
             findings: Vec::new(),
         });
         // A leader change or a gap between probes restarts the soak, as a bad sample does.
-        let hole = soak
+        let has_gap = soak
             .last_look_ms
             .is_some_and(|last| now_ms.saturating_sub(last) > rollout.plan.policy.fact_age_max_ms);
-        if soak.good_since_ms.is_some() && (!good || hole || soak.leader != leader) {
+        if soak.good_since_ms.is_some() && (!is_healthy || has_gap || soak.leader != leader) {
             soak.good_since_ms = None;
             soak.restarts = soak.restarts.saturating_add(1);
         }
-        if good && look {
+        if is_healthy && is_cluster_probe {
             soak.good_since_ms.get_or_insert(now_ms);
             soak.last_look_ms = Some(now_ms);
         }
@@ -392,26 +402,29 @@ impl RolloutDecider<'_> {
         }
         let rollout = self.rollout;
         // Hosts that an operator skipped are not on the target, and a host that was declared dead never responds.
-        let mut passed_over = rollout.skipped_hosts();
-        passed_over.extend(self.state.dead_hosts(&rollout.cluster));
+        let mut excluded = rollout.skipped_hosts();
+        excluded.extend(self.state.dead_hosts(&rollout.cluster));
         let hosts = rollout.hosts.iter().map(|run| run.host.clone());
-        let mut proven: Vec<HostId> = hosts.filter(|host| !passed_over.contains(host)).collect();
-        proven.extend(self.newly_joined_hosts());
+        let mut hosts_to_verify: Vec<HostId> =
+            hosts.filter(|host| !excluded.contains(host)).collect();
+        hosts_to_verify.extend(self.newly_joined_hosts());
         let mut input = self.gate_input(GatePhase::End, None);
-        input.hosts = &proven;
-        let against = gates::failures(&gates::evaluate_all(&input));
-        let ok = against.is_empty();
+        input.hosts = &hosts_to_verify;
+        let blockers = gates::failures(&gates::evaluate_all(&input));
+        let ok = blockers.is_empty();
         let waited_ms = self
             .view
             .stages
             .get(&rollout.id)
-            .map_or(0, |seen| self.now_ms.saturating_sub(seen.at_ms));
-        let over = waited_ms > rollout.plan.policy.recover_timeout_ms;
+            .map_or(0, |stage| self.now_ms.saturating_sub(stage.at_ms));
+        let is_timed_out = waited_ms > rollout.plan.policy.recover_timeout_ms;
         // The state of a disconnected host agent's host is unknown, and no other host agent claims its nodes.
-        let unseen =
+        let is_unobserved =
             |code: Code| matches!(code, Code::AgentMissing | Code::FactStale | Code::FactUnknown);
-        if !against.is_empty() && (!over || against.iter().any(|why| unseen(why.code))) {
-            self.waiting.extend(against);
+        if !blockers.is_empty()
+            && (!is_timed_out || blockers.iter().any(|why| is_unobserved(why.code)))
+        {
+            self.waiting.extend(blockers);
             return;
         }
         let Some(unapplied_settings) = self.unapplied_settings(waited_ms) else { return };
@@ -428,12 +441,12 @@ impl RolloutDecider<'_> {
     /// Lists the hosts that have joined the cluster since the rollout was planned, and that have nodes of it.
     fn newly_joined_hosts(&self) -> Vec<HostId> {
         let (view, rollout) = (self.view, self.rollout);
-        let all = self.state.hosts_of(&rollout.cluster).map(|it| &it.host);
+        let enrolled = self.state.hosts_of(&rollout.cluster).map(|it| &it.host);
         let has_nodes = |host: &&HostId| {
-            let seen = view.facts(host, &rollout.cluster);
-            seen.is_some_and(|seen| !seen.value.nodes.is_empty())
+            let facts = view.facts(host, &rollout.cluster);
+            facts.is_some_and(|facts| !facts.value.nodes.is_empty())
         };
-        all.filter(|host| rollout.host(host).is_none()).filter(has_nodes).cloned().collect()
+        enrolled.filter(|host| rollout.host(host).is_none()).filter(has_nodes).cloned().collect()
     }
 
     /// Lists every node with its role and the version that it reports, or what was observed instead.
@@ -442,18 +455,18 @@ impl RolloutDecider<'_> {
         let mut hosts: Vec<(HostId, Vec<NodeSpec>)> =
             planned.map(|planned| (planned.host.clone(), planned.nodes.clone())).collect();
         for host in self.newly_joined_hosts() {
-            let seen = self.view.facts(&host, &self.rollout.cluster);
-            let nodes = seen.iter().flat_map(|seen| &seen.value.nodes);
+            let facts = self.view.facts(&host, &self.rollout.cluster);
+            let nodes = facts.iter().flat_map(|facts| &facts.value.nodes);
             let nodes = nodes.map(|node| node.spec.clone()).collect();
             hosts.push((host, nodes));
         }
-        let mut lines = Vec::new();
+        let mut versions = Vec::new();
         for (host, nodes) in &hosts {
             let facts = self.view.facts(host, &self.rollout.cluster);
             for spec in nodes {
-                let node = facts
-                    .and_then(|seen| seen.value.nodes.iter().find(|n| n.spec.alias == spec.alias));
-                let seen = match node {
+                let node =
+                    facts.and_then(|it| it.value.nodes.iter().find(|n| n.spec.alias == spec.alias));
+                let version_text = match node {
                     None => "not seen".to_owned(),
                     Some(node) => match (&node.process, &node.version) {
                         (ProcessState::Running(_), Observed::Known(version)) => version.to_string(),
@@ -462,9 +475,9 @@ impl RolloutDecider<'_> {
                         (ProcessState::Unknown(why), _) => why.clone(),
                     },
                 };
-                lines.push((spec.alias.to_string(), spec.role.to_string(), seen));
+                versions.push((spec.alias.to_string(), spec.role.to_string(), version_text));
             }
         }
-        lines
+        versions
     }
 }

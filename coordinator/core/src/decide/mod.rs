@@ -158,7 +158,7 @@ pub fn decide(state: &State, view: &View, now_ms: u64) -> Decision {
     let mut active: Vec<&Rollout> = state.unfinished_rollouts().collect();
     active.sort_by_key(|r| (r.started_ms, r.id.clone()));
     for rollout in active {
-        let mut work = RolloutDecider {
+        let mut decider = RolloutDecider {
             state,
             view,
             rollout,
@@ -166,8 +166,8 @@ pub fn decide(state: &State, view: &View, now_ms: u64) -> Decision {
             commands: Vec::new(),
             waiting: Vec::new(),
         };
-        work.drive();
-        work.finish(&mut decision);
+        decider.drive();
+        decider.finish(&mut decision);
     }
     // A turn whose lock was broken has ended, but its host may still be lent.
     let broken_turns = state.broken.iter().filter_map(|it| state.rollouts.get(&it.rollout));
@@ -243,13 +243,13 @@ impl<'a> RolloutDecider<'a> {
 
     /// While no host is at work, a known duplicate of a host agent is the only reason given.
     fn wait_for_duplicates(&mut self) -> bool {
-        let goes_on = matches!(
+        let is_active = matches!(
             self.rollout.state,
             RolloutState::Staging | RolloutState::Running | RolloutState::Verifying
         );
         let is_idle =
             self.rollout.current_host().is_none_or(|run| run.phase() == HostPhase::Recovering);
-        if goes_on && is_idle {
+        if is_active && is_idle {
             let input = self.gate_input(GatePhase::Grant, None);
             self.waiting.extend(crate::gates::host_agents::duplicates(&input));
         }
@@ -259,10 +259,10 @@ impl<'a> RolloutDecider<'a> {
     /// Adds this rollout's commands and wait reasons to the decision.
     fn finish(mut self, decision: &mut Decision) {
         self.waiting.truncate(REASONS_MAX);
-        let moves_on = !self.commands.is_empty();
+        let is_advancing = !self.commands.is_empty();
         self.record_transient();
         // A rollout that advances emits its own events; wait reasons are recorded only when it stalls.
-        if !moves_on && !are_same_reasons(&self.waiting, &self.rollout.waiting) {
+        if !is_advancing && !are_same_reasons(&self.waiting, &self.rollout.waiting) {
             self.commands.push(Cmd::Waiting {
                 rollout: self.rollout.id.clone(),
                 reasons: self.waiting.clone(),
@@ -286,12 +286,18 @@ impl<'a> RolloutDecider<'a> {
         for run in &self.rollout.hosts {
             let Some(report) = self.view.progress.get(&run.host) else { continue };
             // Do not propose a report that would be ignored: it would be proposed for ever.
-            let known = self.state.hosts.get(&run.host);
-            let heard = known.is_some_and(|known| known.stale_ledger.is_none());
-            let here = report.cluster.as_ref().is_none_or(|of| of == &self.rollout.cluster);
-            let ours = run.token == Some(report.token) && run.is_current()
-                || report.token == Token(0) && here && run.staging == StagingProgress::Ordered;
-            if heard && ours && report.at_ms >= run.progress_ms.saturating_add(PROGRESS_RECORD_MS) {
+            let enrolment = self.state.hosts.get(&run.host);
+            let is_trusted = enrolment.is_some_and(|enrolment| enrolment.stale_ledger.is_none());
+            let is_same_cluster =
+                report.cluster.as_ref().is_none_or(|cluster| cluster == &self.rollout.cluster);
+            let is_for_run = run.token == Some(report.token) && run.is_current()
+                || report.token == Token(0)
+                    && is_same_cluster
+                    && run.staging == StagingProgress::Ordered;
+            if is_trusted
+                && is_for_run
+                && report.at_ms >= run.progress_ms.saturating_add(PROGRESS_RECORD_MS)
+            {
                 self.commands.push(Cmd::Reported { report: report.clone() });
             }
         }
@@ -306,20 +312,20 @@ impl<'a> RolloutDecider<'a> {
         if live.epoch != canary.epoch || !canary.wrote.contains(&live.host) {
             return None;
         }
-        let before = canary.writers.iter().find(|w| w.epoch == live.epoch).map(|w| &w.status);
-        if before.is_some_and(|before| live.status.sent < before.sent) {
+        let recorded = canary.writers.iter().find(|w| w.epoch == live.epoch).map(|w| &w.status);
+        if recorded.is_some_and(|recorded| live.status.sent < recorded.sent) {
             // Older than the report that the writer sent when it was stopped.
             return None;
         }
         let rows = canary_rows_per_second(self.rollout).saturating_mul(CANARY_RECORD_SECS);
-        let worth = before.is_none_or(|before| {
-            before.state != live.status.state
-                || before.problem != live.status.problem
-                || before.table_vanished != live.status.table_vanished
-                || live.status.acknowledged >= before.acknowledged.saturating_add(rows)
-                || live.status.longest_gap_ms >= before.longest_gap_ms.saturating_add(1_000)
+        let should_record = recorded.is_none_or(|recorded| {
+            recorded.state != live.status.state
+                || recorded.problem != live.status.problem
+                || recorded.table_vanished != live.status.table_vanished
+                || live.status.acknowledged >= recorded.acknowledged.saturating_add(rows)
+                || live.status.longest_gap_ms >= recorded.longest_gap_ms.saturating_add(1_000)
         });
-        worth.then(|| CanaryReported {
+        should_record.then(|| CanaryReported {
             rollout: self.rollout.id.clone(),
             host: live.host.clone(),
             epoch: live.epoch,
@@ -332,8 +338,8 @@ impl<'a> RolloutDecider<'a> {
         })
     }
 
-    pub(crate) fn gate_input(&self, moment: GatePhase, host: Option<&'a HostId>) -> GateInput<'a> {
-        GateInput::for_rollout(self.state, self.view, self.rollout, moment, host, self.now_ms)
+    pub(crate) fn gate_input(&self, phase: GatePhase, host: Option<&'a HostId>) -> GateInput<'a> {
+        GateInput::for_rollout(self.state, self.view, self.rollout, phase, host, self.now_ms)
     }
 
     pub(crate) fn wait(&mut self, why: Reason) {
@@ -366,8 +372,10 @@ impl<'a> RolloutDecider<'a> {
 
     /// Waits for an operator if the host is declared dead, since it will not return. Returns false otherwise.
     pub(crate) fn wait_if_dead(&mut self, host: &HostId) -> bool {
-        let known = self.state.hosts.get(host);
-        let Some(gone) = known.and_then(|known| known.gone.as_ref()) else { return false };
+        let enrolment = self.state.hosts.get(host);
+        let Some(gone) = enrolment.and_then(|enrolment| enrolment.gone.as_ref()) else {
+            return false;
+        };
         self.wait(Reason::new(
             Code::PoweredOff,
             host.to_string(),
@@ -382,7 +390,7 @@ impl<'a> RolloutDecider<'a> {
 
     /// The stage of this rollout's lock, if it has one.
     fn lock_stage(&self) -> Option<LockStage> {
-        self.state.lock_of(&self.rollout.id).map(|held| held.stage)
+        self.state.lock_of(&self.rollout.id).map(|lock| lock.stage)
     }
 }
 
@@ -397,9 +405,9 @@ fn reason_keys(reasons: &[Reason]) -> std::collections::BTreeSet<(Code, Option<R
     reasons
         .iter()
         .map(|r| {
-            let chunks =
+            let ignores_subject =
                 matches!(r.code, Code::ChunksRecovering | Code::ReplicasMissing | Code::NodeProbed);
-            (r.code, (!chunks).then(|| r.subject_key()))
+            (r.code, (!ignores_subject).then(|| r.subject_key()))
         })
         .collect()
 }
@@ -425,33 +433,38 @@ fn are_all_connected(state: &State, view: &View, lock: &HostLock) -> bool {
 
 /// Whether a host agent is connected, and neither read-only nor declared dead.
 fn can_take_orders(view: &View, enrolment: &Enrolment) -> bool {
-    let may = enrolment.stale_ledger.is_none() && enrolment.gone.is_none();
-    may && view.is_connected(&enrolment.host)
+    let is_eligible = enrolment.stale_ledger.is_none() && enrolment.gone.is_none();
+    is_eligible && view.is_connected(&enrolment.host)
 }
 
 fn desired_requests(state: &State, view: &View) -> DesiredRequests {
-    let mut wanted = DesiredRequests::default();
-    for held in state.locks.values().filter(|h| h.stage == LockStage::Asking) {
-        if !are_all_connected(state, view, held) {
+    let mut requests = DesiredRequests::default();
+    for lock in state.locks.values().filter(|it| it.stage == LockStage::Asking) {
+        if !are_all_connected(state, view, lock) {
             continue;
         }
-        for (host, cluster) in locks::missing_promises(state, held) {
-            let (token, held) = (held.token, held.host.clone());
-            wanted.promises.push(PendingPromise { host, cluster, token, held });
+        for (host, cluster) in locks::missing_promises(state, lock) {
+            let (token, locked_host) = (lock.token, lock.host.clone());
+            requests.promises.push(PendingPromise { host, cluster, token, held: locked_host });
         }
     }
     for (cluster, temporary) in &state.temporary {
-        let asked = &temporary.asked;
+        let requested = &temporary.asked;
         for enrolment in state.hosts_of(cluster).filter(|it| can_take_orders(view, it)) {
             let facts = view.facts(&enrolment.host, cluster);
-            let said = facts.and_then(|facts| facts.value.temporary.as_ref());
+            let reported = facts.and_then(|facts| facts.value.temporary.as_ref());
             // A host agent that has restored its controller need not learn that all others have, too.
-            let news = said.is_none_or(|it| {
-                it.version < asked.version && (it.lock.is_some() || !asked.changes.is_empty())
+            let is_outdated = reported.is_none_or(|it| {
+                it.version < requested.version
+                    && (it.lock.is_some() || !requested.changes.is_empty())
             });
-            if news && asked.version > 0 {
+            if is_outdated && requested.version > 0 {
                 let (host, cluster) = (enrolment.host.clone(), cluster.clone());
-                wanted.temporary.push(DesiredSettings { host, cluster, asked: asked.clone() });
+                requests.temporary.push(DesiredSettings {
+                    host,
+                    cluster,
+                    asked: requested.clone(),
+                });
             }
         }
     }
@@ -459,7 +472,7 @@ fn desired_requests(state: &State, view: &View) -> DesiredRequests {
         for (cluster, outbox) in &enrolment.outboxes {
             // One at a time: a host agent remembers only its last response, and refuses an order that arrives after a
             // later one.
-            wanted.orders.extend(outbox.pending.first().map(|order| PendingOrder {
+            requests.orders.extend(outbox.pending.first().map(|order| PendingOrder {
                 host: enrolment.host.clone(),
                 cluster: cluster.clone(),
                 order: order.clone(),
@@ -491,7 +504,7 @@ fn desired_requests(state: &State, view: &View) -> DesiredRequests {
                 active.filter(|it| final_settings::is_probe_due(view, it, &enrolment.host));
             let package = package.clone().or_else(|| verifying.map(|it| it.plan.target.clone()));
             if whole_cluster || package.is_some() || writes.is_some() {
-                wanted.looks.push(ProbeDemand {
+                requests.looks.push(ProbeDemand {
                     host: enrolment.host.clone(),
                     cluster: cluster.clone(),
                     whole_cluster,
@@ -506,5 +519,5 @@ fn desired_requests(state: &State, view: &View) -> DesiredRequests {
             }
         }
     }
-    wanted
+    requests
 }

@@ -57,8 +57,8 @@ impl RolloutDecider<'_> {
         );
         if is_postponed(&gates::failures(&findings)) {
             // The rollout is postponed, so it waits neither for the canary nor for the site check.
-            let idle = [Gate::Canary.name(), Gate::SiteCheck.name()];
-            findings.retain(|finding| !idle.contains(&finding.gate.as_str()));
+            let idle_gates = [Gate::Canary.name(), Gate::SiteCheck.name()];
+            findings.retain(|finding| !idle_gates.contains(&finding.gate.as_str()));
             self.idle_canary(Some(&choice.host));
         } else {
             self.run_canary(Some(&choice.host));
@@ -87,8 +87,8 @@ impl RolloutDecider<'_> {
             }
             let input = self.gate_input(GatePhase::After, Some(&run.host));
             let findings = gates::evaluate_gates([Gate::Versions], &input);
-            let against = gates::failures(&findings);
-            if against.is_empty() {
+            let blockers = gates::failures(&findings);
+            if blockers.is_empty() {
                 let reason = if rollout.plan.restart {
                     "it stays up".to_owned()
                 } else {
@@ -97,7 +97,7 @@ impl RolloutDecider<'_> {
                 let (rollout, host) = (rollout.id.clone(), run.host.clone());
                 self.commands.push(Cmd::SkipDone { rollout, host, reason });
             } else {
-                self.waiting.extend(against);
+                self.waiting.extend(blockers);
             }
         }
         !self.commands.is_empty() || !self.waiting.is_empty()
@@ -113,9 +113,9 @@ impl RolloutDecider<'_> {
             self.inherit_baseline();
             return;
         }
-        let against = gates::failures(&gates::evaluate_gates([Gate::ReplicasWhole], &input));
-        if !against.is_empty() {
-            self.waiting.extend(against);
+        let blockers = gates::failures(&gates::evaluate_gates([Gate::ReplicasWhole], &input));
+        if !blockers.is_empty() {
+            self.waiting.extend(blockers);
             return;
         }
         let factor = input.cluster_facts().and_then(|facts| {
@@ -123,12 +123,12 @@ impl RolloutDecider<'_> {
         });
         match (factor, input.chunks()) {
             (Ok(factor), Ok(chunks)) => {
-                let mut short = under_replicated(chunks, *factor);
+                let mut lacking_replicas = under_replicated(chunks, *factor);
                 let mut lists = BTreeMap::new();
                 if input.has_accepted_down_replicas() {
                     // Chunks that only lack the replicas of a down host have all of them afterwards.
-                    short.clear();
-                } else if !short.is_empty() {
+                    lacking_replicas.clear();
+                } else if !lacking_replicas.is_empty() {
                     // A chunk that is being recovered is not on the list, though it may still lack replicas afterwards.
                     let unsettled =
                         gates::failures(&gates::evaluate_gates([Gate::ChunksSettled], &input));
@@ -137,9 +137,9 @@ impl RolloutDecider<'_> {
                         return;
                     }
                     if exceeds_baseline_max(chunks, *factor, input.policy.baseline_max) {
-                        short.clear();
+                        lacking_replicas.clear();
                         match self.view.baseline_lists(self.state, self.rollout) {
-                            Ok(made) => lists = made,
+                            Ok(baseline_lists) => lists = baseline_lists,
                             Err(why) => {
                                 self.wait(why);
                                 return;
@@ -148,7 +148,7 @@ impl RolloutDecider<'_> {
                     }
                 }
                 let rollout = self.rollout.id.clone();
-                let chunks = short.into_iter().cloned().collect();
+                let chunks = lacking_replicas.into_iter().cloned().collect();
                 self.commands.push(Cmd::SetBaseline { rollout, chunks, lists, lists_of: None });
             }
             (Err(why), _) | (_, Err(why)) => self.wait(why),
@@ -186,7 +186,7 @@ impl RolloutDecider<'_> {
 
     /// With a fencing token allocated: waits for promises, runs the checks again, and grants the lock.
     pub(super) fn drive_grant(&mut self, host: &HostId, token: Token) {
-        let Some(held) = self.state.lock_of(&self.rollout.id) else { return };
+        let Some(lock) = self.state.lock_of(&self.rollout.id) else { return };
         let rollout = self.rollout.id.clone();
         if !check_rule("pause-between-hosts", self.rollout.state == RolloutState::Running) {
             self.commands.push(Cmd::AbandonToken { rollout, token });
@@ -194,7 +194,7 @@ impl RolloutDecider<'_> {
         }
         // A machine may since have come to serve both clusters. Two locks that wait for each other would deadlock, so
         // the later one yields.
-        let earlier = locks::conflicting_lock(self.state, &self.rollout.cluster, &held.covers)
+        let earlier = locks::conflicting_lock(self.state, &self.rollout.cluster, &lock.covers)
             .filter(|other| other.stage == LockStage::Asking && other.token < token);
         if earlier.is_some() {
             self.commands.push(Cmd::AbandonToken { rollout, token });
@@ -216,22 +216,26 @@ impl RolloutDecider<'_> {
         if !self.commands.is_empty() {
             return;
         }
-        self.wait_for_promises(held);
+        self.wait_for_promises(lock);
         let findings =
             gates::evaluate_before_host(self.state, self.view, self.rollout, host, self.now_ms);
-        let against = gates::failures(&findings);
+        let blockers = gates::failures(&findings);
         // Temporary settings must not stay applied for days.
-        if is_postponed(&against) || self.is_recovery_deadlocked(token, &against) {
+        if is_postponed(&blockers) || self.is_recovery_deadlocked(token, &blockers) {
             self.commands.push(Cmd::AbandonToken { rollout, token });
             return;
         }
-        self.waiting.extend(against);
-        let lacking = missing_protection(self.state, self.view, self.rollout, token, self.now_ms);
-        if self.waiting.is_empty() && !lacking.is_empty() && self.are_settings_abandoned(token) {
+        self.waiting.extend(blockers);
+        let protection_blockers =
+            missing_protection(self.state, self.view, self.rollout, token, self.now_ms);
+        if self.waiting.is_empty()
+            && !protection_blockers.is_empty()
+            && self.are_settings_abandoned(token)
+        {
             self.commands.push(Cmd::AbandonToken { rollout, token });
             return;
         }
-        self.waiting.extend(lacking);
+        self.waiting.extend(protection_blockers);
         self.waiting.extend(turns::unrenewed_reason(self.view, self.rollout, self.now_ms));
         if self.waiting.is_empty() {
             let (host, reason) = (choice.host, choice.reason);
@@ -293,7 +297,7 @@ impl RolloutDecider<'_> {
 // else goes wrong.
 
 /// Why a host comes before all others.
-const DOWN: &str =
+const NODES_DOWN: &str =
     "some of its nodes are down, and an operator accepted that with `--override nodes-up`";
 
 /// The same for a host with a node that fails.
@@ -302,8 +306,8 @@ pub(crate) fn not_serving_reason(
     host: &HostId,
     failing: &BTreeSet<NodeAlias>,
 ) -> String {
-    let own = input.nodes_of(host).unwrap_or_default();
-    let names: Vec<&str> = own.intersection(failing).map(NodeAlias::as_str).collect();
+    let host_nodes = input.nodes_of(host).unwrap_or_default();
+    let names: Vec<&str> = host_nodes.intersection(failing).map(NodeAlias::as_str).collect();
     format!("early, because queries through `{}` fail already", names.join(", "))
 }
 
@@ -311,7 +315,7 @@ pub(crate) fn not_serving_reason(
 pub(crate) const FAILED: &str = "first, because it has failed in an earlier rollout";
 
 pub(crate) fn urgent_reason(input: &GateInput<'_>, host: &HostId) -> &'static str {
-    if input.is_repair(host) || input.is_failed_host(host) { FAILED } else { DOWN }
+    if input.is_repair(host) || input.is_failed_host(host) { FAILED } else { NODES_DOWN }
 }
 
 /// The same for the host of `--first`.
@@ -333,9 +337,10 @@ pub fn choose_next_host(
     rollout: &Rollout,
     now_ms: u64,
 ) -> Result<Option<HostChoice>, Vec<Reason>> {
-    let left = rollout.hosts.iter().filter(|run| !run.has_ended()).map(|run| &run.host);
-    let left: Vec<&HostId> = left.filter(|host| !rollout.plan.soak_first.contains(host)).collect();
-    let Some(first) = left.first() else { return Ok(None) };
+    let remaining = rollout.hosts.iter().filter(|run| !run.has_ended()).map(|run| &run.host);
+    let remaining: Vec<&HostId> =
+        remaining.filter(|host| !rollout.plan.soak_first.contains(host)).collect();
+    let Some(first) = remaining.first() else { return Ok(None) };
     if let Some(turn) = &rollout.plan.turn {
         return Ok(Some(HostChoice {
             host: turn.host.clone(),
@@ -345,32 +350,34 @@ pub fn choose_next_host(
     let input = GateInput::for_rollout(state, view, rollout, GatePhase::Grant, None, now_ms);
     let leader = input.leader().map_err(|reason| vec![reason])?;
     let topology = Topology::from_view(state, view, &rollout.cluster);
-    let leads = topology.host_of(leader);
-    if let Some(host) = gates::repair::most_urgent(&input, left.iter().copied()) {
+    let leader_host = topology.host_of(leader);
+    if let Some(host) = gates::repair::most_urgent(&input, remaining.iter().copied()) {
         return Ok(Some(HostChoice {
             host: host.clone(),
             reason: urgent_reason(&input, host).to_owned(),
         }));
     }
     // Even if it has become the leader since: the operator wants no other host to be the first.
-    if let Some(host) = rollout.plan.schedule.first.as_ref().filter(|host| left.contains(host)) {
+    if let Some(host) = rollout.plan.schedule.first.as_ref().filter(|host| remaining.contains(host))
+    {
         return Ok(Some(HostChoice { host: host.clone(), reason: CHOSEN.to_owned() }));
     }
     let failing = serving::failing_old_nodes(&input);
-    if let Some(host) = left.iter().find(|host| serving::has_any(&input, host, &failing)) {
+    if let Some(host) = remaining.iter().find(|host| serving::has_any(&input, host, &failing)) {
         return Ok(Some(HostChoice {
             host: (*host).clone(),
             reason: not_serving_reason(&input, host, &failing),
         }));
     }
-    let reason = |host: &HostId| explain_position(Some(host) == leads, leader, left.len());
-    let choice = left.iter().find(|host| Some(**host) != leads).unwrap_or(first);
+    let reason =
+        |host: &HostId| explain_position(Some(host) == leader_host, leader, remaining.len());
+    let choice = remaining.iter().find(|host| Some(**host) != leader_host).unwrap_or(first);
     Ok(Some(HostChoice { host: (*choice).clone(), reason: reason(choice) }))
 }
 
 /// Explains a host's position in the upgrade order.
-pub fn explain_position(leads: bool, leader: &NodeAlias, left: usize) -> String {
-    match (leads, left) {
+pub fn explain_position(has_leader: bool, leader: &NodeAlias, remaining: usize) -> String {
+    match (has_leader, remaining) {
         (true, 1) => format!("last, because it has the leading DolphinDB controller, {leader}"),
         (true, _) => format!("it has the leading DolphinDB controller, {leader}"),
         (false, _) => {

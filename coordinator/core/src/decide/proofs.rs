@@ -21,25 +21,25 @@ use crate::{
 };
 
 /// Side-by-side time is recorded in increments of this size.
-const SIDE_BY_SIDE_PART_MS: u64 = 60 * 1_000;
+const SIDE_BY_SIDE_INCREMENT_MS: u64 = 60 * 1_000;
 
 /// The day of watching afterwards is recorded in increments of this size; a leader that dies loses at most one.
-const WATCHED_PART_MS: u64 = 10 * 60 * 1_000;
+const WATCHED_INCREMENT_MS: u64 = 10 * 60 * 1_000;
 
 impl View {
     /// Tracks since when time counts for each trial: since the last increment was recorded and, while its rollout is in
     /// progress, only as long as both versions run.
     pub(crate) fn track_trials(&mut self, state: &State, now_ms: u64) {
-        let mut known = BTreeMap::new();
+        let mut timers = BTreeMap::new();
         for (cluster, trial) in state.proofs.trials.iter().filter(|(_, trial)| trial.is_open()) {
-            let counts = trial.stage == TrialStage::Watched
+            let is_counting = trial.stage == TrialStage::Watched
                 || is_side_by_side(state, self, cluster, trial, now_ms);
-            let value = (trial.side_by_side_ms, trial.watched_ms, counts);
-            let before = self.trials.remove(&trial.rollout).filter(|seen| seen.value == value);
-            let seen = before.unwrap_or(Timestamped { at_ms: now_ms, value });
-            known.insert(trial.rollout.clone(), seen);
+            let value = (trial.side_by_side_ms, trial.watched_ms, is_counting);
+            let previous = self.trials.remove(&trial.rollout).filter(|timer| timer.value == value);
+            let timer = previous.unwrap_or(Timestamped { at_ms: now_ms, value });
+            timers.insert(trial.rollout.clone(), timer);
         }
-        self.trials = known;
+        self.trials = timers;
     }
 }
 
@@ -52,43 +52,43 @@ fn is_side_by_side(
     now_ms: u64,
 ) -> bool {
     let hosts = state.hosts_of(cluster).filter_map(|host| view.facts(&host.host, cluster));
-    let fresh = hosts.filter(|seen| now_ms.saturating_sub(seen.at_ms) < OBSERVER_SILENT_MS);
-    let (mut old, mut new) = (false, false);
-    for node in fresh.flat_map(|seen| &seen.value.nodes) {
+    let fresh = hosts.filter(|facts| now_ms.saturating_sub(facts.at_ms) < OBSERVER_SILENT_MS);
+    let (mut runs_old, mut runs_new) = (false, false);
+    for node in fresh.flat_map(|facts| &facts.value.nodes) {
         if let (ProcessState::Running(_), Some(version)) = (&node.process, node.version.known()) {
-            old |= is_target(version, &trial.pair.from);
-            new |= is_target(version, &trial.pair.to);
+            runs_old |= is_target(version, &trial.pair.from);
+            runs_new |= is_target(version, &trial.pair.to);
         }
     }
-    old && new
+    runs_old && runs_new
 }
 
 /// The commands that record new observations of every trial.
 pub(super) fn drive(state: &State, view: &View, now_ms: u64) -> Vec<Cmd> {
     let trials = state.proofs.trials.iter();
-    let said = trials.filter_map(|(cluster, trial)| {
-        let counts = view.trials.get(&trial.rollout)?;
+    let commands = trials.filter_map(|(cluster, trial)| {
+        let timer = view.trials.get(&trial.rollout)?;
         let fact = match trial.stage {
-            TrialStage::Upgrading => side_by_side_fact(view, cluster, counts, now_ms),
-            TrialStage::Watched => watched_fact(state, view, cluster, trial, counts.at_ms, now_ms),
+            TrialStage::Upgrading => side_by_side_fact(view, cluster, timer, now_ms),
+            TrialStage::Watched => watched_fact(state, view, cluster, trial, timer.at_ms, now_ms),
             TrialStage::Void { .. } => None,
         };
         Some(Cmd::Trial(TrialObservation { rollout: trial.rollout.clone(), fact: fact? }))
     });
-    said.collect()
+    commands.collect()
 }
 
 fn side_by_side_fact(
     view: &View,
     cluster: &ClusterId,
-    counts: &Timestamped<(u64, u64, bool)>,
+    timer: &Timestamped<(u64, u64, bool)>,
     now_ms: u64,
 ) -> Option<TrialFact> {
-    let ms = now_ms.saturating_sub(counts.at_ms);
-    let (_, _, both) = counts.value;
+    let ms = now_ms.saturating_sub(timer.at_ms);
+    let (_, _, runs_both) = timer.value;
     let facts = view.clusters.get(cluster).and_then(|it| it.facts.as_ref());
-    let uses = facts.and_then(|seen| seen.value.uses.known()).cloned();
-    (both && ms >= SIDE_BY_SIDE_PART_MS).then_some(TrialFact::SideBySide { ms, uses })
+    let uses = facts.and_then(|it| it.value.uses.known()).cloned();
+    (runs_both && ms >= SIDE_BY_SIDE_INCREMENT_MS).then_some(TrialFact::SideBySide { ms, uses })
 }
 
 /// Whether a watched host's nodes still have the same processes.
@@ -112,17 +112,18 @@ fn watched_fact(
     now_ms: u64,
 ) -> Option<TrialFact> {
     let (mut rebooted, mut all_same) = (BTreeMap::new(), true);
-    for (host, before) in &trial.processes {
+    for (host, recorded) in &trial.processes {
         let belongs = |it: &Enrolment| it.gone.is_none() && it.clusters.contains(cluster);
         if !state.hosts.get(host).is_some_and(belongs) {
             return Some(TrialFact::Void { why: format!("{host} left the cluster") });
         }
-        let seen = view.facts(host, cluster);
-        match seen.map_or(WatchedNodes::Unseen, |seen| compare_processes(host, before, &seen.value))
+        let facts = view.facts(host, cluster);
+        match facts
+            .map_or(WatchedNodes::Unseen, |facts| compare_processes(host, recorded, &facts.value))
         {
-            WatchedNodes::Same => all_same &= seen.is_some_and(|seen| seen.at_ms > since_ms),
+            WatchedNodes::Same => all_same &= facts.is_some_and(|facts| facts.at_ms > since_ms),
             WatchedNodes::Unseen => all_same = false,
-            WatchedNodes::Rebooted(now) => drop(rebooted.insert(host.clone(), now)),
+            WatchedNodes::Rebooted(processes) => drop(rebooted.insert(host.clone(), processes)),
             WatchedNodes::Restarted(why) => return Some(TrialFact::Void { why }),
         }
     }
@@ -133,16 +134,16 @@ fn watched_fact(
         return all_same.then_some(TrialFact::Same);
     }
     let ms = now_ms.saturating_sub(since_ms);
-    let part_ms = WATCHED_PART_MS.min(WATCHED_MS.saturating_sub(trial.watched_ms));
-    (ms >= part_ms).then_some(TrialFact::Watched { ms })
+    let increment_ms = WATCHED_INCREMENT_MS.min(WATCHED_MS.saturating_sub(trial.watched_ms));
+    (ms >= increment_ms).then_some(TrialFact::Watched { ms })
 }
 
-fn compare_processes(host: &HostId, before: &Processes, facts: &HostFacts) -> WatchedNodes {
-    if facts.boot_id != before.boot_id {
+fn compare_processes(host: &HostId, recorded: &Processes, facts: &HostFacts) -> WatchedNodes {
+    if facts.boot_id != recorded.boot_id {
         return running_processes(facts).map_or(WatchedNodes::Unseen, WatchedNodes::Rebooted);
     }
-    let mut same = true;
-    for (alias, process) in &before.nodes {
+    let mut all_same = true;
+    for (alias, process) in &recorded.nodes {
         let node = facts.nodes.iter().find(|node| node.spec.alias == *alias);
         let how = match node.map(|node| &node.process) {
             Some(ProcessState::Running(id)) => {
@@ -153,7 +154,7 @@ fn compare_processes(host: &HostId, before: &Processes, facts: &HostFacts) -> Wa
                 "restarted unexpectedly"
             }
             Some(ProcessState::Unknown(_)) => {
-                same = false;
+                all_same = false;
                 continue;
             }
             Some(ProcessState::Absent) => "exited on its own",
@@ -161,7 +162,7 @@ fn compare_processes(host: &HostId, before: &Processes, facts: &HostFacts) -> Wa
         };
         return WatchedNodes::Restarted(format!("`{alias}` on {host} {how}"));
     }
-    if same { WatchedNodes::Same } else { WatchedNodes::Unseen }
+    if all_same { WatchedNodes::Same } else { WatchedNodes::Unseen }
 }
 
 /// Returns the processes of a host's nodes if all run.
@@ -176,8 +177,8 @@ pub(super) fn final_observation(state: &State, view: &View, rollout: &Rollout) -
         return None;
     }
     let hosts = rollout.hosts.iter().filter_map(|run| {
-        let seen = view.facts(&run.host, &rollout.cluster)?;
-        Some((run.host.clone(), running_processes(&seen.value)?))
+        let facts = view.facts(&run.host, &rollout.cluster)?;
+        Some((run.host.clone(), running_processes(&facts.value)?))
     });
     let fact = TrialFact::Run { processes: hosts.collect() };
     Some(Cmd::Trial(TrialObservation { rollout: rollout.id.clone(), fact }))

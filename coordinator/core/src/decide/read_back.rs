@@ -11,10 +11,10 @@ use crate::{
 
 /// Timeout for the response to a canary check, after which it is requested again. Reading back a million rows takes
 /// seconds.
-const CHECK_PATIENCE_MS: u64 = 60_000;
+const CHECK_TIMEOUT_MS: u64 = 60_000;
 
 /// Delay before rows that could not be read are requested again. The host agent first retries for a while on its own.
-const CHECK_AGAIN_MS: u64 = 5_000;
+const CHECK_RETRY_DELAY_MS: u64 = 5_000;
 
 impl RolloutDecider<'_> {
     /// Requests a read-back of every acknowledged row, once per `purpose`. Returns true once all were found.
@@ -37,7 +37,7 @@ impl RolloutDecider<'_> {
             let reasons: Vec<Reason> = awaited
                 .map(|host| {
                     match canary.checks.get(host).and_then(ReadBackRound::incomplete_result) {
-                        Some(before) => unread_rows_reason(host, before),
+                        Some(previous) => unread_rows_reason(host, previous),
                         None => self.awaited_rows_reason(host),
                     }
                 })
@@ -47,15 +47,15 @@ impl RolloutDecider<'_> {
         }
         let total = canary.total(None);
         if check_rule("no-row-lost", total.lost == 0) {
-            let answers = canary.checks.iter();
-            let reasons: Vec<Reason> = answers
+            let rounds = canary.checks.iter();
+            let reasons: Vec<Reason> = rounds
                 .filter_map(|(host, check)| {
                     Some(unread_rows_reason(host, check.incomplete_result()?))
                 })
                 .collect();
-            let all_there = reasons.is_empty();
+            let is_complete = reasons.is_empty();
             self.waiting.extend(reasons);
-            return all_there;
+            return is_complete;
         }
         self.commands.push(Cmd::Halt { rollout, reason: data_loss::missing_rows(self.rollout) });
         false
@@ -122,11 +122,11 @@ impl RolloutDecider<'_> {
         }
         let is_awaited = |(host, check): &(&HostId, &ReadBackRound)| {
             // A new leader's host agents need a moment to connect.
-            let patience_ms = match self.can_read_back(host) {
-                true => reading_ms(rollout),
+            let timeout_ms = match self.can_read_back(host) {
+                true => read_back_timeout_ms(rollout),
                 false => rollout.plan.policy.fact_age_max_ms,
             };
-            check.result.is_none() && self.round_age_ms(rollout, host, check) <= patience_ms
+            check.result.is_none() && self.round_age_ms(rollout, host, check) <= timeout_ms
         };
         let awaited: Vec<Reason> = (canary.checks.iter().filter(is_awaited))
             .map(|(host, _)| {
@@ -143,8 +143,8 @@ impl RolloutDecider<'_> {
     /// A rollout's first writer drops the table. Returns true once that destroys no evidence: the rows of earlier
     /// rollouts have been read back, and an operator has acknowledged what was lost or stays unreadable.
     pub(super) fn verify_earlier_rows(&mut self) -> bool {
-        let (cluster, own) = (&self.rollout.cluster, &self.rollout.canary);
-        if own.phase == CanaryPhase::Off || own.epoch > 0 {
+        let (cluster, current_canary) = (&self.rollout.cluster, &self.rollout.canary);
+        if current_canary.phase == CanaryPhase::Off || current_canary.epoch > 0 {
             return true;
         }
         let Some(earlier) = data_loss::unverified_rollout(self.state, cluster) else {
@@ -159,16 +159,15 @@ impl RolloutDecider<'_> {
             return false;
         }
         // The operator is asked only once this rollout has tried.
-        let is_first_attempt =
-            !canary.is_round_answered()
-                && canary
-                    .wrote
-                    .iter()
-                    .all(|host| self.can_read_back(host) && canary.checks.contains_key(host))
-                && self.view.stages.get(&self.rollout.id).is_some_and(|seen| {
-                    self.now_ms.saturating_sub(seen.at_ms) <= reading_ms(earlier)
-                })
-                && !self.rollout.waiting.iter().any(|why| why.code == Code::RowsUnverified);
+        let is_first_attempt = !canary.is_round_answered()
+            && canary
+                .wrote
+                .iter()
+                .all(|host| self.can_read_back(host) && canary.checks.contains_key(host))
+            && self.view.stages.get(&self.rollout.id).is_some_and(|stage| {
+                self.now_ms.saturating_sub(stage.at_ms) <= read_back_timeout_ms(earlier)
+            })
+            && !self.rollout.waiting.iter().any(|why| why.code == Code::RowsUnverified);
         if is_first_attempt {
             let evidence =
                 format!("the canary's rows of rollout {} are read back first", earlier.id);
@@ -197,11 +196,14 @@ impl RolloutDecider<'_> {
     /// Whether a host that took its order has yet to account for every row, and is to be asked again.
     fn is_round_overdue(&self, rollout: &Rollout) -> bool {
         rollout.canary.checks.iter().any(|(host, check)| {
-            let patience_ms =
-                if check.result.is_some() { CHECK_AGAIN_MS } else { reading_ms(rollout) };
+            let timeout_ms = if check.result.is_some() {
+                CHECK_RETRY_DELAY_MS
+            } else {
+                read_back_timeout_ms(rollout)
+            };
             let enrolment = self.state.hosts.get(host);
             !check.is_complete()
-                && self.round_age_ms(rollout, host, check) > patience_ms
+                && self.round_age_ms(rollout, host, check) > timeout_ms
                 && enrolment
                     .is_some_and(|it| it.pending_order(&rollout.cluster, check.number).is_none())
         })
@@ -209,15 +211,15 @@ impl RolloutDecider<'_> {
 }
 
 /// How long a read-back may take. A host agent reads more than ten rows in a millisecond.
-fn reading_ms(rollout: &Rollout) -> u64 {
-    CHECK_PATIENCE_MS.max(rollout.canary.total(None).acknowledged / 10)
+fn read_back_timeout_ms(rollout: &Rollout) -> u64 {
+    CHECK_TIMEOUT_MS.max(rollout.canary.total(None).acknowledged / 10)
 }
 
-fn unread_rows_reason(host: &HostId, answer: &CanaryStatus) -> Reason {
+fn unread_rows_reason(host: &HostId, status: &CanaryStatus) -> Reason {
     Reason::new(
         Code::CanaryDown,
         format!("canary of {host}"),
-        data_loss::describe_incomplete(answer),
+        data_loss::describe_incomplete(status),
         "fix what it names, and see that the data nodes answer; Grayfin reads the rows again until it knows of each",
     )
 }

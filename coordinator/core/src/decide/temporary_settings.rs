@@ -25,56 +25,59 @@ use crate::{
 impl RolloutDecider<'_> {
     /// Whether a host waits for chunks to recover while recovery is already suspended for it, because another host was
     /// briefly away since. They never will, unless the fencing token is abandoned.
-    pub(super) fn is_recovery_deadlocked(&self, token: Token, against: &[Reason]) -> bool {
-        let asked = self.state.requested_settings(&self.rollout.cluster);
-        let suspended =
-            asked.changes.iter().any(|it| it.is_same_setting(TemporarySetting::SuspendedRecovery));
-        let recovers = |reason: &Reason| {
+    pub(super) fn is_recovery_deadlocked(&self, token: Token, blockers: &[Reason]) -> bool {
+        let requested = self.state.requested_settings(&self.rollout.cluster);
+        let suspended = requested
+            .changes
+            .iter()
+            .any(|it| it.is_same_setting(TemporarySetting::SuspendedRecovery));
+        let awaits_recovery = |reason: &Reason| {
             matches!(
                 reason.code,
                 Code::ChunksRecovering | Code::ReplicasMissing | Code::RecoveryRunning
             )
         };
-        asked.lock == Some(token) && suspended && against.iter().any(recovers)
+        requested.lock == Some(token) && suspended && blockers.iter().any(awaits_recovery)
     }
 
     /// Whether a fencing token's settings were abandoned, so that only a new token applies them again. That one is
     /// allocated after an equally long backoff: what blocked this token may block it too, and settings must not stay
     /// applied all the time.
     pub(super) fn are_settings_abandoned(&self, token: Token) -> bool {
-        let pause_ms = max_downtime_ms(&self.rollout.plan.policy).saturating_mul(2);
+        let backoff_ms = max_downtime_ms(&self.rollout.plan.policy).saturating_mul(2);
         self.state.requested_settings(&self.rollout.cluster).lock != Some(token)
-            && idle_ms(self.view, self.rollout, self.now_ms) >= pause_ms
+            && idle_ms(self.view, self.rollout, self.now_ms) >= backoff_ms
     }
 }
 
 /// The settings commands that are due for every cluster, whatever became of its rollout.
 pub(super) fn drive(state: &State, view: &View, now_ms: u64) -> Vec<Cmd> {
-    let known = state.temporary.keys().chain(state.locks.keys()).cloned();
-    let heard = view.hosts.values().flat_map(|host| &host.facts).filter(|(_, facts)| {
+    let recorded = state.temporary.keys().chain(state.locks.keys()).cloned();
+    let reported = view.hosts.values().flat_map(|host| &host.facts).filter(|(_, facts)| {
         facts.value.temporary.as_ref().is_some_and(|it| it.version > 0 || !it.changed.is_empty())
     });
     let clusters: std::collections::BTreeSet<ClusterId> =
-        known.chain(heard.map(|(cluster, _)| cluster.clone())).collect();
+        recorded.chain(reported.map(|(cluster, _)| cluster.clone())).collect();
     clusters.into_iter().filter_map(|cluster| next_command(state, view, cluster, now_ms)).collect()
 }
 
 fn next_command(state: &State, view: &View, cluster: ClusterId, now_ms: u64) -> Option<Cmd> {
-    let asked = state.requested_settings(&cluster);
-    let deaf = mutant_active("host-agents-know-settings");
-    let trusted = state.hosts_of(&cluster).filter(|host| host.stale_ledger.is_none() && !deaf);
+    let requested = state.requested_settings(&cluster);
+    let ignores_reports = mutant_active("host-agents-know-settings");
+    let trusted =
+        state.hosts_of(&cluster).filter(|host| host.stale_ledger.is_none() && !ignores_reports);
     let facts = trusted.filter_map(|host| view.facts(&host.host, &cluster));
-    let said: Vec<&TemporaryFacts> =
-        facts.filter_map(|seen| seen.value.temporary.as_ref()).collect();
-    let held = state.locks.get(&cluster).filter(|held| needs_settings(state, view, held, now_ms));
-    let held = held.map(|held| held.token);
-    let mut next = asked.clone();
-    merge_changes(&mut next.changes, said.iter().flat_map(|it| it.changed.iter().copied()));
-    if asked.lock.is_some() && !mutant_active("settings-restored") {
-        next.lock = asked.lock.filter(|token| held == Some(*token));
+    let reports: Vec<&TemporaryFacts> =
+        facts.filter_map(|it| it.value.temporary.as_ref()).collect();
+    let lock = state.locks.get(&cluster).filter(|lock| needs_settings(state, view, lock, now_ms));
+    let lock_token = lock.map(|lock| lock.token);
+    let mut next = requested.clone();
+    merge_changes(&mut next.changes, reports.iter().flat_map(|it| it.changed.iter().copied()));
+    if requested.lock.is_some() && !mutant_active("settings-restored") {
+        next.lock = requested.lock.filter(|token| lock_token == Some(*token));
     } else if next.changes.is_empty() {
-        next.lock = held;
-    } else if next == asked
+        next.lock = lock_token;
+    } else if next == requested
         && check_rule(
             "restored-everywhere",
             outstanding_settings(state, view, &cluster, None, now_ms).is_empty(),
@@ -89,15 +92,17 @@ fn next_command(state: &State, view: &View, cluster: ClusterId, now_ms: u64) -> 
         next.lock = next.lock.filter(|_| !next.changes.is_empty());
     }
     // Host agents know of settings that these coordinators never made: the coordinators' state was restored, or copied.
-    let newest = said.iter().map(|it| it.version).max().unwrap_or_default();
-    let other = |it: &&TemporaryFacts| it.version == asked.version && it.lock != asked.lock;
-    let foreign = newest > asked.version || said.iter().any(other);
-    next.version = newest.max(asked.version).saturating_add(1);
-    let same = (next.lock, &next.changes) == (asked.lock, &asked.changes);
-    let goes_on = asked.lock.is_some() && next.lock.is_none();
-    let held = state.locks.get(&cluster).filter(|_| goes_on);
-    let copies = held.map(|held| copies_elsewhere(view, &cluster, &held.host)).unwrap_or_default();
-    (foreign || !same).then_some(Cmd::Temporary { cluster, asked: next, copies })
+    let newest_version = reports.iter().map(|it| it.version).max().unwrap_or_default();
+    let has_other_lock =
+        |it: &&TemporaryFacts| it.version == requested.version && it.lock != requested.lock;
+    let foreign = newest_version > requested.version || reports.iter().any(has_other_lock);
+    next.version = newest_version.max(requested.version).saturating_add(1);
+    let is_unchanged = (next.lock, &next.changes) == (requested.lock, &requested.changes);
+    let is_restoring = requested.lock.is_some() && next.lock.is_none();
+    let ending_lock = state.locks.get(&cluster).filter(|_| is_restoring);
+    let copies =
+        ending_lock.map(|lock| copies_elsewhere(view, &cluster, &lock.host)).unwrap_or_default();
+    (foreign || !is_unchanged).then_some(Cmd::Temporary { cluster, asked: next, copies })
 }
 
 /// Whether a lock's host needs the settings: it is down, or about to go down. A host that is up or untouched does not,
@@ -106,7 +111,7 @@ fn next_command(state: &State, view: &View, cluster: ClusterId, now_ms: u64) -> 
 fn needs_settings(state: &State, view: &View, lock: &HostLock, now_ms: u64) -> bool {
     let Some(rollout) = state.rollouts.get(&lock.rollout) else { return false };
     let sequence = rollout.host(&lock.host).and_then(|run| run.sequence());
-    let over = matches!(
+    let has_ended = matches!(
         sequence,
         Some(
             SequenceState::Up
@@ -118,13 +123,13 @@ fn needs_settings(state: &State, view: &View, lock: &HostLock, now_ms: u64) -> b
     // Finding the cause may take until the morning; the host's replicas catch up meanwhile.
     let runs_again = matches!(sequence, Some(SequenceState::Failed { .. }))
         && is_up(view, &rollout.cluster, &lock.host, now_ms);
-    let works = match lock.stage {
+    let is_in_progress = match lock.stage {
         LockStage::Asking => true,
-        LockStage::Held => !over && !runs_again,
+        LockStage::Held => !has_ended && !runs_again,
         LockStage::Closing => false,
     };
     let is_recent = idle_ms(view, rollout, now_ms) < max_downtime_ms(&rollout.plan.policy);
-    works && (is_recent || would_fill_others(state, view, &rollout.cluster, &lock.host))
+    is_in_progress && (is_recent || would_fill_others(state, view, &rollout.cluster, &lock.host))
 }
 
 /// How long taking a host down and up again may last.
@@ -141,6 +146,6 @@ fn max_downtime_ms(policy: &Policy) -> u64 {
 
 /// How long a rollout's lock has made no progress.
 fn idle_ms(view: &View, rollout: &Rollout, now_ms: u64) -> u64 {
-    let since_ms = view.held.get(&rollout.id).map_or(now_ms, |seen| seen.at_ms);
+    let since_ms = view.held.get(&rollout.id).map_or(now_ms, |progress| progress.at_ms);
     now_ms.saturating_sub(since_ms)
 }
