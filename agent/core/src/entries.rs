@@ -386,7 +386,7 @@ pub fn entry_report(
     chain: &str,
     entry: &LedgerEntry,
 ) -> Option<Report> {
-    let (token, step, undo, happened, seen) = match &entry.body {
+    let (token, step, undo, kind, summary) = match &entry.body {
         EntryBody::Ordered { order, answer, .. } if answer.accepted && order.task.needs_token() => {
             let state = answer.state.clone()?;
             (order.token, reported_step(&state), false, ReportKind::State { state }, String::new())
@@ -407,69 +407,74 @@ pub fn entry_report(
         if let EntryBody::Staging { cluster, .. } = &entry.body { Some(cluster) } else { None };
     let (host, cluster, at_ms) = (host.clone(), staged_for.cloned(), entry.at_ms);
     let chain = chain.to_owned();
-    Some(Report { host, token, cluster, step, undo, happened, seen, position, chain, at_ms })
+    Some(Report {
+        host,
+        token,
+        cluster,
+        step,
+        undo,
+        happened: kind,
+        seen: summary,
+        position,
+        chain,
+        at_ms,
+    })
 }
 
 fn sequence_report(token: Token, event: &Event) -> Option<ReportContent> {
-    let nothing = String::new;
+    let no_summary = String::new;
     Some(match event {
         Event::Started { step, attempt } => {
-            let seen = if *attempt > 1 { format!("attempt {attempt}") } else { nothing() };
-            (token, *step, false, ReportKind::Started, seen)
+            let summary = if *attempt > 1 { format!("attempt {attempt}") } else { no_summary() };
+            (token, *step, false, ReportKind::Started, summary)
         }
-        Event::Finished { step, seen, took_ms, backup, units_down, processes } => {
-            let happened = ReportKind::Finished {
+        Event::Finished { step, seen: summary, took_ms, backup, units_down, processes } => {
+            let kind = ReportKind::Finished {
                 took_ms: *took_ms,
                 backup: backup.clone(),
                 units_down: units_down.clone(),
                 processes: processes.clone(),
             };
-            (token, *step, false, happened, seen.clone())
+            (token, *step, false, kind, summary.clone())
         }
         Event::Failed { step, code, message } => {
-            let happened = ReportKind::Failed { code: *code, message: message.clone() };
-            (token, *step, false, happened, nothing())
+            let kind = ReportKind::Failed { code: *code, message: message.clone() };
+            (token, *step, false, kind, no_summary())
         }
         // The sequence may have ended before, so report that it is running again.
         Event::UndoStarted { step, again: true, .. } => {
             let state = SequenceState::Running { step: *step };
-            (token, *step, true, ReportKind::State { state }, nothing())
+            (token, *step, true, ReportKind::State { state }, no_summary())
         }
         // Reported as part of the start; the sequence's final state carries the result.
         Event::UndoStarted { step: Step::Start, .. } => {
-            let seen = "it failed; are the metadata as they were?".to_owned();
-            (token, Step::Start, false, ReportKind::Started, seen)
+            let summary = "it failed; are the metadata as they were?".to_owned();
+            (token, Step::Start, false, ReportKind::Started, summary)
         }
         Event::Undone { step: Step::Start, .. } | Event::UndoFailed { step: Step::Start, .. } => {
             return None;
         }
         Event::UndoStarted { step, attempt, .. } => {
-            let seen = if *attempt > 1 { format!("attempt {attempt}") } else { nothing() };
-            (token, *step, true, ReportKind::Started, seen)
+            let summary = if *attempt > 1 { format!("attempt {attempt}") } else { no_summary() };
+            (token, *step, true, ReportKind::Started, summary)
         }
-        Event::Undone { step, seen, took_ms } => {
-            (token, *step, true, ReportKind::finished(*took_ms), seen.clone())
+        Event::Undone { step, seen: summary, took_ms } => {
+            (token, *step, true, ReportKind::finished(*took_ms), summary.clone())
         }
         Event::UndoFailed { step, code, message } => {
-            let happened = ReportKind::Failed { code: *code, message: message.clone() };
-            (token, *step, true, happened, nothing())
+            let kind = ReportKind::Failed { code: *code, message: message.clone() };
+            (token, *step, true, kind, no_summary())
         }
         Event::LeftDown { mark } => {
-            let happened = ReportKind::LeftDown { mark: mark.clone() };
-            (
-                token,
-                reported_step(&mark.failure),
-                false,
-                happened,
-                "the host is left down".to_owned(),
-            )
+            let kind = ReportKind::LeftDown { mark: mark.clone() };
+            (token, reported_step(&mark.failure), false, kind, "the host is left down".to_owned())
         }
         Event::Ended { state } => (
             token,
             reported_step(state),
             false,
             ReportKind::State { state: state.clone() },
-            nothing(),
+            no_summary(),
         ),
         Event::FirstStart
         | Event::Captured { .. }
@@ -480,14 +485,16 @@ fn sequence_report(token: Token, event: &Event) -> Option<ReportContent> {
 }
 
 fn staging_report(event: &StagingEvent) -> ReportContent {
-    let (happened, seen) = match event {
+    let (kind, summary) = match event {
         StagingEvent::Started { .. } => (ReportKind::Started, String::new()),
-        StagingEvent::Finished { seen, took_ms } => (ReportKind::finished(*took_ms), seen.clone()),
+        StagingEvent::Finished { seen: summary, took_ms } => {
+            (ReportKind::finished(*took_ms), summary.clone())
+        }
         StagingEvent::Failed { code, message } => {
             (ReportKind::Failed { code: *code, message: message.clone() }, String::new())
         }
     };
-    (Token(0), Step::Stage, false, happened, seen)
+    (Token(0), Step::Stage, false, kind, summary)
 }
 
 /// Returns the step that a state refers to.

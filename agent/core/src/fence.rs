@@ -74,26 +74,27 @@ fn coordinator_refused(why: String) -> Refusal {
 /// the entry to record before the coordinator is obeyed.
 pub fn check_welcome(
     state: &State,
-    asked: &Authority,
+    claimed: &Authority,
     membership: u64,
     recovery_act: Option<&RecoveryAct>,
 ) -> Result<Option<EntryBody>, Refusal> {
     let known = state.authority.as_ref();
-    let raised = known.filter(|k| k.group == asked.group && k.incarnation < asked.incarnation);
-    if let Some(known) = raised {
+    let superseded =
+        known.filter(|k| k.group == claimed.group && k.incarnation < claimed.incarnation);
+    if let Some(known) = superseded {
         let proven = recovery_act.is_some_and(|recovery_act| {
-            recovery_act.group == asked.group
-                && recovery_act.to == asked.incarnation
+            recovery_act.group == claimed.group
+                && recovery_act.to == claimed.incarnation
                 && recovery_act.from >= known.incarnation
         });
         if !check_rule("raise-proven", proven) {
             return Err(coordinator_refused(format!(
                 "it has incarnation {}, this host agent knows {}, and no operator's signed act raises it",
-                asked.incarnation, known.incarnation
+                claimed.incarnation, known.incarnation
             )));
         }
     } else {
-        check_authority(state, asked)?;
+        check_authority(state, claimed)?;
         if !check_rule("membership-not-older", membership >= state.membership) {
             return Err(coordinator_refused(format!(
                 "it knows the group's membership of log entry {membership}, this host agent has seen that of {}: it was removed, or is a copy from before the group changed",
@@ -101,54 +102,55 @@ pub fn check_welcome(
             )));
         }
     }
-    let news = known != Some(asked) || membership > state.membership;
-    Ok(news.then(|| EntryBody::Welcomed { authority: asked.clone(), membership }))
+    let has_changed = known != Some(claimed) || membership > state.membership;
+    Ok(has_changed.then(|| EntryBody::Welcomed { authority: claimed.clone(), membership }))
 }
 
 /// Checks a coordinator's authority. A higher incarnation is never accepted here: it needs the proof that [`check_welcome`]
 /// checks.
-pub fn check_authority(state: &State, asked: &Authority) -> Result<AuthorityRank, Refusal> {
-    if asked.group.is_empty() {
+pub fn check_authority(state: &State, claimed: &Authority) -> Result<AuthorityRank, Refusal> {
+    if claimed.group.is_empty() {
         return Err(stale_token("it names no coordinator group".to_owned()));
     }
     let Some(known) = &state.authority else { return Ok(AuthorityRank::Higher) };
-    if known.group != asked.group {
+    if known.group != claimed.group {
         return Err(stale_token(format!(
             "it comes from coordinator group `{}`, this host agent belongs to `{}`",
-            asked.group, known.group
+            claimed.group, known.group
         )));
     }
-    if asked.incarnation > known.incarnation {
+    if claimed.incarnation > known.incarnation {
         return Err(coordinator_refused(format!(
             "incarnation {} is higher than {} and was not proven by an operator's act",
-            asked.incarnation, known.incarnation
+            claimed.incarnation, known.incarnation
         )));
     }
-    let (asked_at, known_at) = ((asked.incarnation, asked.term), (known.incarnation, known.term));
-    match asked_at.cmp(&known_at) {
+    let (claimed_epoch, known_epoch) =
+        ((claimed.incarnation, claimed.term), (known.incarnation, known.term));
+    match claimed_epoch.cmp(&known_epoch) {
         std::cmp::Ordering::Less if mutant_active("authority-not-older") => {
             Ok(AuthorityRank::Known)
         }
         std::cmp::Ordering::Less => Err(stale_token(format!(
             "it comes from incarnation {} term {}, this host agent has seen incarnation {} term {}",
-            asked.incarnation, asked.term, known.incarnation, known.term
+            claimed.incarnation, claimed.term, known.incarnation, known.term
         ))),
         std::cmp::Ordering::Equal => Ok(AuthorityRank::Known),
         std::cmp::Ordering::Greater => Ok(AuthorityRank::Higher),
     }
 }
 
-/// Checks a request to promise that every token up to `token` will be refused here. `held` is the host to be locked
+/// Checks a request to promise that every token up to `token` will be refused here. `locked_host` is the host to be locked
 /// under it, if the coordinator sends it.
 pub fn check_promise(
     state: &State,
-    asked: &Authority,
+    claimed: &Authority,
     cluster: &ClusterId,
     token: Token,
-    held: Option<&HostId>,
+    locked_host: Option<&HostId>,
 ) -> PromiseVerdict {
-    let standing = match check_authority(state, asked) {
-        Ok(standing) => standing,
+    let rank = match check_authority(state, claimed) {
+        Ok(rank) => rank,
         Err(refusal) => return PromiseVerdict::Refuse(refusal),
     };
     if token == Token(0) {
@@ -172,20 +174,22 @@ pub fn check_promise(
         let why = format!("rollout {} has left this host down", mark.rollout);
         return PromiseVerdict::Refuse(Refusal { code: Code::HostLeftDown, why });
     }
-    let told = held.is_none_or(|host| state.promised_for.get(host).is_some_and(|of| *of >= token));
-    if token <= state.floor && standing == AuthorityRank::Known && told {
+    let is_recorded = locked_host
+        .is_none_or(|host| state.promised_for.get(host).is_some_and(|promised| *promised >= token));
+    if token <= state.floor && rank == AuthorityRank::Known && is_recorded {
         return PromiseVerdict::Already;
     }
-    let (cluster, authority, held) = (cluster.clone(), asked.clone(), held.cloned());
-    PromiseVerdict::Record(EntryBody::Promised { cluster, token, authority, held })
+    let (cluster, authority, locked_host) =
+        (cluster.clone(), claimed.clone(), locked_host.cloned());
+    PromiseVerdict::Record(EntryBody::Promised { cluster, token, authority, held: locked_host })
 }
 
-/// Checks an operator's readmission that came with the welcome of `by` (S8). `stale_ledger` is set if the coordinators
+/// Checks an operator's readmission that came with the welcome of `claimed` (S8). `stale_ledger` is set if the coordinators
 /// consider this ledger stale. Otherwise an open lock must finish first: its sequence ends, and after a reboot the host
 /// is up again. The caller ensures that no process of an earlier step still runs.
 pub fn check_readmission(
     state: &State,
-    by: &Authority,
+    claimed: &Authority,
     readmit: &Readmit,
     stale_ledger: bool,
     boot_id: &str,
@@ -193,7 +197,7 @@ pub fn check_readmission(
     if state.readmitted.as_ref() == Some(&readmit.act) {
         return ReadmissionVerdict::Already;
     }
-    if let Err(refusal) = check_authority(state, by) {
+    if let Err(refusal) = check_authority(state, claimed) {
         return ReadmissionVerdict::Refuse(refusal);
     }
     if let Some(lock) = &state.lock {
@@ -212,7 +216,7 @@ pub fn check_readmission(
             return ReadmissionVerdict::Refuse(Refusal { code: Code::WrongState, why });
         }
     }
-    let (readmit, authority) = (readmit.clone(), by.clone());
+    let (readmit, authority) = (readmit.clone(), claimed.clone());
     ReadmissionVerdict::Record(Box::new(EntryBody::Readmitted { readmit, authority }))
 }
 
@@ -233,13 +237,13 @@ pub fn check_order(state: &State, order: &Order, boot_id: &str) -> OrderVerdict 
     if order.number.0 == 0 {
         return OrderVerdict::Refuse(stale_token("an order needs a number".to_owned()));
     }
-    let answer = evaluate(state, order, boot_id);
+    let response = evaluate(state, order, boot_id);
     let body = EntryBody::Ordered {
         order: Box::new(order.clone()),
-        answer: answer.clone(),
+        answer: response.clone(),
         boot_id: boot_id.to_owned(),
     };
-    OrderVerdict::Record(Box::new(body), answer)
+    OrderVerdict::Record(Box::new(body), response)
 }
 
 /// Explains why an order is neither the next one nor a duplicate of the last.
@@ -261,7 +265,7 @@ fn evaluate(state: &State, order: &Order, boot_id: &str) -> OrderResponse {
         Task::Run { plan } => evaluate_run(state, order, plan),
         Task::Stage { plan } => match validate_plan(state, order, plan) {
             Ok(()) => OrderResponse::accept(None),
-            Err(answer) => answer,
+            Err(response) => response,
         },
         Task::Retry => with_open_lock(state, order, evaluate_retry),
         Task::Undo => with_open_lock(state, order, evaluate_undo),
@@ -288,14 +292,14 @@ fn validate_plan(
     order: &Order,
     plan: &grayfin_types::plan::Plan,
 ) -> Result<(), OrderResponse> {
-    let no = |why: String| Err(OrderResponse::reject(Code::BadRequest, why));
+    let reject = |why: String| Err(OrderResponse::reject(Code::BadRequest, why));
     if plan.cluster != order.cluster {
-        return no(format!("the plan is for cluster `{}`", plan.cluster));
+        return reject(format!("the plan is for cluster `{}`", plan.cluster));
     }
     match &state.host {
         Some(host) if plan.host(host).is_some() => Ok(()),
-        Some(host) => no(format!("host `{host}` has no part in the plan")),
-        None => no("the ledger does not say whose it is".to_owned()),
+        Some(host) => reject(format!("host `{host}` has no part in the plan")),
+        None => reject("the ledger does not say whose it is".to_owned()),
     }
 }
 
@@ -321,7 +325,7 @@ fn evaluate_run(state: &State, order: &Order, plan: &grayfin_types::plan::Plan) 
             OrderResponse::accept(Some(SequenceState::Running { step: Step::Guard }))
         }
         Ok(()) => OrderResponse::accept(Some(SequenceState::Running { step: Step::Stage })),
-        Err(answer) => answer,
+        Err(response) => response,
     }
 }
 

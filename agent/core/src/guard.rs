@@ -50,17 +50,17 @@ impl GuardInput<'_> {
 }
 
 /// Runs the safety check. Returns a description of what stays up, or the first reason not to stop the nodes.
-pub fn check_safety(question: &GuardInput<'_>) -> Result<String, Refusal> {
-    match evaluate(question) {
+pub fn check_safety(input: &GuardInput<'_>) -> Result<String, Refusal> {
+    match evaluate(input) {
         Err(why) if why.code == Code::FactUnknown && mutant_active("guard-knows") => {
             Ok(why.message)
         }
-        evaluated => evaluated,
+        result => result,
     }
 }
 
-fn evaluate(question: &GuardInput<'_>) -> Result<String, Refusal> {
-    let GuardInput { facts, gone, .. } = question;
+fn evaluate(input: &GuardInput<'_>) -> Result<String, Refusal> {
+    let GuardInput { facts, gone, .. } = input;
     require_known("the leading DolphinDB controller", &facts.leader)?;
     let nodes = require_known("the list of nodes", &facts.nodes)?;
     if let Some(stranger) = gone.iter().find(|a| !nodes.iter().any(|n| n.spec.alias == **a)) {
@@ -71,9 +71,9 @@ fn evaluate(question: &GuardInput<'_>) -> Result<String, Refusal> {
     let outage = Outage { up: &up, gone };
     let controllers = check_controllers(nodes, &outage)?;
     check_raft_groups(facts, &outage)?;
-    let chunks = check_chunks(question, &outage)?;
-    let data_nodes = check_capacity(question, nodes, &outage)?;
-    if !question.risks_replicas() {
+    let chunks = check_chunks(input, &outage)?;
+    let data_nodes = check_capacity(input, nodes, &outage)?;
+    if !input.risks_replicas() {
         let words = "nothing runs on this host, so no replica goes with it";
         return Ok(format!("{controllers} and {data_nodes} stay; {words}"));
     }
@@ -90,10 +90,10 @@ fn require_known<'a, T>(what: &str, probe: &'a Observed<T>) -> Result<&'a T, Ref
 }
 
 fn check_controllers(nodes: &[ClusterNode], outage: &Outage<'_>) -> Result<String, Refusal> {
-    let all = aliases_with_role(nodes, NodeRole::Controller);
-    let QuorumMargin { stay, of, enough } = outage.controller_margin(&all);
+    let controllers = aliases_with_role(nodes, NodeRole::Controller);
+    let QuorumMargin { stay, of, enough } = outage.controller_margin(&controllers);
     if !enough {
-        let silent = all.iter().filter(|alias| !outage.up.contains(*alias));
+        let silent = controllers.iter().filter(|alias| !outage.up.contains(*alias));
         let silent: Vec<String> = silent
             .filter(|alias| !outage.gone.contains(*alias))
             .map(|alias| format!("`{alias}`"))
@@ -122,9 +122,9 @@ fn check_raft_groups(facts: &ClusterFacts, outage: &Outage<'_>) -> Result<(), Re
     Ok(())
 }
 
-fn check_chunks(question: &GuardInput<'_>, outage: &Outage<'_>) -> Result<u64, Refusal> {
-    let chunks = require_known("the state of the chunks", &question.facts.chunks)?;
-    if chunks.age_ms > question.fact_age_max_ms.saturating_add(chunks.staleness_allowance_ms()) {
+fn check_chunks(input: &GuardInput<'_>, outage: &Outage<'_>) -> Result<u64, Refusal> {
+    let chunks = require_known("the state of the chunks", &input.facts.chunks)?;
+    if chunks.age_ms > input.fact_age_max_ms.saturating_add(chunks.staleness_allowance_ms()) {
         let why = format!("the last scan of the chunks is {} ms old", chunks.age_ms);
         return Err(refuse(Code::FactStale, why));
     }
@@ -133,11 +133,11 @@ fn check_chunks(question: &GuardInput<'_>, outage: &Outage<'_>) -> Result<u64, R
         let why = format!("{} chunks were counted and {placed} placed", chunks.total);
         return Err(refuse(Code::FactUnknown, why));
     }
-    if mutant_active("replica-elsewhere") || !question.risks_replicas() {
+    if mutant_active("replica-elsewhere") || !input.risks_replicas() {
         return Ok(chunks.total);
     }
     for loss in
-        chunks.replica_losses(|node| outage.up.contains(node), std::slice::from_ref(question.gone))
+        chunks.replica_losses(|node| outage.up.contains(node), std::slice::from_ref(input.gone))
     {
         if let Some(placement) = loss.lost.first() {
             let why = format!(
@@ -158,26 +158,26 @@ fn check_chunks(question: &GuardInput<'_>, outage: &Outage<'_>) -> Result<u64, R
 }
 
 fn check_capacity(
-    question: &GuardInput<'_>,
+    input: &GuardInput<'_>,
     nodes: &[ClusterNode],
     outage: &Outage<'_>,
 ) -> Result<String, Refusal> {
-    let (facts, data) = (question.facts, aliases_with_role(nodes, NodeRole::DataNode));
-    let stay = data.iter().filter(|alias| outage.up.contains(*alias));
+    let (facts, data_nodes) = (input.facts, aliases_with_role(nodes, NodeRole::DataNode));
+    let stay = data_nodes.iter().filter(|alias| outage.up.contains(*alias));
     let stay = stay.filter(|alias| !outage.gone.contains(*alias)).count();
-    let words = format!("{stay} of {} data nodes", data.len());
-    if question.capacity_overridden || data.is_disjoint(outage.gone) {
-        return Ok(words);
+    let summary = format!("{stay} of {} data nodes", data_nodes.len());
+    if input.capacity_overridden || data_nodes.is_disjoint(outage.gone) {
+        return Ok(summary);
     }
     let factor = *require_known("dfsReplicationFactor", &facts.replication_factor)?;
     let level = *require_known("dfsReplicaReliabilityLevel", &facts.reliability_level)?;
     // A node that is not in the plan is placed by its address.
-    let place = |node: &ClusterNode| {
-        let host = question.hosts.get(&node.spec.alias).map(ToString::to_string);
+    let host_of = |node: &ClusterNode| {
+        let host = input.hosts.get(&node.spec.alias).map(ToString::to_string);
         host.unwrap_or_else(|| node.spec.address.clone())
     };
-    match outage.data_node_shortages(facts, nodes, (factor, level), place).first() {
-        None => Ok(words),
+    match outage.data_node_shortages(facts, nodes, (factor, level), host_of).first() {
+        None => Ok(summary),
         Some(DataNodeShortage { stay, what, zone, needed }) => Err(refuse(
             Code::PartitionCapacity,
             format!("{stay} {what} would stay{zone}, a new partition needs {needed}"),

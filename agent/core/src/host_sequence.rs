@@ -126,14 +126,14 @@ impl HostLock {
     /// because a reboot or a person may have stopped nodes since. So a disturbed host is verified to be up before the
     /// sequence ends as undone, and again after a reboot.
     pub fn undo_to_repeat(&self) -> Option<Step> {
-        let forgotten = match &self.phase {
+        let must_repeat = match &self.phase {
             Phase::Undoing => !self.steps.contains_key(&Step::Quiesce),
             Phase::Ended(SequenceState::Undone { .. }) => {
                 self.restarted && !mutant_active("up-since-restart")
             }
             Phase::Ended(_) | Phase::Forward | Phase::Stuck | Phase::LeavingDown => false,
         };
-        (forgotten && self.is_disturbed() && !self.first_start).then_some(Step::Quiesce)
+        (must_repeat && self.is_disturbed() && !self.first_start).then_some(Step::Quiesce)
     }
 
     /// Returns the nodes that this lock left down after a failed undo, from an operator's retry until the guard has
@@ -141,28 +141,28 @@ impl HostLock {
     /// beginning: it had no nodes to stop, but its interlock is on.
     pub fn nodes_left_down(&self) -> Option<&[NodeAlias]> {
         let kept_down = self.is_disturbed() || self.has_begun(Step::Backup);
-        let left = kept_down && self.has_begun(Step::Quiesce) && !self.is_done(Step::Guard);
-        left.then_some(self.down.as_slice())
+        let is_left_down = kept_down && self.has_begun(Step::Quiesce) && !self.is_done(Step::Guard);
+        is_left_down.then_some(self.down.as_slice())
     }
 
     /// Whether a start has failed for good and it is not yet checked whether the new version changed anything. If it
     /// did not, rollback is possible (S12). A restart has nothing to roll back to: the same start would fail again.
     pub fn needs_start_proof(&self) -> bool {
-        let looked = matches!(
+        let is_checked = matches!(
             self.steps.get(&Step::Start),
             Some(StepProgress::Done | StepProgress::UndoFailed | StepProgress::Undone)
         );
-        self.phase == Phase::Stuck && self.first_start && !looked && !self.plan.restart
+        self.phase == Phase::Stuck && self.first_start && !is_checked && !self.plan.restart
     }
 
     /// Returns the first step, in order, that is not done.
     pub fn current_step(&self) -> Option<Step> {
-        let left_out = |step: Step| {
+        let is_skipped = |step: Step| {
             step == Step::Backup && mutant_active("backup-before-upgrade")
                 || step == Step::Upgrade && self.plan.restart
         };
-        let steps: &[Step] = if self.is_turn() { &TURN } else { &Step::ALL };
-        steps.iter().copied().find(|step| !self.is_done(*step) && !left_out(*step))
+        let steps: &[Step] = if self.is_turn() { &TURN_STEPS } else { &Step::ALL };
+        steps.iter().copied().find(|step| !self.is_done(*step) && !is_skipped(*step))
     }
 
     /// Whether this lock is another tool's turn.
@@ -217,10 +217,10 @@ impl HostLock {
 
     /// Reads a step's journal lines of one kind.
     pub fn journal(&self, step: Step, key: &str) -> impl Iterator<Item = &Value> {
-        let wanted = key.to_owned();
+        let owned_key = key.to_owned();
         self.journal
             .iter()
-            .filter(move |(s, k, _)| *s == step && *k == wanted)
+            .filter(move |(s, k, _)| *s == step && *k == owned_key)
             .map(|(_, _, value)| value)
     }
 }
@@ -248,24 +248,25 @@ impl HostLock {
 
     pub(crate) fn retry(&mut self) {
         // The start was undone: all earlier steps are still in effect, and the executable is held.
-        let taken_back = self.steps.get(&Step::Start) == Some(&StepProgress::Undone);
+        let is_start_undone = self.steps.get(&Step::Start) == Some(&StepProgress::Undone);
         if self.is_lent() || self.is_returned() {
             self.steps.insert(Step::Stop, StepProgress::Done);
             self.steps.remove(&Step::Join);
-        } else if self.first_start || taken_back {
+        } else if self.first_start || is_start_undone {
             self.reset_start_steps();
             self.start_failures = 0;
         } else {
             // An undone step starts over. A half-done step stays begun, so that it is undone if the guard, which always
             // runs again (S4), refuses.
-            self.steps.retain(|step, now| *step != Step::Guard && *now != StepProgress::Undone);
+            self.steps
+                .retain(|step, progress| *step != Step::Guard && *progress != StepProgress::Undone);
             self.backup_may_be_old = self.has_begun(Step::Backup);
             // The package was moved into the installation and back, and anybody may have changed it there.
             // It is verified again before anything is stopped (S5).
             if !self.has_begun(Step::Upgrade) {
                 self.steps.remove(&Step::Stage);
             }
-            for progress in self.steps.values_mut().filter(|now| **now != StepProgress::Done) {
+            for progress in self.steps.values_mut().filter(|it| **it != StepProgress::Done) {
                 *progress = StepProgress::Failed;
             }
         }
@@ -278,11 +279,11 @@ impl HostLock {
 
     /// Returns the lock as it stands for the given boot, whether or not the reboot is recorded yet.
     pub(crate) fn for_boot(&self, boot_id: &str) -> Self {
-        let mut now = self.clone();
-        if now.boot_id != boot_id {
-            now.apply_host_restarted(boot_id);
+        let mut lock = self.clone();
+        if lock.boot_id != boot_id {
+            lock.apply_host_restarted(boot_id);
         }
-        now
+        lock
     }
 
     pub(crate) fn undo(&mut self) {
@@ -395,7 +396,7 @@ impl HostLock {
                     matches!(p, StepProgress::UndoBegun(_))
                 })?;
                 self.steps.insert(*step, StepProgress::Undone);
-                self.journal.retain(|(of, _, _)| of != step);
+                self.journal.retain(|(line_step, _, _)| line_step != step);
             }
             Event::UndoFailed { step, code, message } => {
                 self.require_progress(*step, Phase::Undoing, |p| {
@@ -427,13 +428,13 @@ impl HostLock {
         &self,
         step: Step,
         phase: Phase,
-        good: impl Fn(StepProgress) -> bool,
+        is_expected: impl Fn(StepProgress) -> bool,
     ) -> Result<(), String> {
         if self.phase != phase {
             return Err(format!("step `{step}` while the sequence is {:?}", self.phase));
         }
         match self.steps.get(&step) {
-            Some(progress) if good(*progress) => Ok(()),
+            Some(progress) if is_expected(*progress) => Ok(()),
             other => Err(format!("step `{step}` while it is {other:?}")),
         }
     }
@@ -474,16 +475,16 @@ impl HostLock {
             }
         }
         self.failure = Some(StepFailure { step, code, message: message.to_owned() });
-        let back =
+        let can_undo =
             check_rule("no-undo-after-first-start", !self.first_start) && !self.is_returned();
-        self.phase = if back { Phase::Undoing } else { Phase::Stuck };
+        self.phase = if can_undo { Phase::Undoing } else { Phase::Stuck };
         Ok(())
     }
 
-    fn append_to_failure(&mut self, words: &str) {
+    fn append_to_failure(&mut self, detail: &str) {
         if let Some(failure) = &mut self.failure {
             failure.message.push_str("; ");
-            failure.message.push_str(words);
+            failure.message.push_str(detail);
         }
     }
 
@@ -496,10 +497,10 @@ impl HostLock {
             )
         });
         // `UndoImpossible` is preserved: it means that rolling forward is the only option.
-        let known = if code == Code::UndoImpossible { code } else { Code::UndoFailed };
+        let reported_code = if code == Code::UndoImpossible { code } else { Code::UndoFailed };
         self.failure = Some(StepFailure {
             step,
-            code: known,
+            code: reported_code,
             message: format!("undoing step `{step}` failed: {code} {message}{because}"),
         });
     }
@@ -555,7 +556,7 @@ impl HostLock {
     }
 
     fn apply_ended(&mut self, state: &SequenceState) -> Result<(), String> {
-        let fits = match state {
+        let is_valid = match state {
             SequenceState::Up => self.phase == Phase::Forward && self.current_step().is_none(),
             SequenceState::Lent => {
                 self.phase == Phase::Forward && self.is_ready_to_lend() && !self.must_roll_back()
@@ -565,7 +566,7 @@ impl HostLock {
             SequenceState::Failed { .. } => matches!(self.phase, Phase::Stuck | Phase::LeavingDown),
             SequenceState::Running { .. } | SequenceState::Closed => false,
         };
-        if !fits {
+        if !is_valid {
             return Err(format!("end {state:?} while the sequence is {:?}", self.phase));
         }
         self.wanted = OperatorRequest::Nothing;
@@ -580,7 +581,7 @@ impl HostLock {
 // lost, the step is checked again.
 
 /// The steps of a turn that another tool takes.
-const TURN: [Step; 3] = [Step::Guard, Step::Stop, Step::Join];
+const TURN_STEPS: [Step; 3] = [Step::Guard, Step::Stop, Step::Join];
 
 /// How often a step, or its undo, is attempted before it counts as failed. Each crash of the host agent during the step
 /// costs one attempt, so a step that kills the host agent, for example by exhausting memory, is not repeated forever.
@@ -659,16 +660,16 @@ pub enum NextAction {
 }
 
 /// Returns the next action under an open lock.
-pub fn next_action(lock: &HostLock, seen: &SequenceInput<'_>) -> NextAction {
-    if lock.boot_id != seen.boot_id {
-        return NextAction::Write(Event::HostRestarted { boot_id: seen.boot_id.to_owned() });
+pub fn next_action(lock: &HostLock, input: &SequenceInput<'_>) -> NextAction {
+    if lock.boot_id != input.boot_id {
+        return NextAction::Write(Event::HostRestarted { boot_id: input.boot_id.to_owned() });
     }
     match &lock.phase {
-        Phase::Forward => next_forward(lock, seen.outcome.as_ref()),
-        Phase::Undoing => next_rollback(lock, seen.outcome.as_ref()),
-        Phase::LeavingDown => leave_down::next_action(lock, seen.outcome.as_ref()),
+        Phase::Forward => next_forward(lock, input.outcome.as_ref()),
+        Phase::Undoing => next_rollback(lock, input.outcome.as_ref()),
+        Phase::LeavingDown => leave_down::next_action(lock, input.outcome.as_ref()),
         Phase::Stuck if lock.needs_start_proof() => {
-            undo_step(lock, Step::Start, false, seen.outcome.as_ref())
+            undo_step(lock, Step::Start, false, input.outcome.as_ref())
         }
         Phase::Stuck => NextAction::Write(Event::Ended { state: failed_state(lock) }),
         Phase::Ended(_) if lock.undo_to_repeat().is_some() => next_rollback(lock, None),
@@ -691,8 +692,8 @@ fn next_forward(lock: &HostLock, outcome: Option<&ActionOutcome>) -> NextAction 
             return record_result(lock, step, result);
         }
         Some(ActionOutcome::Checked(checked, _)) if *checked == step && lock.must_roll_back() => {}
-        Some(ActionOutcome::Checked(checked, found)) if *checked == step => {
-            return next_after_precheck(lock, step, found);
+        Some(ActionOutcome::Checked(checked, precheck)) if *checked == step => {
+            return next_after_precheck(lock, step, precheck);
         }
         // An outcome for another step or action is ignored.
         Some(
@@ -726,10 +727,11 @@ fn record_result(
 ) -> NextAction {
     NextAction::Write(match result {
         Ok(success) => {
-            let taken = lock.journal(step, BACKUP_TAKEN).last();
-            let backup = taken.and_then(|it| VerifiedBackup::deserialize(it).ok());
-            let down = lock.journal(step, UNITS_DOWN).last();
-            let units_down = down.and_then(|it| Vec::deserialize(it).ok()).unwrap_or_default();
+            let backup_line = lock.journal(step, BACKUP_TAKEN).last();
+            let backup = backup_line.and_then(|it| VerifiedBackup::deserialize(it).ok());
+            let units_line = lock.journal(step, UNITS_DOWN).last();
+            let units_down =
+                units_line.and_then(|it| Vec::deserialize(it).ok()).unwrap_or_default();
             let StepSuccess { seen, took_ms } = success.clone();
             let processes = joined_processes(lock, step);
             Event::Finished { step, seen, took_ms, backup, units_down, processes }
@@ -740,17 +742,17 @@ fn record_result(
     })
 }
 
-fn next_after_precheck(lock: &HostLock, step: Step, found: &PrecheckResult) -> NextAction {
-    let already = match found {
+fn next_after_precheck(lock: &HostLock, step: Step, precheck: &PrecheckResult) -> NextAction {
+    let already = match precheck {
         PrecheckResult::Refused(failure) => {
             return fail(step, failure.code, failure.message.clone());
         }
         PrecheckResult::AlreadyDone => true,
         PrecheckResult::Ready => false,
     };
-    let begun =
-        if let Some(StepProgress::Begun(times)) = lock.steps.get(&step) { *times } else { 0 };
-    let attempt = begun.saturating_add(1);
+    let attempts =
+        if let Some(StepProgress::Begun(count)) = lock.steps.get(&step) { *count } else { 0 };
+    let attempt = attempts.saturating_add(1);
     if attempt > ATTEMPTS_MAX {
         let message = format!(
             "step `{step}` was begun {ATTEMPTS_MAX} times and never ended: something ends the host agent in the middle of it"
@@ -773,11 +775,11 @@ fn fail(step: Step, code: Code, message: String) -> NextAction {
 }
 
 fn next_rollback(lock: &HostLock, outcome: Option<&ActionOutcome>) -> NextAction {
-    let begun = Step::rollback_order().find(|step| lock.has_begun(*step));
-    let Some(step) = begun.or_else(|| lock.undo_to_repeat()) else {
+    let last_started = Step::rollback_order().find(|step| lock.has_begun(*step));
+    let Some(step) = last_started.or_else(|| lock.undo_to_repeat()) else {
         return NextAction::Write(Event::Ended { state: undone_state(lock) });
     };
-    undo_step(lock, step, begun.is_none(), outcome)
+    undo_step(lock, step, last_started.is_none(), outcome)
 }
 
 fn undo_step(
@@ -786,11 +788,11 @@ fn undo_step(
     again: bool,
     outcome: Option<&ActionOutcome>,
 ) -> NextAction {
-    let before =
-        if let Some(StepProgress::UndoBegun(times)) = lock.steps.get(&step) { *times } else { 0 };
+    let attempts =
+        if let Some(StepProgress::UndoBegun(count)) = lock.steps.get(&step) { *count } else { 0 };
     if let Some(ActionOutcome::Undid(undid, result)) = outcome
         && *undid == step
-        && before > 0
+        && attempts > 0
     {
         return NextAction::Write(match result {
             Ok(success) => {
@@ -801,7 +803,7 @@ fn undo_step(
             }
         });
     }
-    let attempt = before.saturating_add(1);
+    let attempt = attempts.saturating_add(1);
     if attempt > ATTEMPTS_MAX {
         let message = format!(
             "undoing step `{step}` was begun {ATTEMPTS_MAX} times and never ended: something ends the host agent in the middle of it"

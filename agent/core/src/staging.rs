@@ -29,9 +29,9 @@ pub fn next_action(
     staging: &Staging,
     outcome: Option<&Result<StepSuccess, StepFailure>>,
 ) -> StagingAction {
-    let StagingState::Pending(begun) = staging.stage else { return StagingAction::Idle };
+    let StagingState::Pending(attempts) = staging.stage else { return StagingAction::Idle };
     match outcome {
-        Some(Ok(success)) if begun > 0 => StagingAction::Write(StagingEvent::Finished {
+        Some(Ok(success)) if attempts > 0 => StagingAction::Write(StagingEvent::Finished {
             seen: success.seen.clone(),
             took_ms: success.took_ms,
         }),
@@ -39,14 +39,16 @@ pub fn next_action(
             code: failure.code,
             message: failure.message.clone(),
         }),
-        Some(Ok(_)) | None if begun >= ATTEMPTS_MAX => StagingAction::Write(StagingEvent::Failed {
-            code: Code::Internal,
-            message: format!(
-                "staging was begun {ATTEMPTS_MAX} times and never ended: something ends the host agent in the middle of it"
-            ),
-        }),
+        Some(Ok(_)) | None if attempts >= ATTEMPTS_MAX => {
+            StagingAction::Write(StagingEvent::Failed {
+                code: Code::Internal,
+                message: format!(
+                    "staging was begun {ATTEMPTS_MAX} times and never ended: something ends the host agent in the middle of it"
+                ),
+            })
+        }
         Some(Ok(_)) | None => {
-            let attempt = begun.saturating_add(1);
+            let attempt = attempts.saturating_add(1);
             StagingAction::Run { intent: StagingEvent::Started { attempt }, attempt }
         }
     }

@@ -103,11 +103,11 @@ impl LastOrder {
     /// Whether `order` is a duplicate of this one. The caller has checked its authority.
     pub fn matches(&self, order: &Order) -> bool {
         self.number == order.number
-            && self.taken.as_ref().is_some_and(|taken| {
-                taken.incarnation == order.authority.incarnation
-                    && taken.token == order.token
-                    && taken.rollout == order.rollout
-                    && *taken.task == order.task
+            && self.taken.as_ref().is_some_and(|fingerprint| {
+                fingerprint.incarnation == order.authority.incarnation
+                    && fingerprint.token == order.token
+                    && fingerprint.rollout == order.rollout
+                    && *fingerprint.task == order.task
             })
     }
 }
@@ -227,9 +227,13 @@ impl State {
             EntryBody::Raised { authority } => self.raise_authority(authority)?,
             EntryBody::Welcomed { authority, membership } => {
                 // Log indexes compare only within one incarnation.
-                let known = self.authority.as_ref();
-                let anew = known.is_some_and(|it| authority.incarnation > it.incarnation);
-                if !check_rule("membership-not-older", anew || *membership >= self.membership) {
+                let current = self.authority.as_ref();
+                let is_new_incarnation =
+                    current.is_some_and(|it| authority.incarnation > it.incarnation);
+                if !check_rule(
+                    "membership-not-older",
+                    is_new_incarnation || *membership >= self.membership,
+                ) {
                     return Err("an older membership after a newer one".to_owned());
                 }
                 self.raise_authority(authority)?;
@@ -248,8 +252,8 @@ impl State {
                 self.apply_staging(cluster, *number, event)?;
             }
             EntryBody::CanaryAnswered { cluster, number } => {
-                let owed = self.clusters.get_mut(cluster).map(|c| &mut c.canary_owed);
-                if owed.and_then(|owed| owed.remove(number)).is_none() {
+                let pending = self.clusters.get_mut(cluster).map(|c| &mut c.canary_owed);
+                if pending.and_then(|pending| pending.remove(number)).is_none() {
                     return Err(format!("no canary report is owed for order {number}"));
                 }
             }
@@ -258,8 +262,11 @@ impl State {
             }
             EntryBody::Effect { cluster, debt } => {
                 if !debt.pay {
-                    let known = self.clusters.entry(cluster.clone()).or_default();
-                    temporary_settings::merge_changes(&mut known.temporary.changed, [debt.effect]);
+                    let cluster_state = self.clusters.entry(cluster.clone()).or_default();
+                    temporary_settings::merge_changes(
+                        &mut cluster_state.temporary.changed,
+                        [debt.effect],
+                    );
                 }
             }
             EntryBody::Sequence { token, event } => self.apply_sequence(*token, event)?,
@@ -270,39 +277,43 @@ impl State {
     fn set_temporary(
         &mut self,
         cluster: &ClusterId,
-        asked: &TemporarySettings,
+        requested: &TemporarySettings,
         changed: &[TemporarySetting],
     ) -> Result<(), String> {
-        let known = self.recorded_settings(cluster).asked.version;
-        if asked.version < known {
-            return Err(format!("settings {} after {known}", asked.version));
+        let recorded_version = self.recorded_settings(cluster).asked.version;
+        if requested.version < recorded_version {
+            return Err(format!(
+                "settings {} after {known}",
+                requested.version,
+                known = recorded_version
+            ));
         }
         self.clusters.entry(cluster.clone()).or_default().temporary =
-            RecordedSettings { asked: asked.clone(), changed: changed.to_vec() };
+            RecordedSettings { asked: requested.clone(), changed: changed.to_vec() };
         Ok(())
     }
 
-    fn raise_authority(&mut self, to: &Authority) -> Result<(), String> {
-        let Some(now) = &self.authority else {
-            self.authority = Some(to.clone());
+    fn raise_authority(&mut self, authority: &Authority) -> Result<(), String> {
+        let Some(current) = &self.authority else {
+            self.authority = Some(authority.clone());
             return Ok(());
         };
-        if now.group != to.group {
-            return Err(format!("group `{}` after group `{}`", to.group, now.group));
+        if current.group != authority.group {
+            return Err(format!("group `{}` after group `{}`", authority.group, current.group));
         }
         if !check_rule(
             "authority-not-older",
-            (to.incarnation, to.term) >= (now.incarnation, now.term),
+            (authority.incarnation, authority.term) >= (current.incarnation, current.term),
         ) {
             return Err("an older authority after a newer one".to_owned());
         }
-        if to.incarnation > now.incarnation {
+        if authority.incarnation > current.incarnation {
             self.membership = 0;
         }
-        if to.term > now.term && mutant_active("newer-term-aborts-nothing") {
+        if authority.term > current.term && mutant_active("newer-term-aborts-nothing") {
             self.update_lock(HostLock::abort);
         }
-        self.authority = Some(to.clone());
+        self.authority = Some(authority.clone());
         Ok(())
     }
 
@@ -310,7 +321,7 @@ impl State {
         &mut self,
         token: Token,
         authority: &Authority,
-        held: Option<&HostId>,
+        locked_host: Option<&HostId>,
     ) -> Result<(), String> {
         if let Some(lock) = &self.lock
             && !mutant_active("no-promise-while-held")
@@ -321,9 +332,9 @@ impl State {
         if !mutant_active("promise-kept") {
             self.floor = self.floor.max(token);
         }
-        if let Some(held) = held {
-            let known = self.promised_for.entry(held.clone()).or_default();
-            *known = token.max(*known);
+        if let Some(locked_host) = locked_host {
+            let highest_token = self.promised_for.entry(locked_host.clone()).or_default();
+            *highest_token = token.max(*highest_token);
         }
         Ok(())
     }
@@ -347,8 +358,9 @@ impl State {
             let cluster = self.clusters.entry(cluster.clone()).or_default();
             if cluster.last_order.as_ref().is_none_or(|last| last.number < *number) {
                 let why = "it was given before the host was readmitted";
-                let answer = OrderResponse::reject(Code::StaleLedger, why);
-                cluster.last_order = Some(LastOrder { number: *number, taken: None, answer });
+                let response = OrderResponse::reject(Code::StaleLedger, why);
+                cluster.last_order =
+                    Some(LastOrder { number: *number, taken: None, answer: response });
             }
         }
         if readmit.forget {
@@ -367,18 +379,18 @@ impl State {
     fn apply_ordered(
         &mut self,
         order: &Order,
-        answer: &OrderResponse,
+        response: &OrderResponse,
         boot_id: &str,
     ) -> Result<(), String> {
         if !check_rule("each-order-once", order.number > self.last_order_number(&order.cluster)) {
             return Err(format!("order {} after a later one", order.number));
         }
-        if answer.accepted {
+        if response.accepted {
             // Checks first, so that an illegal entry changes nothing.
             self.check_accepted(order)?;
         }
         self.raise_authority(&order.authority)?;
-        if answer.accepted {
+        if response.accepted {
             self.apply_accepted(order, boot_id);
         }
         let cluster = self.clusters.entry(order.cluster.clone()).or_default();
@@ -390,13 +402,13 @@ impl State {
                 rollout: order.rollout.clone(),
                 task: Arc::new(order.task.clone()),
             }),
-            answer: answer.clone(),
+            answer: response.clone(),
         });
         Ok(())
     }
 
     fn check_accepted(&self, order: &Order) -> Result<(), String> {
-        let own = self.lock.as_ref().filter(|h| h.token == order.token);
+        let matching_lock = self.lock.as_ref().filter(|lock| lock.token == order.token);
         match &order.task {
             Task::Run { .. } if !check_rule("one-lock-at-a-time", self.lock.is_none()) => {
                 Err("a second lock".to_owned())
@@ -405,19 +417,24 @@ impl State {
                 Err(format!("token {} at floor {}", order.token, self.floor))
             }
             Task::Retry | Task::Undo | Task::Abort | Task::LeaveDown | Task::Vouch { .. }
-                if own.is_none() =>
+                if matching_lock.is_none() =>
             {
                 Err(format!("fencing token {} is not open", order.token))
             }
             Task::Undo
-                if !check_rule("no-undo-after-first-start", own.is_none_or(|h| !h.first_start)) =>
+                if !check_rule(
+                    "no-undo-after-first-start",
+                    matching_lock.is_none_or(|lock| !lock.first_start),
+                ) =>
             {
                 Err("an undo after the first start".to_owned())
             }
-            Task::Close if self.lock.is_some() && own.is_none() && order.token > self.floor => {
+            Task::Close
+                if self.lock.is_some() && matching_lock.is_none() && order.token > self.floor =>
+            {
                 Err("another lock is open".to_owned())
             }
-            Task::Close if own.is_some_and(|h| !h.can_close()) => {
+            Task::Close if matching_lock.is_some_and(|lock| !lock.can_close()) => {
                 Err("a close of a host that is not whole".to_owned())
             }
             Task::Run { .. }
@@ -440,13 +457,13 @@ impl State {
         match &order.task {
             Task::Run { plan } => {
                 self.own = self.own.max(order.token);
-                let own_plan = self.host.as_ref().and_then(|host| plan.host(host));
+                let host_plan = self.host.as_ref().and_then(|host| plan.host(host));
                 self.lock = Some(HostLock {
                     cluster: order.cluster.clone(),
                     token: order.token,
                     rollout: order.rollout.clone(),
                     plan: Arc::new(plan.as_ref().clone()),
-                    nodes: own_plan
+                    nodes: host_plan
                         .iter()
                         .flat_map(|it| &it.nodes)
                         .map(|it| it.alias.clone())
@@ -507,9 +524,9 @@ impl State {
         }
     }
 
-    fn update_lock(&mut self, act: impl FnOnce(&mut HostLock)) {
+    fn update_lock(&mut self, update: impl FnOnce(&mut HostLock)) {
         if let Some(lock) = &mut self.lock {
-            act(lock);
+            update(lock);
         }
     }
 
@@ -564,7 +581,7 @@ impl Cluster {
             }
             Task::CanaryStart { canary } => self.canary = Some((order.number, canary.clone())),
             Task::CanaryStop { canary } => {
-                self.canary.take_if(|(_, now)| now.rollout == canary.rollout);
+                self.canary.take_if(|(_, running)| running.rollout == canary.rollout);
                 self.canary_owed.insert(order.number, CanaryTask::Stop(canary.clone()));
             }
             Task::CanaryCheck { canary } => {

@@ -8,39 +8,40 @@ use grayfin_types::{
 
 use crate::state::State;
 
-/// Returns the settings that are changed on the controller once `asked` is applied, with their original values. Record
+/// Returns the settings that are changed on the controller once `requested` is applied, with their original values. Record
 /// them first. `interval_s` is the controller's restart interval, if it reports one.
 pub fn planned_changes(
     state: &State,
     cluster: &ClusterId,
-    asked: &TemporarySettings,
+    requested: &TemporarySettings,
     interval_s: Option<u64>,
 ) -> Vec<TemporarySetting> {
-    let known = state.recorded_settings(cluster);
+    let recorded = state.recorded_settings(cluster);
     // A replacement ledger does not know what its predecessor changed. Nor does the ledger of an older host agent,
     // because any such agent could change every controller.
-    let earlier = asked.version > 1 || state.readmitted.is_some();
-    let forgot = known.asked.version == 0 && earlier && !mutant_active("original-is-the-sites-own");
+    let has_history = requested.version > 1 || state.readmitted.is_some();
+    let is_history_lost =
+        recorded.asked.version == 0 && has_history && !mutant_active("original-is-the-sites-own");
     // Nor can it know later whether an interval of 0 is the site's own: the coordinators send the other controllers'
     // value.
-    let unsure =
-        forgot || state.readmitted.is_some() && !mutant_active("original-is-the-sites-own");
-    let mut changes = known.changed;
+    let is_zero_ambiguous = is_history_lost
+        || state.readmitted.is_some() && !mutant_active("original-is-the-sites-own");
+    let mut changes = recorded.changed;
     if mutant_active("original-captured-once") {
         changes.clear();
     }
-    if asked.lock.is_some() || forgot {
-        let here = |effect: &TemporarySetting| match (effect, interval_s) {
+    if requested.lock.is_some() || is_history_lost {
+        let with_local_original = |setting: &TemporarySetting| match (setting, interval_s) {
             (TemporarySetting::RestartInterval { .. }, Some(original_s))
-                if original_s > 0 || !unsure =>
+                if original_s > 0 || !is_zero_ambiguous =>
             {
                 TemporarySetting::RestartInterval { original_s }
             }
             (TemporarySetting::RestartInterval { .. } | TemporarySetting::SuspendedRecovery, _) => {
-                *effect
+                *setting
             }
         };
-        merge_changes(&mut changes, asked.changes.iter().map(here));
+        merge_changes(&mut changes, requested.changes.iter().map(with_local_original));
     }
     changes
 }
@@ -54,10 +55,13 @@ pub fn planned_changes(
 pub fn may_have_pending_calls(
     state: &State,
     cluster: &ClusterId,
-    asked: &TemporarySettings,
+    requested: &TemporarySettings,
 ) -> bool {
-    let known = state.recorded_settings(cluster);
-    let once_more = known.asked.lock.is_some() && asked.lock.is_some();
-    let unknown = known.asked.version == 0 && asked.version > 1;
-    !check_rule("earlier-calls-awaited", once_more || known.changed.is_empty() && !unknown)
+    let recorded = state.recorded_settings(cluster);
+    let is_reapplying = recorded.asked.lock.is_some() && requested.lock.is_some();
+    let is_history_lost = recorded.asked.version == 0 && requested.version > 1;
+    !check_rule(
+        "earlier-calls-awaited",
+        is_reapplying || recorded.changed.is_empty() && !is_history_lost,
+    )
 }
