@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// The backoff before a failed readmission is retried.
-const AGAIN: Duration = Duration::from_secs(2);
+const RETRY_BACKOFF: Duration = Duration::from_secs(2);
 
 /// A readmission that came with a coordinator's welcome.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -34,8 +34,8 @@ pub struct ReadmissionRequest {
 impl<E: Executor> Runner<E> {
     /// Waits for a readmission that can be recorded now.
     pub(super) async fn wait_for_readmission(&self) {
-        let mut readmission_request = self.parts.readmission_request.clone();
-        let can_be = |readmission_request: &Option<ReadmissionRequest>| {
+        let mut readmission_request = self.shared.readmission_request.clone();
+        let is_recordable = |readmission_request: &Option<ReadmissionRequest>| {
             readmission_request.as_ref().is_some_and(|readmission_request| {
                 matches!(
                     self.evaluate_readmission(readmission_request),
@@ -43,14 +43,14 @@ impl<E: Executor> Runner<E> {
                 )
             })
         };
-        if readmission_request.wait_for(can_be).await.is_err() {
+        if readmission_request.wait_for(is_recordable).await.is_err() {
             // The link has shut down, and this process is about to exit.
             std::future::pending::<()>().await;
         }
     }
 
     fn evaluate_readmission(&self, readmission_request: &ReadmissionRequest) -> ReadmissionVerdict {
-        self.parts.ledger.state(|state| self.evaluate_readmission_in(state, readmission_request))
+        self.shared.ledger.state(|state| self.evaluate_readmission_in(state, readmission_request))
     }
 
     fn evaluate_readmission_in(
@@ -63,40 +63,40 @@ impl<E: Executor> Runner<E> {
             &readmission_request.by,
             &readmission_request.readmit,
             readmission_request.stale_ledger,
-            &self.parts.boot_id,
+            &self.shared.boot_id,
         )
     }
 
     /// Records a pending readmission, if any. No step runs or begins meanwhile, and leftovers of earlier steps' helpers
     /// are terminated first.
     pub(super) async fn readmit(&self) -> Result<(), FatalError> {
-        let Some(readmission_request) = self.parts.readmission_request.borrow().clone() else {
+        let Some(readmission_request) = self.shared.readmission_request.borrow().clone() else {
             return Ok(());
         };
         if !matches!(self.evaluate_readmission(&readmission_request), ReadmissionVerdict::Record(_))
         {
             return Ok(());
         }
-        let mut turns = Vec::new();
-        for turn in self.turns.values() {
-            turns.push(turn.lock().await);
+        let mut guards = Vec::new();
+        for mutex in self.mutexes.values() {
+            guards.push(mutex.lock().await);
         }
-        for installation in &self.parts.settings.installations {
-            let state_dir = &self.parts.settings.state_dir;
-            let settled = allow_blocking(self.parts.executor.settle(state_dir, installation));
+        for installation in &self.shared.settings.installations {
+            let state_dir = &self.shared.settings.state_dir;
+            let settled = allow_blocking(self.shared.executor.settle(state_dir, installation));
             if let Err(error) = settled.await {
                 tracing::error!(%error, "the host is not readmitted: something that was begun here still runs");
-                tokio::time::sleep(AGAIN).await;
+                tokio::time::sleep(RETRY_BACKOFF).await;
                 return Ok(());
             }
         }
-        let taken = self.parts.ledger.decide_and_append(|state| {
+        let appended = self.shared.ledger.decide_and_append(|state| {
             match self.evaluate_readmission_in(state, &readmission_request) {
                 ReadmissionVerdict::Record(body) => (Some(*body), true),
                 ReadmissionVerdict::Already | ReadmissionVerdict::Refuse(_) => (None, false),
             }
         });
-        match taken {
+        match appended {
             Ok((position, true)) => {
                 tracing::warn!(act = readmission_request.readmit.act, floor = %readmission_request.readmit.floor, position, "readmitted");
                 Ok(())
@@ -104,7 +104,7 @@ impl<E: Executor> Runner<E> {
             Ok((_, false)) => Ok(()),
             Err(ledger::Error::Illegal(why)) => {
                 tracing::error!(%why, "the readmission does not fit the ledger");
-                tokio::time::sleep(AGAIN).await;
+                tokio::time::sleep(RETRY_BACKOFF).await;
                 Ok(())
             }
             Err(other) => Err(other.into()),
@@ -162,14 +162,14 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn nobody_is_waited_for_for_long_and_an_answer_not_at_all() {
         let (sender, receiver) = watch::channel(LedgerTrust::Unknown);
-        let begun = Instant::now();
+        let started_at = Instant::now();
         wait_for_trust_verdict(&receiver).await;
-        assert_eq!(begun.elapsed().as_secs(), RESUME_WAIT.as_secs());
+        assert_eq!(started_at.elapsed().as_secs(), RESUME_WAIT.as_secs());
         sender.send_replace(LedgerTrust::Confirmed);
-        let begun = Instant::now();
+        let started_at = Instant::now();
         wait_for_trust_verdict(&receiver).await;
         wait_while_stale(&receiver).await;
-        assert!(begun.elapsed().is_zero());
+        assert!(started_at.elapsed().is_zero());
     }
 
     #[tokio::test(start_paused = true)]

@@ -96,10 +96,10 @@ pub struct RunnerContext<E> {
 
 /// Runs the host sequence loop and the staging loops.
 pub struct Runner<E> {
-    parts: Arc<RunnerContext<E>>,
+    shared: Arc<RunnerContext<E>>,
     coordination: Arc<dyn Coordination>,
     /// A mutex per installation: its staging and its sequence never run concurrently.
-    turns: BTreeMap<ClusterId, Arc<Mutex<()>>>,
+    mutexes: BTreeMap<ClusterId, Arc<Mutex<()>>>,
 }
 
 impl<E> std::fmt::Debug for Runner<E> {
@@ -127,13 +127,13 @@ impl<E> RunnerContext<E> {
     ) -> Result<Option<Context>, FatalError> {
         let settings = &self.settings;
         let Some(host_plan) = plan.host(&settings.host).cloned() else { return Ok(None) };
-        let staged = (token == Token(0)).then(|| installation.cluster.clone());
-        let folder = match &staged {
+        let staging_cluster = (token == Token(0)).then(|| installation.cluster.clone());
+        let dir_name = match &staging_cluster {
             Some(cluster) => format!("stage-{cluster}"),
             None => staging::lock_dir_name(token),
         };
         let others = settings.installations.iter().filter(|it| it.cluster != installation.cluster);
-        let work = StepInput {
+        let input = StepInput {
             beside: others.cloned().collect(),
             host: settings.host.clone(),
             installation: Arc::clone(installation),
@@ -142,13 +142,18 @@ impl<E> RunnerContext<E> {
             plan: Arc::clone(plan),
             host_plan,
             state_dir: settings.state_dir.clone(),
-            work_dir: staging::create_work_dir(settings, &folder)?,
+            work_dir: staging::create_work_dir(settings, &dir_name)?,
         };
         let records = LockRecords { ledger: Arc::clone(&self.ledger), token };
-        let passing =
-            ProgressReporter::new(settings.host.clone(), token, staged, self.passing.clone());
+        let reporter = ProgressReporter::new(
+            settings.host.clone(),
+            token,
+            staging_cluster,
+            self.passing.clone(),
+        );
         let coordination = Arc::clone(coordination);
-        let ctx = Context::new(Arc::new(work), Arc::new(records), coordination, Arc::new(passing));
+        let ctx =
+            Context::new(Arc::new(input), Arc::new(records), coordination, Arc::new(reporter));
         Ok(Some(ctx.for_call(&IoTracker::with_locks(&self.locks))))
     }
 }
@@ -156,76 +161,78 @@ impl<E> RunnerContext<E> {
 impl<E: Executor> Runner<E> {
     /// Fails if an open lock cannot be handled with this configuration.
     pub fn new(
-        parts: RunnerContext<E>,
+        shared: RunnerContext<E>,
         coordination: Arc<dyn Coordination>,
     ) -> Result<Self, FatalError> {
-        let open = parts.ledger.state(|s| s.lock.as_ref().map(|h| (h.token, h.cluster.clone())));
-        if let Some((token, cluster)) = open
-            && parts.settings.installation(&cluster).is_none()
+        let open_lock =
+            shared.ledger.state(|s| s.lock.as_ref().map(|lock| (lock.token, lock.cluster.clone())));
+        if let Some((token, cluster)) = open_lock
+            && shared.settings.installation(&cluster).is_none()
         {
             return Err(FatalError::Unconfigured { token, cluster });
         }
-        let clusters = parts.settings.installations.iter().map(|i| i.cluster.clone());
-        let turns = clusters.map(|cluster| (cluster, Arc::default())).collect();
-        Ok(Self { parts: Arc::new(parts), coordination, turns })
+        let clusters = shared.settings.installations.iter().map(|i| i.cluster.clone());
+        let mutexes = clusters.map(|cluster| (cluster, Arc::default())).collect();
+        Ok(Self { shared: Arc::new(shared), coordination, mutexes })
     }
 
     /// Runs all loops until one cannot continue.
     pub async fn run(self) -> Result<(), FatalError> {
         let mut loops = JoinSet::new();
-        for installation in &self.parts.settings.installations {
+        for installation in &self.shared.settings.installations {
             let staging = staging::StagingLoop {
-                parts: Arc::clone(&self.parts),
+                shared: Arc::clone(&self.shared),
                 coordination: Arc::clone(&self.coordination),
                 installation: Arc::clone(installation),
-                turn: self.installation_mutex(&installation.cluster),
+                mutex: self.installation_mutex(&installation.cluster),
             };
             loops.spawn(staging.run());
         }
         loops.spawn(self.run_sequence());
         match loops.join_next().await {
-            Some(Ok(ended)) => ended,
+            Some(Ok(result)) => result,
             Some(Err(e)) if e.is_panic() => std::panic::resume_unwind(e.into_panic()),
             Some(Err(_)) | None => Ok(()),
         }
     }
 
     fn installation_mutex(&self, cluster: &ClusterId) -> Arc<Mutex<()>> {
-        self.turns.get(cluster).map(Arc::clone).unwrap_or_default()
+        self.mutexes.get(cluster).map(Arc::clone).unwrap_or_default()
     }
 
     async fn run_sequence(self) -> Result<(), FatalError> {
-        let mut changed = self.parts.ledger.watch();
-        let mut running: Option<Context> = None;
+        let mut changed = self.shared.ledger.watch();
+        let mut current: Option<Context> = None;
         let mut outcome = None;
         let mut swept = false;
-        if self.parts.ledger.state(|state| state.lock.is_some()) {
-            lost_state::wait_for_trust_verdict(&self.parts.trust).await;
+        if self.shared.ledger.state(|state| state.lock.is_some()) {
+            lost_state::wait_for_trust_verdict(&self.shared.trust).await;
         }
         loop {
             changed.borrow_and_update();
             self.readmit().await?;
             tokio::select! {
-                () = lost_state::wait_while_stale(&self.parts.trust) => {}
+                () = lost_state::wait_while_stale(&self.shared.trust) => {}
                 () = self.wait_for_readmission() => continue,
             }
-            if let Some(closed) = self.take_closed_context(&mut running) {
+            if let Some(closed) = self.take_closed_context(&mut current) {
                 staging::remove_work_dir(closed.work_dir());
             }
-            let Some(now) = self.ensure_context(&mut running)? else {
+            let Some(lock_ctx) = self.ensure_context(&mut current)? else {
                 if !std::mem::replace(&mut swept, true) {
                     // An earlier process may have exited just after closing a lock.
-                    staging::sweep_work_dirs(&self.parts.settings, &self.parts.ledger);
+                    staging::sweep_work_dirs(&self.shared.settings, &self.shared.ledger);
                 }
                 self.wait_for_change(&mut changed).await;
                 continue;
             };
-            let turn = self.installation_mutex(&now.installation().cluster);
-            let taken = turn.lock_owned().await;
-            match self.run_next_action(now, outcome.take()).instrument(now.span()).await? {
+            let mutex = self.installation_mutex(&lock_ctx.installation().cluster);
+            let guard = mutex.lock_owned().await;
+            match self.run_next_action(lock_ctx, outcome.take()).instrument(lock_ctx.span()).await?
+            {
                 LoopOutcome::Progress(next) => outcome = next,
                 LoopOutcome::Idle => {
-                    drop(taken);
+                    drop(guard);
                     self.wait_for_change(&mut changed).await;
                 }
             }
@@ -233,87 +240,90 @@ impl<E: Executor> Runner<E> {
     }
 
     async fn wait_for_change(&self, changed: &mut watch::Receiver<u64>) {
-        let more = tokio::select! {
-            more = changed.changed() => more,
+        let result = tokio::select! {
+            result = changed.changed() => result,
             () = self.wait_for_readmission() => return,
         };
-        if more.is_err() {
+        if result.is_err() {
             // Unreachable: our ledger holds the sender.
             std::future::pending::<()>().await;
         }
     }
 
-    /// Takes the context out of `running` if its lock is no longer the open one.
-    fn take_closed_context(&self, running: &mut Option<Context>) -> Option<Context> {
-        let open = self.parts.ledger.state(State::open_token);
-        running.take_if(|now| Some(now.token()) != open)
+    /// Takes the context out of `current` if its lock is no longer the open one.
+    fn take_closed_context(&self, current: &mut Option<Context>) -> Option<Context> {
+        let open_token = self.shared.ledger.state(State::open_token);
+        current.take_if(|lock_ctx| Some(lock_ctx.token()) != open_token)
     }
 
     fn ensure_context<'a>(
         &self,
-        running: &'a mut Option<Context>,
+        current: &'a mut Option<Context>,
     ) -> Result<Option<&'a Context>, FatalError> {
-        if running.is_none() {
-            let Some(lock) = self.parts.ledger.state(|state| state.lock.clone()) else {
+        if current.is_none() {
+            let Some(lock) = self.shared.ledger.state(|state| state.lock.clone()) else {
                 return Ok(None);
             };
-            *running = Some(self.context_for_lock(&lock)?);
+            *current = Some(self.context_for_lock(&lock)?);
         }
-        Ok(running.as_ref())
+        Ok(current.as_ref())
     }
 
     fn context_for_lock(&self, lock: &HostLock) -> Result<Context, FatalError> {
         let unconfigured =
             || FatalError::Unconfigured { token: lock.token, cluster: lock.cluster.clone() };
-        let installation = self.parts.settings.installation(&lock.cluster);
+        let installation = self.shared.settings.installation(&lock.cluster);
         let installation = installation.ok_or_else(unconfigured)?;
         let (rollout, coordination) = (&lock.rollout, &self.coordination);
-        let begun = self.parts.build_context(
+        let ctx = self.shared.build_context(
             coordination,
             installation,
             rollout,
             lock.token,
             &lock.plan,
         )?;
-        begun.ok_or_else(unconfigured)
+        ctx.ok_or_else(unconfigured)
     }
 
     async fn run_next_action(
         &self,
-        now: &Context,
+        lock_ctx: &Context,
         outcome: Option<ActionOutcome>,
     ) -> Result<LoopOutcome, FatalError> {
-        let seen = SequenceInput { boot_id: &self.parts.boot_id, outcome };
-        let action = self.parts.ledger.state(|state| {
-            let lock = state.lock.as_ref().filter(|lock| lock.token == now.token());
-            lock.map_or(NextAction::Idle, |lock| host_sequence::next_action(lock, &seen))
+        let input = SequenceInput { boot_id: &self.shared.boot_id, outcome };
+        let action = self.shared.ledger.state(|state| {
+            let lock = state.lock.as_ref().filter(|lock| lock.token == lock_ctx.token());
+            lock.map_or(NextAction::Idle, |lock| host_sequence::next_action(lock, &input))
         });
         let outcome = match action {
             NextAction::Idle => return Ok(LoopOutcome::Idle),
             NextAction::Write(event) => {
-                self.append_event(now, event)?;
+                self.append_event(lock_ctx, event)?;
                 None
             }
             NextAction::Release => Some(ActionOutcome::Released(
-                self.release(now).await.map_err(|error| error.message),
+                self.release(lock_ctx).await.map_err(|error| error.message),
             )),
             NextAction::Check(step) => {
-                let checked = self.run_precheck(now, step).await;
+                let checked = self.run_precheck(lock_ctx, step).await;
                 Some(ActionOutcome::Checked(step, checked))
             }
             NextAction::Run { intents, step, already, attempt } => {
                 for intent in intents {
-                    if !self.append_event(now, intent)? {
+                    if !self.append_event(lock_ctx, intent)? {
                         return Ok(LoopOutcome::Progress(None));
                     }
                 }
-                Some(ActionOutcome::Ran(step, self.run_step(now, step, already, attempt).await))
+                Some(ActionOutcome::Ran(
+                    step,
+                    self.run_step(lock_ctx, step, already, attempt).await,
+                ))
             }
             NextAction::Undo { intent, step, attempt } => {
-                if !self.append_event(now, intent)? {
+                if !self.append_event(lock_ctx, intent)? {
                     return Ok(LoopOutcome::Progress(None));
                 }
-                Some(ActionOutcome::Undid(step, self.undo_step(now, step, attempt).await))
+                Some(ActionOutcome::Undid(step, self.undo_step(lock_ctx, step, attempt).await))
             }
         };
         Ok(LoopOutcome::Progress(outcome))
@@ -321,27 +331,28 @@ impl<E: Executor> Runner<E> {
 
     /// Appends a ledger entry. Returns false if it is no longer valid because an order changed the state meanwhile; the
     /// core then decides again.
-    fn append_event(&self, now: &Context, event: Event) -> Result<bool, FatalError> {
-        log_event(now.token(), &event);
-        match self.parts.ledger.append(EntryBody::Sequence { token: now.token(), event }) {
+    fn append_event(&self, lock_ctx: &Context, event: Event) -> Result<bool, FatalError> {
+        log_event(lock_ctx.token(), &event);
+        match self.shared.ledger.append(EntryBody::Sequence { token: lock_ctx.token(), event }) {
             Ok(_) => Ok(true),
             Err(ledger::Error::Illegal(why)) => {
-                tracing::info!(token = %now.token(), %why, "an order came in between");
+                tracing::info!(token = %lock_ctx.token(), %why, "an order came in between");
                 Ok(false)
             }
             Err(other) => Err(other.into()),
         }
     }
 
-    async fn run_precheck(&self, now: &Context, step: Step) -> PrecheckResult {
-        let (ctx, stop) = step_context(now, step, false, 1);
-        if let Err(e) = self.settle_leftovers(&ctx, &stop).await {
+    async fn run_precheck(&self, lock_ctx: &Context, step: Step) -> PrecheckResult {
+        let (ctx, canceller) = step_context(lock_ctx, step, false, 1);
+        if let Err(e) = self.settle_leftovers(&ctx, &canceller).await {
             return PrecheckResult::Refused(step_failure(step, e));
         }
-        let found = self.call_executor("check", &ctx, &stop, move |executor, ctx| async move {
-            Ok(executor.precheck(step, &ctx).await)
-        });
-        match found.await {
+        let precheck =
+            self.call_executor("check", &ctx, &canceller, move |executor, ctx| async move {
+                Ok(executor.precheck(step, &ctx).await)
+            });
+        match precheck.await {
             Ok(Precheck::AlreadyDone) => PrecheckResult::AlreadyDone,
             Ok(Precheck::Ready) => PrecheckResult::Ready,
             Ok(Precheck::Refused(e)) | Err(e) => PrecheckResult::Refused(step_failure(step, e)),
@@ -350,63 +361,69 @@ impl<E: Executor> Runner<E> {
 
     async fn run_step(
         &self,
-        now: &Context,
+        lock_ctx: &Context,
         step: Step,
-        already: bool,
+        already_done: bool,
         attempt: u32,
     ) -> Result<StepSuccess, StepFailure> {
-        let begun = std::time::Instant::now();
-        let (ctx, stop) = step_context(now, step, false, attempt);
-        let mut words = StepSummary::default();
-        if !already {
-            let done =
-                self.call_executor("execute", &ctx, &stop, move |executor, ctx| async move {
+        let started_at = std::time::Instant::now();
+        let (ctx, canceller) = step_context(lock_ctx, step, false, attempt);
+        let mut execute_summary = StepSummary::default();
+        if !already_done {
+            let execution =
+                self.call_executor("execute", &ctx, &canceller, move |executor, ctx| async move {
                     if step == Step::Start && mutant_active("no-leave-to-start") {
                         ctx.request_permit(&[]).await?;
                     }
                     executor.execute(step, &ctx).await
                 });
-            words = done.await.map_err(|e| step_failure(step, e))?;
+            execute_summary = execution.await.map_err(|e| step_failure(step, e))?;
         }
-        let proven = self.call_executor("verify", &ctx, &stop, move |executor, ctx| async move {
-            executor.verify(step, &ctx).await
-        });
-        let proof = proven.await.map_err(|e| step_failure(step, e))?;
-        let removed = if step == Step::Join && now.plan().turn.is_none() {
-            self.clean_up(now).await
+        let verification =
+            self.call_executor("verify", &ctx, &canceller, move |executor, ctx| async move {
+                executor.verify(step, &ctx).await
+            });
+        let verify_summary = verification.await.map_err(|e| step_failure(step, e))?;
+        let cleanup_summary = if step == Step::Join && lock_ctx.plan().turn.is_none() {
+            self.clean_up(lock_ctx).await
         } else {
             StepSummary::default()
         };
-        Ok(step_success(&[&words.0, &proof.0, &removed.0], begun))
+        Ok(step_success(&[&execute_summary.0, &verify_summary.0, &cleanup_summary.0], started_at))
     }
 
     async fn undo_step(
         &self,
-        now: &Context,
+        lock_ctx: &Context,
         step: Step,
         attempt: u32,
     ) -> Result<StepSuccess, StepFailure> {
-        let begun = std::time::Instant::now();
-        let (ctx, stop) = step_context(now, step, true, attempt);
-        self.settle_leftovers(&ctx, &stop).await.map_err(|e| step_failure(step, e))?;
-        let undone = self.call_executor("undo", &ctx, &stop, move |executor, ctx| async move {
-            executor.undo(step, &ctx).await
-        });
-        let seen = undone.await.map_err(|e| step_failure(step, e))?;
-        Ok(step_success(&[&seen.0], begun))
+        let started_at = std::time::Instant::now();
+        let (ctx, canceller) = step_context(lock_ctx, step, true, attempt);
+        self.settle_leftovers(&ctx, &canceller).await.map_err(|e| step_failure(step, e))?;
+        let undone =
+            self.call_executor("undo", &ctx, &canceller, move |executor, ctx| async move {
+                executor.undo(step, &ctx).await
+            });
+        let summary = undone.await.map_err(|e| step_failure(step, e))?;
+        Ok(step_success(&[&summary.0], started_at))
     }
 
-    async fn release(&self, now: &Context) -> Result<(), StepError> {
-        let (ctx, stop) = step_context(now, Step::Start, false, 1);
-        self.settle_leftovers(&ctx, &stop).await?;
-        self.call_executor("release", &ctx, &stop, |executor, ctx| async move {
+    async fn release(&self, lock_ctx: &Context) -> Result<(), StepError> {
+        let (ctx, canceller) = step_context(lock_ctx, Step::Start, false, 1);
+        self.settle_leftovers(&ctx, &canceller).await?;
+        self.call_executor("release", &ctx, &canceller, |executor, ctx| async move {
             executor.release(&ctx).await
         })
         .await
     }
 
-    async fn settle_leftovers(&self, ctx: &Context, stop: &Canceller) -> Result<(), StepError> {
-        let settled = self.call_executor("settle", ctx, stop, |executor, ctx| async move {
+    async fn settle_leftovers(
+        &self,
+        ctx: &Context,
+        canceller: &Canceller,
+    ) -> Result<(), StepError> {
+        let settled = self.call_executor("settle", ctx, canceller, |executor, ctx| async move {
             executor.settle(&ctx.input().state_dir, ctx.installation()).await
         });
         settled.await
@@ -418,55 +435,57 @@ impl<E: Executor> Runner<E> {
         F: Future<Output = Result<T, StepError>> + Send + 'static,
     >(
         &self,
-        what: &str,
+        phase: &str,
         ctx: &Context,
-        stop: &Canceller,
+        canceller: &Canceller,
         call: impl FnOnce(Arc<E>, Context) -> F,
     ) -> Result<T, StepError> {
-        let wanted = |state: &State| state.lock.as_ref().is_some_and(HostLock::must_roll_back);
-        let call = |ctx| call(Arc::clone(&self.parts.executor), ctx);
-        failpoint::hit_fail_point(&["act", what, ctx.step().name(), "before"]);
-        let done = call::run(&self.parts.ledger, ctx, stop, wanted, call).await;
-        failpoint::hit_fail_point(&["act", what, ctx.step().name(), "after"]);
-        done
+        let must_roll_back =
+            |state: &State| state.lock.as_ref().is_some_and(HostLock::must_roll_back);
+        let call = |ctx| call(Arc::clone(&self.shared.executor), ctx);
+        failpoint::hit_fail_point(&["act", phase, ctx.step().name(), "before"]);
+        let result = call::run(&self.shared.ledger, ctx, canceller, must_roll_back, call).await;
+        failpoint::hit_fail_point(&["act", phase, ctx.step().name(), "after"]);
+        result
     }
 
     /// Runs while the lock is open, so that no other host is down: a service that watches the installation's directory
     /// may restart nodes because of it. If nothing was upgraded, the next upgrade cleans up.
-    async fn clean_up(&self, now: &Context) -> StepSummary {
+    async fn clean_up(&self, lock_ctx: &Context) -> StepSummary {
         failpoint::hit_fail_point(&["act.tidy.before"]);
-        let summary = staging::clean_up(&self.parts, now).await;
+        let summary = staging::clean_up(&self.shared, lock_ctx).await;
         failpoint::hit_fail_point(&["act.tidy.after"]);
         summary
     }
 }
 
 /// Derives the context and the canceller for one call of a step.
-fn step_context(now: &Context, step: Step, undo: bool, attempt: u32) -> (Context, Canceller) {
-    let (limit, stop) =
-        (Duration::from_millis(step_timeout_ms(now, step, undo)), Canceller::default());
-    (now.for_step(step, undo, limit, stop.clone()).with_attempt(attempt), stop)
+fn step_context(lock_ctx: &Context, step: Step, undo: bool, attempt: u32) -> (Context, Canceller) {
+    let (timeout, canceller) =
+        (Duration::from_millis(step_timeout_ms(lock_ctx, step, undo)), Canceller::default());
+    (lock_ctx.for_step(step, undo, timeout, canceller.clone()).with_attempt(attempt), canceller)
 }
 
 /// The total timeout of a step. After a failed undo, `upgrade` first backs up what has changed since: with the upgrade
 /// timeout alone, large metadata would never finish, however often it is retried.
 fn step_timeout_ms(ctx: &Context, step: Step, undo: bool) -> u64 {
     let policy = &ctx.plan().policy;
-    let own_ms = ctx.plan().step_timeout_ms(step, undo, ctx.host_plan().nodes.len());
+    let base_ms = ctx.plan().step_timeout_ms(step, undo, ctx.host_plan().nodes.len());
     let backs_up = step == Step::Upgrade && !undo && ctx.is_backup_suspect();
-    if backs_up { own_ms.saturating_add(policy.backup_timeout_ms) } else { own_ms }
+    if backs_up { base_ms.saturating_add(policy.backup_timeout_ms) } else { base_ms }
 }
 
 fn step_failure(step: Step, error: StepError) -> StepFailure {
     StepFailure { step, code: error.code, message: error.message }
 }
 
-fn step_success(words: &[&str], begun: std::time::Instant) -> StepSuccess {
-    let mut words: Vec<&str> = words.iter().copied().filter(|word| !word.is_empty()).collect();
+fn step_success(summaries: &[&str], started_at: std::time::Instant) -> StepSuccess {
+    let mut summaries: Vec<&str> =
+        summaries.iter().copied().filter(|summary| !summary.is_empty()).collect();
     // The execute and verify messages may be the same.
-    words.dedup();
-    let took_ms = millis(begun.elapsed());
-    StepSuccess { seen: words.join("; "), took_ms }
+    summaries.dedup();
+    let took_ms = millis(started_at.elapsed());
+    StepSuccess { seen: summaries.join("; "), took_ms }
 }
 
 /// Builds a transient report for a host and token.
@@ -510,11 +529,11 @@ impl LockRecords {
 
 impl StepLedger for LockRecords {
     fn append(&self, event: Event) -> Result<(), StepError> {
-        let turned = matches!(event, Event::GoingDown { .. })
+        let is_aborted = matches!(event, Event::GoingDown { .. })
             && self.with_lock(HostLock::must_roll_back).unwrap_or(true);
         match self.ledger.append(EntryBody::Sequence { token: self.token, event }) {
             Ok(_) => Ok(()),
-            Err(ledger::Error::Illegal(_)) if turned => {
+            Err(ledger::Error::Illegal(_)) if is_aborted => {
                 let message =
                     "an operator asked to undo the upgrade before another node was stopped";
                 Err(StepError::new(Code::Aborted, message))
@@ -554,8 +573,8 @@ struct ProgressReporter {
     host: HostId,
     token: Token,
     cluster: Option<ClusterId>,
-    to: mpsc::Sender<Report>,
-    last: parking_lot::Mutex<Option<(Step, Instant)>>,
+    sender: mpsc::Sender<Report>,
+    last_progress: parking_lot::Mutex<Option<(Step, Instant)>>,
 }
 
 impl ProgressReporter {
@@ -564,29 +583,31 @@ impl ProgressReporter {
         host: HostId,
         token: Token,
         cluster: Option<ClusterId>,
-        to: mpsc::Sender<Report>,
+        sender: mpsc::Sender<Report>,
     ) -> Self {
-        Self { host, token, cluster, to, last: parking_lot::Mutex::new(None) }
+        Self { host, token, cluster, sender, last_progress: parking_lot::Mutex::new(None) }
     }
 
-    fn should_throttle(&self, step: Step, happened: &ReportKind) -> bool {
-        let ReportKind::Progress { done, total, .. } = happened else { return false };
-        let mut last = self.last.lock();
-        let soon = last.is_some_and(|(of, at)| of == step && at.elapsed() < PROGRESS_INTERVAL);
-        if soon && done != total {
+    fn should_throttle(&self, step: Step, kind: &ReportKind) -> bool {
+        let ReportKind::Progress { done, total, .. } = kind else { return false };
+        let mut last_progress = self.last_progress.lock();
+        let is_too_soon = last_progress.is_some_and(|(last_step, sent_at)| {
+            last_step == step && sent_at.elapsed() < PROGRESS_INTERVAL
+        });
+        if is_too_soon && done != total {
             return true;
         }
-        *last = Some((step, Instant::now()));
+        *last_progress = Some((step, Instant::now()));
         false
     }
 }
 
 impl ReportSink for ProgressReporter {
-    fn send_transient(&self, step: Step, undo: bool, happened: ReportKind) {
-        if !self.should_throttle(step, &happened) {
+    fn send_transient(&self, step: Step, undo: bool, kind: ReportKind) {
+        if !self.should_throttle(step, &kind) {
             // A full queue means a slow or missing link; transient reports may be lost.
-            let report = transient_report(&self.host, self.token, step, undo, happened);
-            drop(self.to.try_send(Report { cluster: self.cluster.clone(), ..report }));
+            let report = transient_report(&self.host, self.token, step, undo, kind);
+            drop(self.sender.try_send(Report { cluster: self.cluster.clone(), ..report }));
         }
     }
 }
@@ -638,36 +659,36 @@ mod tests {
 
     #[tokio::test]
     async fn an_upgrade_that_backs_up_first_has_the_time_for_both() {
-        let double = Arc::new(FakeEnvironment::default());
-        let ctx = double.context(step_input(), Step::Upgrade);
-        let both = || {
+        let env = Arc::new(FakeEnvironment::default());
+        let ctx = env.context(step_input(), Step::Upgrade);
+        let timeouts = || {
             (
                 step_timeout_ms(&ctx, Step::Upgrade, false),
                 step_timeout_ms(&ctx, Step::Upgrade, true),
             )
         };
-        let (there, back) = both();
-        double.set_backup_may_be_old(true);
-        assert_eq!(both(), (there + ctx.plan().policy.backup_timeout_ms, back));
+        let (execute_ms, undo_ms) = timeouts();
+        env.set_backup_may_be_old(true);
+        assert_eq!(timeouts(), (execute_ms + ctx.plan().policy.backup_timeout_ms, undo_ms));
     }
 
     #[tokio::test(start_paused = true)]
     async fn progress_is_thinned_but_its_end_and_nodes_are_not() {
-        let (to, mut from) = mpsc::channel(16);
-        let passing = ProgressReporter::new("h".parse().unwrap(), Token(5), None, to);
+        let (sender, mut receiver) = mpsc::channel(16);
+        let reporter = ProgressReporter::new("h".parse().unwrap(), Token(5), None, sender);
         let progress = |done| ReportKind::Progress { done, total: 3, unit: "files".to_owned() };
         for done in 1..=3 {
-            passing.send_transient(Step::Backup, false, progress(done));
+            reporter.send_transient(Step::Backup, false, progress(done));
         }
         let node = ReportKind::Node { alias: "n".parse().unwrap(), state: "stopped".to_owned() };
-        passing.send_transient(Step::Stop, false, node.clone());
+        reporter.send_transient(Step::Stop, false, node.clone());
         tokio::time::advance(PROGRESS_INTERVAL).await;
-        passing.send_transient(Step::Backup, false, progress(1));
-        let mut seen = Vec::new();
-        while let Ok(report) = from.try_recv() {
+        reporter.send_transient(Step::Backup, false, progress(1));
+        let mut received = Vec::new();
+        while let Ok(report) = receiver.try_recv() {
             assert_eq!((report.position, report.token), (0, Token(5)));
-            seen.push(report.happened);
+            received.push(report.happened);
         }
-        assert_eq!(seen, [progress(1), progress(3), node, progress(1)]);
+        assert_eq!(received, [progress(1), progress(3), node, progress(1)]);
     }
 }

@@ -28,12 +28,12 @@ impl HostStep for BackupStep {
             ensure_nothing_runs(ctx)?;
             // Also after a host agent restart that followed a hang on this volume.
             ensure_volume_responsive(ctx)?;
-            let lock = installation_interlock(ctx);
-            Ok(match lock.state() {
+            let interlock = installation_interlock(ctx);
+            Ok(match interlock.state() {
                 InterlockState::On if has_backup(&this, ctx)? => Precheck::AlreadyDone,
                 InterlockState::On | InterlockState::Off => Precheck::Ready,
-                InterlockState::Both => Precheck::Refused(lock.duplicate_executable_error()),
-                InterlockState::Neither => Precheck::Refused(lock.missing_executable_error()),
+                InterlockState::Both => Precheck::Refused(interlock.duplicate_executable_error()),
+                InterlockState::Neither => Precheck::Refused(interlock.missing_executable_error()),
             })
         })
         .await
@@ -53,20 +53,20 @@ impl HostStep for BackupStep {
         ctx.run_blocking(move |ctx| {
             ensure_nothing_runs(ctx)?;
             if installation_interlock(ctx).state() != InterlockState::On {
-                let text = "the interlock is not on";
-                return Err(StepError::new(Code::BackupIncomplete, text));
+                let message = "the interlock is not on";
+                return Err(StepError::new(Code::BackupIncomplete, message));
             }
-            let missing = || {
-                let text =
+            let missing_error = || {
+                let message =
                     "the backup of this sequence is not there or not the one that was proven";
-                StepError::new(Code::BackupIncomplete, text)
+                StepError::new(Code::BackupIncomplete, message)
             };
-            let BackupProof { name, digest, .. } = backup_proof(ctx)?.ok_or_else(missing)?;
+            let BackupProof { name, digest, .. } = backup_proof(ctx)?.ok_or_else(missing_error)?;
             let store = BackupStore { disk: &*this.disk, folder: &ctx.installation().backup_dir };
             // Its manifest names everything in it, and was written after all of that was verified.
-            let is_there = store.has_manifest(&name, &digest, &cancellable_control(ctx));
-            if !is_there.map_err(|e| file_error(ctx, Code::BackupIncomplete, &e))? {
-                return Err(missing());
+            let has_manifest = store.has_manifest(&name, &digest, &cancellable_control(ctx));
+            if !has_manifest.map_err(|e| file_error(ctx, Code::BackupIncomplete, &e))? {
+                return Err(missing_error());
             }
             Ok("it is whole; the interlock is on".into())
         })
@@ -116,8 +116,8 @@ mod tests {
     #[tokio::test]
     async fn a_copy_that_nobody_waits_for_any_more_stops_when_it_can() {
         let (ended, has_ended) = std::sync::mpsc::channel();
-        let copying = run_cancellable(move |wanted| {
-            while wanted.strong_count() > 0 {
+        let copying = run_cancellable(move |waiter| {
+            while waiter.strong_count() > 0 {
                 std::thread::yield_now();
             }
             ended.send(()).unwrap();
@@ -135,11 +135,11 @@ mod tests {
         let installation = installation(dir.path());
         fs::create_dir(&installation.server_dir).unwrap();
         fs::write(installation.executable_path(), "").unwrap();
-        let work = StepInput { installation: Arc::new(installation.clone()), ..step_input() };
-        let partial = installation.backup_dir.join(partial_name(&work.host, "b1"));
+        let input = StepInput { installation: Arc::new(installation.clone()), ..step_input() };
+        let partial = installation.backup_dir.join(partial_name(&input.host, "b1"));
         // Nothing of ours is as deep, so it is not removed.
         fs::create_dir_all(partial.join("deep/".repeat(70))).unwrap();
-        let ctx = Arc::new(FakeEnvironment::default()).context(work, Step::Backup);
+        let ctx = Arc::new(FakeEnvironment::default()).context(input, Step::Backup);
         ctx.append_journal(&NAME, &"b1".to_owned()).unwrap();
         let steps = HostSteps::new(BTreeMap::new());
         installation_interlock(&ctx).turn_on(&*steps.disk).unwrap();
@@ -153,7 +153,7 @@ mod tests {
     /// A host whose controller has a Raft log, and a proven backup of it.
     struct BackedUp {
         dir: tempfile::TempDir,
-        double: Arc<FakeEnvironment>,
+        env: Arc<FakeEnvironment>,
         backup: Context,
         steps: HostSteps,
     }
@@ -173,13 +173,14 @@ mod tests {
             });
             let parts: Vec<BackupSource> = vec![serde_json::from_value(part).unwrap()];
             let work_dir = dir.path().join("work");
-            let work = StepInput { installation: Arc::new(installation), work_dir, ..step_input() };
-            let double = Arc::new(FakeEnvironment::default());
-            let backup = double.context(work, Step::Backup);
+            let input =
+                StepInput { installation: Arc::new(installation), work_dir, ..step_input() };
+            let env = Arc::new(FakeEnvironment::default());
+            let backup = env.context(input, Step::Backup);
             backup.capture(&Key::new("backup-parts"), &parts).unwrap();
             let steps = HostSteps::new(BTreeMap::new());
             BackupStep::execute(&steps, &backup).await.unwrap();
-            Self { dir, double, backup, steps }
+            Self { dir, env, backup, steps }
         }
 
         fn context(&self, step: Step) -> Context {
@@ -205,7 +206,7 @@ mod tests {
             (installation_interlock(&upgrade).state(), host.count()),
             (InterlockState::Off, 1)
         );
-        host.double.set_backup_may_be_old(true);
+        host.env.set_backup_may_be_old(true);
         let seen = back_up_again(steps, &upgrade).await.unwrap();
         assert!(seen.contains("backup `trade-"), "{seen}");
         assert_eq!(
@@ -218,8 +219,8 @@ mod tests {
         let first = open_manifest(steps, &upgrade).unwrap().unwrap();
         assert_eq!(first.bytes(), 3);
         // So the step `backup`, if it has to be done again, backs up everything anew.
-        let found = BackupStep::precheck(steps, &host.backup).await.unwrap();
-        assert_eq!(found, Precheck::Ready);
+        let precheck = BackupStep::precheck(steps, &host.backup).await.unwrap();
+        assert_eq!(precheck, Precheck::Ready);
         fs::remove_dir_all(&raft).unwrap();
         let seen = back_up_again(steps, &upgrade).await.unwrap();
         assert!(seen.contains("0 files"), "moved away, {seen}");
@@ -229,7 +230,7 @@ mod tests {
     async fn whoever_retries_after_a_backup_was_named_as_missing_goes_on_with_another_one() {
         let host = BackedUp::new().await;
         let guard = host.context(Step::Guard);
-        host.double.set_backup_may_be_old(true);
+        host.env.set_backup_may_be_old(true);
         ensure_backup_exists(&host.steps, &guard).unwrap();
         fs::remove_dir_all(&guard.installation().backup_dir).unwrap();
         let error = ensure_backup_exists(&host.steps, &guard).unwrap_err();

@@ -22,33 +22,33 @@ pub(super) struct GuardStep;
 impl HostStep for GuardStep {
     async fn precheck(host: &HostSteps, ctx: &Context) -> Result<Precheck, StepError> {
         let this = host.clone();
-        let found = ctx.run_blocking(move |ctx| {
+        let precheck = ctx.run_blocking(move |ctx| {
             if ctx.nodes_left_down().is_some() && installation_processes(ctx)?.is_empty() {
                 return Ok(None);
             }
             match installation_interlock(ctx).state() {
                 // The steps that would stop it are done already; the undo verifies what runs.
                 InterlockState::Off if ctx.nodes_left_down().is_some() && is_backed_up(ctx)? => {
-                    let text = "somebody has started nodes of this host in the middle of an upgrade. Grayfin \
+                    let message = "somebody has started nodes of this host in the middle of an upgrade. Grayfin \
                         first starts all of them with the old version; retry when they run";
-                    Err(StepError::new(Code::ProcessAppeared, text))
+                    Err(StepError::new(Code::ProcessAppeared, message))
                 }
                 // Nothing is stopped before the package is there (S5). `stage`, which the runner verifies first, checks
                 // that it is still intact.
                 InterlockState::Off if !ctx.plan().restart && this.open_staged(ctx)?.is_none() => {
-                    let text = "somebody has removed the unpacked package from this host: retry unpacks it again";
-                    Err(StepError::new(Code::PackageMissing, text))
+                    let message = "somebody has removed the unpacked package from this host: retry unpacks it again";
+                    Err(StepError::new(Code::PackageMissing, message))
                 }
                 InterlockState::Off => Ok(Some(Precheck::Ready)),
                 InterlockState::On | InterlockState::Both | InterlockState::Neither => {
-                    let open = installation_interlock(ctx).open;
-                    let text = format!("the executable is not simply at `{}`", open.display());
-                    Err(StepError::new(Code::GuardRefused, text))
+                    let executable = installation_interlock(ctx).open;
+                    let message = format!("the executable is not simply at `{}`", executable.display());
+                    Err(StepError::new(Code::GuardRefused, message))
                 }
             }
         });
-        match found.await? {
-            Some(found) => Ok(found),
+        match precheck.await? {
+            Some(precheck) => Ok(precheck),
             None => precheck_stopped_host(ctx).await,
         }
     }
@@ -58,8 +58,8 @@ impl HostStep for GuardStep {
         check_host(host, ctx).await?;
         ensure_inherited_data(host, ctx).await?;
         // Requests a permit this early so that a rollout that may not continue fails before anything is prepared.
-        let (_go, seen) = acquire_permit(host, ctx, &all_nodes(ctx)).await?;
-        Ok(seen)
+        let (_permit, summary) = acquire_permit(host, ctx, &all_nodes(ctx)).await?;
+        Ok(summary)
     }
 
     async fn verify(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
@@ -67,9 +67,9 @@ impl HostStep for GuardStep {
         // started, nothing else has the old metadata (S6).
         let this = host.clone();
         ctx.run_blocking(move |ctx| ensure_backup_exists(&this, ctx)).await?;
-        let here = host.local_nodes(ctx, |_| true).await?;
-        let running = here.iter().filter(|node| node.process.is_some()).count();
-        Ok(format!("{running} of {} nodes run here", here.len()).into())
+        let nodes = host.local_nodes(ctx, |_| true).await?;
+        let running = nodes.iter().filter(|node| node.process.is_some()).count();
+        Ok(format!("{running} of {} nodes run here", nodes.len()).into())
     }
 }
 

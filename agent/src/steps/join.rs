@@ -37,14 +37,14 @@ use crate::{
 
 /// How long to wait for what a startup script recreates, unless the node's log shows that one still runs: a node is
 /// ready before it has run the script.
-const STARTUP_SCRIPT: Duration = Duration::from_secs(30);
+const STARTUP_SCRIPT_WAIT: Duration = Duration::from_secs(30);
 
 /// How long nodes with an unreadable version are retried. More time does not change their response, and an operator is
 /// needed.
-const UNREADABLE_VERSION: Duration = Duration::from_secs(10);
+const UNREADABLE_VERSION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The poll interval for the memory objects of nodes that still run a startup script: they are busy.
-const SCRIPT_PAUSE: Duration = Duration::from_secs(5);
+const SCRIPT_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The losses that were reported to an operator.
 const REPORTED_LOST: Key<Vec<String>> = Key::new("told-lost");
@@ -62,18 +62,18 @@ impl HostStep for JoinStep {
 
     async fn execute(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
         let mut poller = host.log_poller(ctx).await?;
-        let mut still = StartProgress::new(ctx, ctx.remaining());
-        let (mut ready, mut loaded) = (BTreeSet::new(), BTreeMap::new());
+        let mut progress = StartProgress::new(ctx, ctx.remaining());
+        let (mut ready, mut waiting_since) = (BTreeSet::new(), BTreeMap::new());
         let scopes = move_into_scopes(host, ctx).await;
         let mut unreadable_since = None;
         loop {
             let (mut waiting, mut unreadable) = (Vec::new(), 0);
             for node in host.local_nodes(ctx, |_| true).await? {
-                let look = ctx
+                let probe = ctx
                     .with_deadline(host.nodes(ctx).probe_node(ctx, &node, &log_marks(ctx)?))
                     .await?;
-                match check_node(host, ctx, &node, &look).await? {
-                    None if is_loading(host, ctx, &node, &look, &mut loaded).await? => {
+                match check_node(host, ctx, &node, &probe).await? {
+                    None if is_loading(host, ctx, &node, &probe, &mut waiting_since).await? => {
                         waiting.push((node, "its startup script has not run yet".to_owned()));
                     }
                     None => {
@@ -82,7 +82,8 @@ impl HostStep for JoinStep {
                         }
                     }
                     Some(why) => {
-                        unreadable += usize::from(look.answered && look.version.known().is_none());
+                        unreadable +=
+                            usize::from(probe.answered && probe.version.known().is_none());
                         waiting.push((node, why));
                     }
                 }
@@ -92,24 +93,25 @@ impl HostStep for JoinStep {
             }
             let is_stuck = unreadable == waiting.len() && !ctx.is_vouched(VouchedFact::Version);
             unreadable_since = unreadable_since.or_else(|| Some(ctx.now())).filter(|_| is_stuck);
-            if unreadable_since.is_some_and(|since| ctx.now() >= since + UNREADABLE_VERSION) {
+            if unreadable_since.is_some_and(|since| ctx.now() >= since + UNREADABLE_VERSION_TIMEOUT)
+            {
                 return Err(StepError::new(
                     Code::JoinFailed,
                     describe_waiting(host, ctx, &waiting).await,
                 ));
             }
-            still.report_if_due(ctx, waiting.iter().map(|(node, why)| (node, why.as_str())));
-            if let Err(stop) = poller.pause(ctx).await {
+            progress.report_if_due(ctx, waiting.iter().map(|(node, why)| (node, why.as_str())));
+            if let Err(error) = poller.pause(ctx).await {
                 let missing = describe_waiting(host, ctx, &waiting).await;
-                let text = format!("{}; {missing}", stop.message);
-                let timed_out = stop.code == Code::StepTimeout;
-                let code = if timed_out { Code::JoinFailed } else { stop.code };
-                return Err(StepError::new(code, text));
+                let message = format!("{}; {missing}", error.message);
+                let timed_out = error.code == Code::StepTimeout;
+                let code = if timed_out { Code::JoinFailed } else { error.code };
+                return Err(StepError::new(code, message));
             }
         }
         ensure_same_nodes(host, ctx).await?;
         // Both may start something that recreates shared tables and subscriptions.
-        let tied = start_dependent_units(ctx).await?;
+        let dependent_units = start_dependent_units(ctx).await?;
         let in_service = put_into_service(host, ctx).await?;
         ensure_nothing_lost(host, ctx).await?;
         let ready = format!("{} nodes run {} and are ready", ready.len(), ctx.plan().target);
@@ -118,7 +120,7 @@ impl HostStep for JoinStep {
         Ok(join_summaries([
             ready,
             scopes,
-            tied,
+            dependent_units,
             in_service,
             describe_unapplied(&pending).unwrap_or_default(),
         ]))
@@ -127,11 +129,11 @@ impl HostStep for JoinStep {
     async fn verify(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
         let mut processes = BTreeMap::new();
         for node in host.local_nodes(ctx, |_| true).await? {
-            let look =
+            let probe =
                 ctx.with_deadline(host.nodes(ctx).probe_node(ctx, &node, &log_marks(ctx)?)).await?;
-            if let Some(why) = check_node(host, ctx, &node, &look).await? {
-                let text = format!("`{}`: {why}", node.spec.alias);
-                return Err(StepError::new(Code::JoinFailed, text));
+            if let Some(why) = check_node(host, ctx, &node, &probe).await? {
+                let message = format!("`{}`: {why}", node.spec.alias);
+                return Err(StepError::new(Code::JoinFailed, message));
             }
             processes.extend(node.process.map(|process| (node.spec.alias, process)));
         }
@@ -147,49 +149,49 @@ async fn check_node(
     host: &HostSteps,
     ctx: &Context,
     node: &LocalNode,
-    look: &NodeSelfReport,
+    probe: &NodeSelfReport,
 ) -> Result<Option<String>, StepError> {
     let alias = &node.spec.alias;
     let Some(process) = &node.process else {
-        let said = log_excerpt(host, ctx, &node.spec).await;
-        let text = format!("`{alias}` has ended after its start{said}");
-        return Err(StepError::new(Code::JoinFailed, text));
+        let excerpt = log_excerpt(host, ctx, &node.spec).await;
+        let message = format!("`{alias}` has ended after its start{said}", said = excerpt);
+        return Err(StepError::new(Code::JoinFailed, message));
     };
     if !runs_installed_executable(ctx, node) {
-        let text = format!(
+        let message = format!(
             "`{alias}` (process {}) runs `{}`, which is not the new executable: end it, and retry",
             process.pid, process.executable
         );
-        return Err(StepError::new(Code::VersionNotReached, text));
+        return Err(StepError::new(Code::VersionNotReached, message));
     }
     let target = &ctx.plan().target;
-    match &look.version {
+    match &probe.version {
         Observed::Known(version) if is_version_match(version, target) => {}
         Observed::Known(version) => {
-            let text = format!(
+            let message = format!(
                 "`{alias}` answers with {version}, not with {target}: the package is not what its name says. \
                      End the nodes of this host, put the software of {target} in its place by hand, and retry"
             );
-            return Err(StepError::new(Code::VersionNotReached, text));
+            return Err(StepError::new(Code::VersionNotReached, message));
         }
         Observed::Unknown(why) => {
             let missing = format!("it does not tell its version: {why}");
-            if let Some(missing) = unless_vouched(ctx, look, VouchedFact::Version, missing) {
+            if let Some(missing) = unless_vouched(ctx, probe, VouchedFact::Version, missing) {
                 return Ok(Some(missing));
             }
         }
     }
-    match &look.ready {
+    match &probe.ready {
         Observed::Known(true) => {}
         Observed::Known(false) => return Ok(Some("it is not ready yet".to_owned())),
         Observed::Unknown(why) => {
             let missing = format!("it may not be ready: {why}");
-            if let Some(missing) = unless_vouched(ctx, look, VouchedFact::Readiness, missing) {
+            if let Some(missing) = unless_vouched(ctx, probe, VouchedFact::Readiness, missing) {
                 return Ok(Some(missing));
             }
         }
     }
-    if let Some(Observed::Unknown(why)) = &look.leader {
+    if let Some(Observed::Unknown(why)) = &probe.leader {
         return Ok(Some(format!("it names no leader: {why}")));
     }
     Ok(None)
@@ -202,52 +204,54 @@ async fn is_loading(
     host: &HostSteps,
     ctx: &Context,
     node: &LocalNode,
-    look: &NodeSelfReport,
-    loaded: &mut BTreeMap<NodeAlias, Instant>,
+    probe: &NodeSelfReport,
+    waiting_since: &mut BTreeMap<NodeAlias, Instant>,
 ) -> Result<bool, StepError> {
-    let is_loading = look.start_marker == Observed::Known(false) && is_worker_role(node.spec.role);
+    let is_loading = probe.start_marker == Observed::Known(false) && is_worker_role(node.spec.role);
     if !is_loading || ctx.remaining() < TELLS_MEMORY * 2 {
         return Ok(false);
     }
     let alias = &node.spec.alias;
     if ctx.with_deadline(host.nodes(ctx).is_running_script(node, &log_marks(ctx)?)).await? {
-        loaded.remove(alias);
+        waiting_since.remove(alias);
         return Ok(true);
     }
-    let since = *loaded.entry(alias.clone()).or_insert_with(|| ctx.now());
-    Ok(ctx.now().duration_since(since) < STARTUP_SCRIPT)
+    let since = *waiting_since.entry(alias.clone()).or_insert_with(|| ctx.now());
+    Ok(ctx.now().duration_since(since) < STARTUP_SCRIPT_WAIT)
 }
 
 /// S13: every memory-only object is back, or its loss was accepted by name, or by a retry after it was reported.
 async fn ensure_nothing_lost(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
-    let before = expected_objects(ctx)?;
-    if before.is_empty() {
+    let expected = expected_objects(ctx)?;
+    if expected.is_empty() {
         return Ok(());
     }
-    let soon = || ctx.now() + STARTUP_SCRIPT.min(ctx.remaining() / 2);
-    let (mut deadline, mut script_runs) = (soon(), false);
-    let (mut poller, mut still) = (Poller::default(), StartProgress::new(ctx, ctx.remaining()));
+    let next_deadline = || ctx.now() + STARTUP_SCRIPT_WAIT.min(ctx.remaining() / 2);
+    let (mut deadline, mut script_runs) = (next_deadline(), false);
+    let (mut poller, mut progress) = (Poller::default(), StartProgress::new(ctx, ctx.remaining()));
     loop {
         let accepted = &ctx.plan().accepted_losses;
-        let now = memory_objects(host, ctx).await;
-        let lost = now.map(|now| {
-            now.map(|now| unaccepted_losses(&before, &now, accepted)).unwrap_or_default()
+        let inventory = memory_objects(host, ctx).await;
+        let lost = inventory.map(|inventory| {
+            inventory
+                .map(|inventory| unaccepted_losses(&expected, &inventory, accepted))
+                .unwrap_or_default()
         });
         if lost.as_ref().is_ok_and(Vec::is_empty) {
             return Ok(());
         }
         if lost.is_err() || ctx.now() >= deadline {
-            let ran = script_runs;
-            script_runs = is_script_running(host, ctx, &mut still).await?;
+            let script_ran = script_runs;
+            script_runs = is_script_running(host, ctx, &mut progress).await?;
             let has_time = ctx.remaining() > TELLS_MEMORY * 2;
-            if !(has_time && (ran || script_runs)) {
+            if !(has_time && (script_ran || script_runs)) {
                 return report_lost(ctx, lost?, script_runs);
             }
             // Its last objects, and the next script, may appear a moment after it ends.
-            deadline = soon();
+            deadline = next_deadline();
         }
         if script_runs {
-            ctx.with_deadline(tokio::time::sleep(SCRIPT_PAUSE)).await?;
+            ctx.with_deadline(tokio::time::sleep(SCRIPT_POLL_INTERVAL)).await?;
         } else {
             poller.pause(ctx).await?;
         }
@@ -264,24 +268,25 @@ fn report_lost(ctx: &Context, lost: Vec<String>, script_runs: bool) -> Result<()
     if lost.is_empty() {
         return Ok(());
     }
-    let way = if script_runs {
+    let remedy = if script_runs {
         "A startup script still runs: wait for its end, then retry. What is still missing then is given up"
     } else {
         "Make them again; or retry, and the rollout continues without them"
     };
-    let text = format!(
+    let message = format!(
         "{} things that were in memory are not there again, and nobody accepted that: {}. {way}",
         lost.len(),
-        format_names(&lost)
+        format_names(&lost),
+        way = remedy
     );
-    Err(StepError::new(Code::MemoryLoss, text))
+    Err(StepError::new(Code::MemoryLoss, message))
 }
 
 /// Whether a startup script still runs. Some take half an hour, and until they finish a node has no scheduled jobs.
 async fn is_script_running(
     host: &HostSteps,
     ctx: &Context,
-    still: &mut StartProgress,
+    progress: &mut StartProgress,
 ) -> Result<bool, StepError> {
     let (marks, mut busy) = (log_marks(ctx)?, Vec::new());
     for node in host.local_nodes(ctx, is_worker_role).await? {
@@ -289,18 +294,18 @@ async fn is_script_running(
             busy.push(node);
         }
     }
-    still.report_if_due(ctx, busy.iter().map(|node| (node, "its startup script still runs")));
+    progress.report_if_due(ctx, busy.iter().map(|node| (node, "its startup script still runs")));
     Ok(!busy.is_empty())
 }
 
 /// Returns `missing`, unless an operator vouches for the fact. Vouching never counts for a node that does not respond.
 fn unless_vouched(
     ctx: &Context,
-    look: &NodeSelfReport,
+    probe: &NodeSelfReport,
     fact: VouchedFact,
     missing: String,
 ) -> Option<String> {
-    if !look.answered {
+    if !probe.answered {
         return Some(missing);
     }
     (!ctx.is_vouched(fact)).then(|| with_remedy(ctx, fact, &missing))
@@ -308,13 +313,13 @@ fn unless_vouched(
 
 /// Objects that are missing and whose loss nobody accepted, as `node/kind/name`.
 fn unaccepted_losses(
-    before: &[MemoryObject],
-    now: &MemoryInventory,
+    expected: &[MemoryObject],
+    inventory: &MemoryInventory,
     accepted: &[String],
 ) -> Vec<String> {
-    let fine = |one: &String| check_rule("loss-noticed", accepted.contains(one));
-    let missing = now.missing(before).into_iter().map(MemoryObject::loss_name);
-    missing.filter(|one| !fine(one)).collect()
+    let is_accepted = |name: &String| check_rule("loss-noticed", accepted.contains(name));
+    let missing = inventory.missing(expected).into_iter().map(MemoryObject::loss_name);
+    missing.filter(|name| !is_accepted(name)).collect()
 }
 
 #[cfg(test)]
@@ -326,11 +331,15 @@ mod tests {
 
     #[test]
     fn a_server_that_does_not_name_its_build_may_be_the_right_one() {
-        let wanted = "3.00.4.1_JIT".parse().unwrap();
-        for (answered, is_it) in
+        let target = "3.00.4.1_JIT".parse().unwrap();
+        for (answered, is_match) in
             [("3.00.4.1_JIT", true), ("3.00.4.1", true), ("3.00.4.1_ABI", false), ("3.00.4", false)]
         {
-            assert_eq!(is_version_match(&answered.parse().unwrap(), &wanted), is_it, "{answered}");
+            assert_eq!(
+                is_version_match(&answered.parse().unwrap(), &target),
+                is_match,
+                "{answered}"
+            );
         }
     }
 
@@ -380,8 +389,8 @@ mod tests {
         let script = dir.path().join("hook.sh");
         fs::write(&script, "#!/bin/sh\n").unwrap();
         let mode = |mode| fs::set_permissions(&script, fs::Permissions::from_mode(mode)).unwrap();
-        let why = |words: &[&str]| {
-            let command: Vec<String> = words.iter().map(|word| (*word).to_owned()).collect();
+        let why = |args: &[&str]| {
+            let command: Vec<String> = args.iter().map(|arg| (*arg).to_owned()).collect();
             why_not_runnable(&command, dir.path(), "/usr/bin:/bin").unwrap_or_default()
         };
         mode(0o644);

@@ -39,6 +39,8 @@
 //!    `Start` and `Join` are repeated, at most `start_attempts` times (S12). If `Start` has failed for good, its `undo`
 //!    proves that it changed nothing, and holds the executable, or fails: then there is no rollback.
 
+#![expect(clippy::uninlined_format_args, reason = "a released placeholder is a key of `facts`")]
+
 mod account;
 mod backup;
 mod backup_volume;

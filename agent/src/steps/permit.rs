@@ -23,10 +23,10 @@ const NODES_GATE: &str = "nodes-up";
 
 /// A failed check is retried for this long. DolphinDB takes 8 s by default to notice that a node is back; the host
 /// itself may be down for longer than that.
-const NO_PATIENCE: Duration = Duration::from_secs(10);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The delay between retries: each denied permit is an event in the log.
-const NO_PAUSE: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Checks the host itself: every node to be stopped is running, and could start again.
 pub(super) async fn check_host(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
@@ -43,20 +43,20 @@ pub(super) async fn acquire_permit(
     ctx: &Context,
     nodes: &[NodeAlias],
 ) -> Result<(StopPermit, StepSummary), StepError> {
-    let mut until = ctx.now() + NO_PATIENCE;
+    let mut deadline = ctx.now() + RETRY_TIMEOUT;
     loop {
-        let no = match try_acquire_permit(host, ctx, nodes).await {
-            Ok(may) => return Ok(may),
-            Err(no) if no.code == Code::MemoryLoss => return Err(no),
-            Err(no) => no,
+        let error = match try_acquire_permit(host, ctx, nodes).await {
+            Ok(granted) => return Ok(granted),
+            Err(error) if error.code == Code::MemoryLoss => return Err(error),
+            Err(error) => error,
         };
         if ctx.with_deadline(host.nodes(ctx).await_chunk_scan(ctx)).await? {
-            until = ctx.now() + NO_PATIENCE;
-        } else if ctx.now() >= until {
-            return Err(no);
+            deadline = ctx.now() + RETRY_TIMEOUT;
+        } else if ctx.now() >= deadline {
+            return Err(error);
         }
         // This also ends the step if it has to stop.
-        ctx.with_deadline(tokio::time::sleep(NO_PAUSE)).await?;
+        ctx.with_deadline(tokio::time::sleep(RETRY_DELAY)).await?;
     }
 }
 
@@ -71,52 +71,54 @@ async fn try_acquire_permit(
     }
     // The cluster's check comes last: nothing slow may lie between it and the signal (S4).
     judge_before_stop(host, ctx).await?;
-    let began = ctx.now();
-    let seen = ctx.with_deadline(host.nodes(ctx).guard(ctx, &all_nodes(ctx))).await??;
-    Ok((renew_if_stale(ctx, nodes, permit, began).await?, seen))
+    let probe_started_at = ctx.now();
+    let summary = ctx.with_deadline(host.nodes(ctx).guard(ctx, &all_nodes(ctx))).await??;
+    Ok((renew_if_stale(ctx, nodes, permit, probe_started_at).await?, summary))
 }
 
 /// A node that has exited since the rollout was planned may be unable to start again. No other node is stopped, unless
 /// an operator accepted that it is down.
 pub(super) async fn ensure_all_running(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
     let plan = ctx.plan();
-    let any = plan.down.is_none() && plan.is_overridden(NODES_GATE);
+    let accepts_any = plan.down.is_none() && plan.is_overridden(NODES_GATE);
     let accepted = plan.down.as_deref().unwrap_or_default();
-    let here = host.local_nodes(ctx, |_| true).await?;
-    let ended = here
+    let local_nodes = host.local_nodes(ctx, |_| true).await?;
+    let exited = local_nodes
         .into_iter()
-        .find(|it| it.process.is_none() && !any && !accepted.contains(&it.spec.alias));
-    let Some(node) = ended else { return Ok(()) };
-    let (alias, said) = (&node.spec.alias, log_excerpt(host, ctx, &node.spec).await);
-    let text = if ctx.nodes_left_down().is_some_and(|down| down.contains(alias)) {
+        .find(|it| it.process.is_none() && !accepts_any && !accepted.contains(&it.spec.alias));
+    let Some(node) = exited else { return Ok(()) };
+    let (alias, excerpt) = (&node.spec.alias, log_excerpt(host, ctx, &node.spec).await);
+    let message = if ctx.nodes_left_down().is_some_and(|down| down.contains(alias)) {
         format!(
             "`{alias}` was still down since the attempt before, and other nodes of this host run. So the old \
                  version is started first: retry when all of them run. If one cannot start any more, end all \
-                 nodes of this host and retry: then the upgrade continues{said}"
+                 nodes of this host and retry: then the upgrade continues{said}",
+            said = excerpt
         )
     } else {
         format!(
-            "`{alias}` has ended, and nobody was to stop it: start it before anything else is stopped{said}"
+            "`{alias}` has ended, and nobody was to stop it: start it before anything else is stopped{said}",
+            said = excerpt
         )
     };
-    Err(StepError::new(Code::NodeDown, text))
+    Err(StepError::new(Code::NodeDown, message))
 }
 
 /// S14: what is stopped must be able to restart. Checked before the first node goes down, because much may have changed
 /// since the rollout began.
 pub(super) async fn ensure_restartable(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
-    let until = ctx.now() + NO_PATIENCE;
-    let found = loop {
-        let found = ctx.with_deadline(host.nodes(ctx).restart_blockers(ctx)).await?;
-        let unknown = found.iter().any(|problem| problem.code == Code::FactUnknown);
-        if !unknown || ctx.now() >= until {
-            break found;
+    let deadline = ctx.now() + RETRY_TIMEOUT;
+    let blockers = loop {
+        let blockers = ctx.with_deadline(host.nodes(ctx).restart_blockers(ctx)).await?;
+        let has_unknown = blockers.iter().any(|blocker| blocker.code == Code::FactUnknown);
+        if !has_unknown || ctx.now() >= deadline {
+            break blockers;
         }
-        ctx.with_deadline(tokio::time::sleep(NO_PAUSE)).await?;
+        ctx.with_deadline(tokio::time::sleep(RETRY_DELAY)).await?;
     };
-    let first = found.first().filter(|_| !mutant_active("next-start-proven"));
+    let first = blockers.first().filter(|_| !mutant_active("next-start-proven"));
     let Some(first) = first else { return Ok(()) };
-    let more = match found.len() {
+    let more = match blockers.len() {
         1 => String::new(),
         count => format!(" ({} more)", count - 1),
     };
@@ -128,28 +130,29 @@ pub(super) fn all_nodes(ctx: &Context) -> Vec<NodeAlias> {
     ctx.host_plan().nodes.iter().map(|node| node.alias.clone()).collect()
 }
 
-/// Renews a permit that has aged during the probe that started at `began`: otherwise slow controllers would keep a host
+/// Renews a permit that has aged during the probe that started at `probe_started_at`: otherwise slow controllers would keep a host
 /// from ever going down. The probe has the same maximum age as any other fact.
 async fn renew_if_stale(
     ctx: &Context,
     nodes: &[NodeAlias],
     permit: StopPermit,
-    began: Instant,
+    probe_started_at: Instant,
 ) -> Result<StopPermit, StepError> {
     if permit.age() <= PERMIT_FRESH_MAX / 2 {
         return Ok(permit);
     }
     let permit = ctx.request_permit(nodes).await?;
-    let (age, max) = (millis(began.elapsed()), ctx.plan().policy.fact_age_max_ms);
-    if age <= max {
+    let (age_ms, max_age_ms) =
+        (millis(probe_started_at.elapsed()), ctx.plan().policy.fact_age_max_ms);
+    if age_ms <= max_age_ms {
         return Ok(permit);
     }
-    let text = format!(
+    let message = format!(
         "probing the cluster took {}, more than {}: see why its controllers answer so slowly",
-        format_duration(age),
-        format_duration(max)
+        format_duration(age_ms),
+        format_duration(max_age_ms)
     );
-    Err(StepError::new(Code::NoPermit, text))
+    Err(StepError::new(Code::NoPermit, message))
 }
 
 #[cfg(test)]
@@ -164,23 +167,23 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_permit_that_grew_old_during_a_slow_look_is_asked_for_again() {
-        let double = Arc::new(FakeEnvironment::default());
-        let ctx = double.context(step_input(), Step::Stop);
+        let env = Arc::new(FakeEnvironment::default());
+        let ctx = env.context(step_input(), Step::Stop);
         let nodes: [NodeAlias; 1] = ["node43".parse().unwrap()];
-        for (look_s, asked) in [(1, 1), (8, 3)] {
+        for (look_s, request_count) in [(1, 1), (8, 3)] {
             let permit = ctx.request_permit(&nodes).await.unwrap();
-            let began = ctx.now();
+            let probe_started_at = ctx.now();
             tokio::time::advance(Duration::from_secs(look_s)).await;
-            let permit = renew_if_stale(&ctx, &nodes, permit, began).await.unwrap();
+            let permit = renew_if_stale(&ctx, &nodes, permit, probe_started_at).await.unwrap();
             ctx.record_going_down(permit, Vec::new()).unwrap();
-            assert_eq!(double.permit_requests().len(), asked, "{look_s} s");
+            assert_eq!(env.permit_requests().len(), request_count, "{look_s} s");
         }
         let permit = ctx.request_permit(&nodes).await.unwrap();
-        let began = ctx.now();
+        let probe_started_at = ctx.now();
         tokio::time::advance(Duration::from_secs(16)).await;
-        let no = renew_if_stale(&ctx, &nodes, permit, began).await.unwrap_err();
-        assert_eq!(no.code, Code::NoPermit);
-        assert!(no.message.contains("more than 15 s"), "{}", no.message);
+        let error = renew_if_stale(&ctx, &nodes, permit, probe_started_at).await.unwrap_err();
+        assert_eq!(error.code, Code::NoPermit);
+        assert!(error.message.contains("more than 15 s"), "{}", error.message);
     }
 
     #[test]

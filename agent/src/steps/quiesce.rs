@@ -54,12 +54,12 @@ pub(super) struct QuiesceStep;
 
 impl HostStep for QuiesceStep {
     async fn precheck(host: &HostSteps, ctx: &Context) -> Result<Precheck, StepError> {
-        let here = host.local_nodes(ctx, is_stopped_in_quiesce).await?;
+        let local_nodes = host.local_nodes(ctx, is_stopped_in_quiesce).await?;
         let prepared =
             ctx.captured(&LAUNCH_SPECS)?.is_some() && ctx.captured(&BACKUP_SOURCES)?.is_some();
         let prepared = prepared && is_out_of_service(ctx)?;
         if prepared
-            && here.iter().all(|node| node.process.is_none())
+            && local_nodes.iter().all(|node| node.process.is_none())
             && are_units_masked(ctx).await?
         {
             return Ok(Precheck::AlreadyDone);
@@ -74,7 +74,7 @@ impl HostStep for QuiesceStep {
             // A node may have exited since the guard's probe: the host agent may have been down meanwhile.
             ensure_all_running(host, ctx).await?;
         }
-        let mut seen = vec![precopy(host, ctx).await?];
+        let mut summaries = vec![precopy(host, ctx).await?];
         capture_all(host, ctx).await?;
         let out_of_service = take_out_of_service(host, ctx).await?;
         // Queries first: a batch job that begins meanwhile is still awaited.
@@ -84,63 +84,73 @@ impl HostStep for QuiesceStep {
         mask_units(ctx).await?;
         fail_point("step.quiesce.kept_down");
         let running = host.running_nodes(ctx, is_stopped_in_quiesce).await?;
-        let (working, agents): (Vec<_>, Vec<_>) =
+        let (workers, agents): (Vec<_>, Vec<_>) =
             running.into_iter().partition(|node| is_worker_role(node.spec.role));
-        if working.is_empty() && agents.is_empty() {
+        if workers.is_empty() && agents.is_empty() {
             return Ok(join_summaries([NOTHING_RUNS.to_owned(), out_of_service]));
         }
-        let specs: Vec<NodeSpec> = working.iter().map(|node| node.spec.clone()).collect();
+        let specs: Vec<NodeSpec> = workers.iter().map(|node| node.spec.clone()).collect();
         let flushed = ctx.with_deadline(host.nodes(ctx).flush(ctx, &specs)).await??;
-        seen.extend([out_of_service, queries, jobs, flushed.0, describe_cut_off(host, ctx).await?]);
-        if let Err(why) = check_workers_survive(ctx, &agents, &working).await? {
-            seen.push(format!("the data nodes went before the DolphinDB agent: {why}"));
-            seen.push(stop_nodes(host, ctx, &working).await?);
-            seen.push(take_agents_down(host, ctx, &agents).await?);
-        } else if !working.is_empty() && is_auto_restart_off(host, ctx).await? {
-            seen.push(take_down_with_follower(host, ctx, &working, &agents).await?);
+        summaries.extend([
+            out_of_service,
+            queries,
+            jobs,
+            flushed.0,
+            describe_cut_off(host, ctx).await?,
+        ]);
+        if let Err(why) = check_workers_survive(ctx, &agents, &workers).await? {
+            summaries.push(format!("the data nodes went before the DolphinDB agent: {why}"));
+            summaries.push(stop_nodes(host, ctx, &workers).await?);
+            summaries.push(take_agents_down(host, ctx, &agents).await?);
+        } else if !workers.is_empty() && is_auto_restart_off(host, ctx).await? {
+            summaries.push(take_down_with_follower(host, ctx, &workers, &agents).await?);
             fail_point("step.quiesce.agent_down");
         } else {
-            seen.push(take_agents_down(host, ctx, &agents).await?);
+            summaries.push(take_agents_down(host, ctx, &agents).await?);
             fail_point("step.quiesce.agent_down");
-            seen.push(take_down_with_follower(host, ctx, &working, &[]).await?);
+            summaries.push(take_down_with_follower(host, ctx, &workers, &[]).await?);
         }
-        seen.push(take_down_restarted(host, ctx).await?);
-        seen.push(describe_losses(ctx)?);
-        Ok(join_summaries(seen))
+        summaries.push(take_down_restarted(host, ctx).await?);
+        summaries.push(describe_losses(ctx)?);
+        Ok(join_summaries(summaries))
     }
 
     async fn verify(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
-        let here = host.local_nodes(ctx, is_stopped_in_quiesce).await?;
-        let left = here.iter().filter(|node| node.process.is_some()).map(|node| &node.spec.alias);
-        let left = format_aliases(left);
-        if !left.is_empty() {
-            return Err(StepError::new(Code::StopFailed, format!("{left} still run")));
+        let local_nodes = host.local_nodes(ctx, is_stopped_in_quiesce).await?;
+        let still_running =
+            local_nodes.iter().filter(|node| node.process.is_some()).map(|node| &node.spec.alias);
+        let still_running = format_aliases(still_running);
+        if !still_running.is_empty() {
+            return Err(StepError::new(
+                Code::StopFailed,
+                format!("{left} still run", left = still_running),
+            ));
         }
         if !are_units_masked(ctx).await? {
-            let text = "a systemd unit of this installation can be started again: find out who has unmasked it, \
+            let message = "a systemd unit of this installation can be started again: find out who has unmasked it, \
                 and retry";
-            return Err(StepError::new(Code::StopFailed, text));
+            return Err(StepError::new(Code::StopFailed, message));
         }
-        let nodes = format_aliases(here.iter().map(|node| &node.spec.alias));
+        let nodes = format_aliases(local_nodes.iter().map(|node| &node.spec.alias));
         Ok(format!("down: {nodes}").into())
     }
 
     /// Starts everything that went down here, and lets systemd start units again.
     async fn undo(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
-        let seen = restart_nodes(host, ctx).await?;
+        let summary = restart_nodes(host, ctx).await?;
         // The nodes first: this may take a while.
         remove_precopy(host, ctx).await;
         let scopes = move_into_scopes(host, ctx).await;
-        let seen = join_summaries([seen.0, scopes, start_dependent_units(ctx).await?]);
+        let summary = join_summaries([summary.0, scopes, start_dependent_units(ctx).await?]);
         let down = format_aliases(&skipped_by_undo(ctx)?);
         if down.is_empty() {
-            return return_to_service(host, ctx, seen).await;
+            return return_to_service(host, ctx, summary).await;
         }
         if let Some(version) = &ctx.host_plan().from {
             ctx.with_deadline(host.nodes(ctx).assume_version(version)).await?;
         }
         Ok(join_summaries([
-            seen.0,
+            summary.0,
             format!("down as before, so the host is not put into service: {down}"),
         ]))
     }
@@ -157,21 +167,21 @@ async fn is_auto_restart_off(host: &HostSteps, ctx: &Context) -> Result<bool, St
 /// Stops nodes that were restarted: a site's watchdog checks every minute, and data nodes may take longer than that to
 /// exit.
 async fn take_down_restarted(host: &HostSteps, ctx: &Context) -> Result<String, StepError> {
-    let mut seen = Vec::new();
+    let mut summaries = Vec::new();
     for _ in 0..ROUNDS_MAX {
         if host.running_nodes(ctx, is_stopped_in_quiesce).await?.is_empty() {
             break;
         }
         hold_executable(host, ctx).await?;
-        let back = host.running_nodes(ctx, is_stopped_in_quiesce).await?;
-        if back.is_empty() {
+        let restarted = host.running_nodes(ctx, is_stopped_in_quiesce).await?;
+        if restarted.is_empty() {
             break;
         }
-        let names = format_aliases(back.iter().map(|node| &node.spec.alias));
-        let ended = take_agents_down(host, ctx, &back).await?;
-        seen.push(format!("somebody had started {names} again; {ended}"));
+        let names = format_aliases(restarted.iter().map(|node| &node.spec.alias));
+        let summary = take_agents_down(host, ctx, &restarted).await?;
+        summaries.push(format!("somebody had started {names} again; {ended}", ended = summary));
     }
-    Ok(join_summaries(seen).0)
+    Ok(join_summaries(summaries).0)
 }
 
 /// Stops data and compute nodes, `agents` with them and, while they exit, a follower controller: they do not need it, and
@@ -179,34 +189,35 @@ async fn take_down_restarted(host: &HostSteps, ctx: &Context) -> Result<String, 
 async fn take_down_with_follower(
     host: &HostSteps,
     ctx: &Context,
-    working: &[LocalNode],
+    workers: &[LocalNode],
     agents: &[LocalNode],
 ) -> Result<String, StepError> {
-    if working.is_empty() {
+    if workers.is_empty() {
         return Ok(String::new());
     }
     // The guard's result may be stale: a host agent that crashed since resumes here.
     if ctx.captured(&DOWN)?.is_none() {
         ensure_restartable(host, ctx).await?;
     }
-    let all = [working, agents].concat();
-    record_stop_intent(host, ctx, &all).await?;
-    signal_to_stop(ctx, &all)?;
-    let mut ending = Box::pin(async {
-        let (ended, agents_ended) =
-            tokio::join!(wait_for_exit(ctx, working), wait_for_agents(ctx, agents));
-        Ok::<_, StepError>(join_summaries([ended?, agents_ended?]).0)
+    let nodes = [workers, agents].concat();
+    record_stop_intent(host, ctx, &nodes).await?;
+    signal_to_stop(ctx, &nodes)?;
+    let mut workers_exit = Box::pin(async {
+        let (workers_summary, agents_summary) =
+            tokio::join!(wait_for_exit(ctx, workers), wait_for_agents(ctx, agents));
+        Ok::<_, StepError>(join_summaries([workers_summary?, agents_summary?]).0)
     });
-    let asking = Box::pin(stoppable_follower(host, ctx));
+    let find_follower = Box::pin(stoppable_follower(host, ctx));
     let follower = tokio::select! {
         biased;
-        ended = &mut ending => return ended,
-        follower = asking => follower,
+        workers_summary = &mut workers_exit => return workers_summary,
+        follower = find_follower => follower,
     };
-    let Some((permit, follower)) = follower else { return ending.await };
+    let Some((permit, follower)) = follower else { return workers_exit.await };
     // Both are awaited, even if one of them fails.
-    let (ended, with_them) = tokio::join!(ending, stop_follower(ctx, permit, follower));
-    Ok(join_summaries([ended?, with_them?]).0)
+    let (workers_summary, follower_summary) =
+        tokio::join!(workers_exit, stop_follower(ctx, permit, follower));
+    Ok(join_summaries([workers_summary?, follower_summary?]).0)
 }
 
 /// Finds a follower controller of this host that may go down now.
@@ -216,13 +227,13 @@ async fn stoppable_follower(host: &HostSteps, ctx: &Context) -> Option<(StopPerm
         return None;
     }
     for controller in host.running_nodes(ctx, |role| role == NodeRole::Controller).await.ok()? {
-        let look = ctx
+        let probe = ctx
             .with_deadline(host.nodes(ctx).probe_node(ctx, &controller, &Value::Null))
             .await
             .ok()?;
         let alias = controller.spec.alias.clone();
-        if matches!(look.leader, Some(Observed::Known(leader)) if leader != alias) {
-            let (permit, _seen) = acquire_permit(host, ctx, &[alias]).await.ok()?;
+        if matches!(probe.leader, Some(Observed::Known(leader)) if leader != alias) {
+            let (permit, _summary) = acquire_permit(host, ctx, &[alias]).await.ok()?;
             return Some((permit, controller));
         }
     }
@@ -240,9 +251,9 @@ async fn stop_follower(
         return Ok(String::new());
     }
     signal_to_stop(ctx, &follower)?;
-    let ended = wait_for_exit(ctx, &follower).await?;
-    settle_node_units(ctx, |one| follower.iter().any(|node| node.spec == one.spec)).await?;
-    Ok(ended)
+    let summary = wait_for_exit(ctx, &follower).await?;
+    settle_node_units(ctx, |launch| follower.iter().any(|node| node.spec == launch.spec)).await?;
+    Ok(summary)
 }
 
 /// Checks that data and compute nodes keep running when their DolphinDB agent exits. The inner error says why that is
@@ -250,20 +261,24 @@ async fn stop_follower(
 async fn check_workers_survive(
     ctx: &Context,
     agents: &[LocalNode],
-    working: &[LocalNode],
+    workers: &[LocalNode],
 ) -> Result<Result<(), String>, StepError> {
-    let how = launch_specs(ctx)?;
-    let others: Vec<ProcessIdentity> =
-        working.iter().filter_map(|node| node.process.clone()).collect();
+    let launches = launch_specs(ctx)?;
+    let worker_processes: Vec<ProcessIdentity> =
+        workers.iter().filter_map(|node| node.process.clone()).collect();
     for agent in agents {
         let Some(process) = &agent.process else { continue };
-        let how = how.iter().find(|one| one.spec.alias == agent.spec.alias);
-        let unit = how.map_or("", |one| one.unit.as_str());
-        let spared = ctx
-            .with_deadline(installation_systemctl(ctx).verify_survivors(process, unit, &others))
+        let agent_launch = launches.iter().find(|launch| launch.spec.alias == agent.spec.alias);
+        let unit = agent_launch.map_or("", |launch| launch.unit.as_str());
+        let survival = ctx
+            .with_deadline(installation_systemctl(ctx).verify_survivors(
+                process,
+                unit,
+                &worker_processes,
+            ))
             .await?;
-        if spared.is_err() {
-            return Ok(spared);
+        if survival.is_err() {
+            return Ok(survival);
         }
     }
     Ok(Ok(()))
@@ -276,11 +291,11 @@ async fn take_agents_down(
     ctx: &Context,
     agents: &[LocalNode],
 ) -> Result<String, StepError> {
-    let ended = stop_nodes(host, ctx, agents).await?;
+    let summary = stop_nodes(host, ctx, agents).await?;
     if !agents.is_empty() {
-        settle_node_units(ctx, |one| one.spec.role == NodeRole::DdbAgent).await?;
+        settle_node_units(ctx, |launch| launch.spec.role == NodeRole::DdbAgent).await?;
     }
-    Ok(ended)
+    Ok(summary)
 }
 
 /// The same for agents that are signalled already.
@@ -288,18 +303,21 @@ async fn wait_for_agents(ctx: &Context, agents: &[LocalNode]) -> Result<String, 
     if agents.is_empty() {
         return Ok(String::new());
     }
-    let ended = wait_for_exit(ctx, agents).await?;
-    settle_node_units(ctx, |one| one.spec.role == NodeRole::DdbAgent).await?;
-    Ok(ended)
+    let summary = wait_for_exit(ctx, agents).await?;
+    settle_node_units(ctx, |launch| launch.spec.role == NodeRole::DdbAgent).await?;
+    Ok(summary)
 }
 
 async fn settle_node_units(
     ctx: &Context,
-    wanted: impl Fn(&LaunchSpec) -> bool,
+    is_selected: impl Fn(&LaunchSpec) -> bool,
 ) -> Result<(), StepError> {
-    let how = launch_specs(ctx)?;
-    let units: Vec<&str> =
-        how.iter().filter(|one| wanted(one)).map(|one| one.unit.as_str()).collect();
+    let launches = launch_specs(ctx)?;
+    let units: Vec<&str> = launches
+        .iter()
+        .filter(|launch| is_selected(launch))
+        .map(|launch| launch.unit.as_str())
+        .collect();
     stop_units(ctx, |unit| units.contains(&unit)).await
 }
 
@@ -339,8 +357,8 @@ async fn capture_all(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
 
 /// Waits for nodes that are still loading: the machine may have rebooted since the guard's probe.
 async fn wait_until_ready(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
-    let limit = Duration::from_millis(ctx.plan().policy.start_timeout_ms);
-    let (begun, mut poller) = (ctx.now(), Poller::default());
+    let timeout = Duration::from_millis(ctx.plan().policy.start_timeout_ms);
+    let (started_at, mut poller) = (ctx.now(), Poller::default());
     loop {
         let mut loading = Vec::new();
         let running = host.running_nodes(ctx, is_worker_role).await?.into_iter();
@@ -359,32 +377,32 @@ async fn wait_until_ready(host: &HostSteps, ctx: &Context) -> Result<(), StepErr
         if loading.is_empty() {
             return Ok(());
         }
-        if ctx.now().duration_since(begun) >= limit {
-            let text = format!("not ready, so nothing was stopped: {}", loading.join("; "));
-            return Err(StepError::new(Code::FactUnknown, text));
+        if ctx.now().duration_since(started_at) >= timeout {
+            let message = format!("not ready, so nothing was stopped: {}", loading.join("; "));
+            return Err(StepError::new(Code::FactUnknown, message));
         }
         poller.pause(ctx).await?;
     }
 }
 
 async fn mask_units(ctx: &Context) -> Result<(), StepError> {
-    let failed = |e: crate::process::Error| process_error(&e, "keep a systemd unit down");
+    let to_step_error = |e: crate::process::Error| process_error(&e, "keep a systemd unit down");
     let systemctl = installation_systemctl(ctx);
     if ctx.captured(&UNITS)?.is_none() {
-        let mut before = Vec::new();
+        let mut states = Vec::new();
         for unit in node_units(&launch_specs(ctx)?) {
-            let state = ctx.with_deadline(systemctl.show(&unit)).await?.map_err(failed)?;
+            let state = ctx.with_deadline(systemctl.show(&unit)).await?.map_err(to_step_error)?;
             if state.load == "not-found" {
-                let text =
+                let message =
                     format!("there is no systemd unit `{unit}`: correct `[installation.units]`");
-                return Err(StepError::new(Code::ConfigUnreadable, text));
+                return Err(StepError::new(Code::ConfigUnreadable, message));
             }
-            before.push(state);
+            states.push(state);
         }
-        ctx.capture(&UNITS, &before)?;
+        ctx.capture(&UNITS, &states)?;
     }
-    for before in captured_units(ctx)? {
-        ctx.with_deadline(systemctl.mask(&before)).await?.map_err(failed)?;
+    for original in captured_units(ctx)? {
+        ctx.with_deadline(systemctl.mask(&original)).await?.map_err(to_step_error)?;
     }
     Ok(())
 }
@@ -392,10 +410,10 @@ async fn mask_units(ctx: &Context) -> Result<(), StepError> {
 /// Tells whether no unit can bring a node back.
 async fn are_units_masked(ctx: &Context) -> Result<bool, StepError> {
     let Some(units) = ctx.captured(&UNITS)? else { return Ok(false) };
-    for before in units {
-        let now = ctx.with_deadline(installation_systemctl(ctx).show(&before.name)).await?;
-        let now = now.map_err(|e| process_error(&e, "inspect a systemd unit"))?;
-        if !before.is_inhibited(&now) {
+    for original in units {
+        let current = ctx.with_deadline(installation_systemctl(ctx).show(&original.name)).await?;
+        let current = current.map_err(|e| process_error(&e, "inspect a systemd unit"))?;
+        if !original.is_inhibited(&current) {
             return Ok(false);
         }
     }

@@ -44,7 +44,7 @@ use crate::{
 const LEDGER_BYTES: u64 = 16 << 20;
 
 /// How long `verify` may reuse the precheck's result. Only one ledger entry is written between the two.
-const PROVEN_MAX: Duration = Duration::from_secs(5);
+const VERIFICATION_TTL: Duration = Duration::from_secs(5);
 
 /// The step `stage`. Verifies and unpacks the package, and checks disk space.
 pub(super) struct StageStep;
@@ -62,8 +62,8 @@ impl HostStep for StageStep {
                     return Ok(false);
                 };
                 // An earlier run of the host agent may have staged it and exited before the rename was durable.
-                let place = stage_dir(ctx);
-                sync_rename(&*this.disk, &place, &place)
+                let dir = stage_dir(ctx);
+                sync_rename(&*this.disk, &dir, &dir)
                     .map_err(|e| file_error(ctx, Code::PackageCorrupt, &e))?;
                 cache_verification(&this, ctx, compared.files);
                 Ok(true)
@@ -79,16 +79,16 @@ impl HostStep for StageStep {
         }
         let package = ensure_package(host, ctx).await?;
         let this = host.clone();
-        let (file, unpacked) = ctx
+        let (file, unpacked_bytes) = ctx
             .run_blocking(move |ctx| {
-                let unpacked = inspect_package(&this, ctx, &package)?.unpacked_bytes;
-                Ok((package, unpacked))
+                let unpacked_bytes = inspect_package(&this, ctx, &package)?.unpacked_bytes;
+                Ok((package, unpacked_bytes))
             })
             .await?;
-        check_disk_space(host, ctx, Some(unpacked)).await?;
+        check_disk_space(host, ctx, Some(unpacked_bytes)).await?;
         let this = host.clone();
-        ctx.run_blocking(move |ctx| unpack_package(&this, ctx, &file, unpacked)).await?;
-        Ok(format!("{} unpacked", format_bytes(unpacked)).into())
+        ctx.run_blocking(move |ctx| unpack_package(&this, ctx, &file, unpacked_bytes)).await?;
+        Ok(format!("{} unpacked", format_bytes(unpacked_bytes)).into())
     }
 
     async fn verify(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
@@ -96,11 +96,11 @@ impl HostStep for StageStep {
             return Ok(check_disk_space(host, ctx, None).await?.into());
         }
         let (this, site_paths) = (host.clone(), find_site_paths(host, ctx).await?);
-        let (seen, unloadable) = ctx
+        let (summary, unloadable) = ctx
             .run_blocking(move |ctx| {
                 let Some(mut staged) = this.open_staged(ctx)? else {
-                    let text = "the package is not unpacked, or not the plan's";
-                    return Err(StepError::new(Code::PackageMissing, text));
+                    let message = "the package is not unpacked, or not the plan's";
+                    return Err(StepError::new(Code::PackageMissing, message));
                 };
                 let files = match take_cached_verification(&this, ctx) {
                     Some(files) => files,
@@ -112,20 +112,21 @@ impl HostStep for StageStep {
                 };
                 ensure_loadable(ctx, &staged)?;
                 ensure_replaceable(ctx.installation())?;
-                let skipped = staged.skip_outdated_plugins(&ctx.installation().server_dir);
-                let spared = staged.skip(&site_paths);
+                let outdated_plugins = staged.skip_outdated_plugins(&ctx.installation().server_dir);
+                let skipped_site_paths = staged.skip(&site_paths);
                 let mut change = match ctx.mode() {
                     UpgradeMode::Native => dry_run_native(&this, ctx, &staged, &site_paths)?,
                     UpgradeMode::Script => dry_run_script(ctx)?,
                 };
-                for plugin in &skipped {
+                for plugin in &outdated_plugins {
                     let plugin = plugin.display();
                     change.push_str(&format!(
                         "; `{plugin}` stays, since the package has an older one"
                     ));
                 }
-                if !spared.is_empty() {
-                    let names: Vec<String> = spared.iter().map(|it| display_path(it)).collect();
+                if !skipped_site_paths.is_empty() {
+                    let names: Vec<String> =
+                        skipped_site_paths.iter().map(|it| display_path(it)).collect();
                     let names = names.join(", ");
                     change.push_str(&format!("; skipped, since they are this host's own: {names}"));
                 }
@@ -136,33 +137,33 @@ impl HostStep for StageStep {
             })
             .await?;
         super::plugins::ensure_unused(host, ctx, &unloadable).await?;
-        let need = check_disk_space(host, ctx, None).await?;
+        let disk_space = check_disk_space(host, ctx, None).await?;
         snapshot_settings(host, ctx).await?;
-        Ok(format!("{seen}; {need}").into())
+        Ok(format!("{seen}; {need}", seen = summary, need = disk_space).into())
     }
 }
 
 fn cache_verification(host: &HostSteps, ctx: &Context, files: u64) {
-    let (place, token, at) = (stage_dir(ctx), ctx.token(), ctx.now());
-    let mut last = host.proven.lock();
-    *last = Some(VerifiedStage { place, token, files, at });
+    let (dir, token, at) = (stage_dir(ctx), ctx.token(), ctx.now());
+    let mut cache = host.proven.lock();
+    *cache = Some(VerifiedStage { place: dir, token, files, at });
 }
 
 /// Takes the number of files that the precheck of this same sequence has just verified. It can be taken only once.
 fn take_cached_verification(host: &HostSteps, ctx: &Context) -> Option<u64> {
-    let mut last = host.proven.lock();
-    let proven = last.take()?;
-    let same = proven.token == ctx.token() && proven.place == stage_dir(ctx);
-    let fresh = ctx.now().duration_since(proven.at) <= PROVEN_MAX;
-    (same && fresh).then_some(proven.files)
+    let mut cache = host.proven.lock();
+    let cached = cache.take()?;
+    let is_same_stage = cached.token == ctx.token() && cached.place == stage_dir(ctx);
+    let is_fresh = ctx.now().duration_since(cached.at) <= VERIFICATION_TTL;
+    (is_same_stage && is_fresh).then_some(cached.files)
 }
 
-/// Fails if a volume is too small for what is still to come. `unpacked` is none once the package
+/// Fails if a volume is too small for what is still to come. `unpacked_bytes` is none once the package
 /// is unpacked.
 async fn check_disk_space(
     host: &HostSteps,
     ctx: &Context,
-    unpacked: Option<u64>,
+    unpacked_bytes: Option<u64>,
 ) -> Result<String, StepError> {
     let parts = select_parts(host, ctx).await?;
     let this = host.clone();
@@ -171,21 +172,26 @@ async fn check_disk_space(
         let installation = ctx.installation();
         // A host that an earlier attempt left down may already have a backup, which is reused.
         let backup = if has_backup(&this, ctx)? { None } else { Some(backup_bytes(&parts)?) };
-        let mut needs = vec![space_requirement(&ctx.input().state_dir, "ledger", LEDGER_BYTES)];
-        needs.extend(
+        let mut requirements =
+            vec![space_requirement(&ctx.input().state_dir, "ledger", LEDGER_BYTES)];
+        requirements.extend(
             backup.map(|bytes| space_requirement(&installation.backup_dir, "backup", bytes)),
         );
-        if let Some(bytes) = unpacked {
-            needs.push(space_requirement(&installation.server_dir, "unpacked package", bytes));
+        if let Some(bytes) = unpacked_bytes {
+            requirements.push(space_requirement(
+                &installation.server_dir,
+                "unpacked package",
+                bytes,
+            ));
         }
         if ctx.mode() == UpgradeMode::Script {
             // The script's copy of the package, what it unpacks, and what it copies.
-            let package = ctx.plan().package.bytes;
-            let own = unpacked.unwrap_or_else(|| package.saturating_mul(3));
-            let bytes = package.saturating_add(own.saturating_mul(2));
-            needs.push(space_requirement(&installation.server_dir, "upgrade script", bytes));
+            let package_bytes = ctx.plan().package.bytes;
+            let tree_bytes = unpacked_bytes.unwrap_or_else(|| package_bytes.saturating_mul(3));
+            let bytes = package_bytes.saturating_add(tree_bytes.saturating_mul(2));
+            requirements.push(space_requirement(&installation.server_dir, "upgrade script", bytes));
         }
-        ensure_space(&this, ctx, &needs)?;
+        ensure_space(&this, ctx, &requirements)?;
         Ok(backup.map_or_else(
             || "the backup is there".to_owned(),
             |backup| format!("disk space for a backup of {}", format_bytes(backup)),
@@ -200,15 +206,15 @@ pub(super) async fn clean_up(host: &HostSteps, ctx: &Context) -> Result<StepSumm
     ctx.run_blocking(move |ctx| {
         let installation = ctx.installation();
         let disk = &*this.disk;
-        let failed = |e: files::Error| file_error(ctx, Code::UndoFailed, &e);
-        let (server, cluster) = (&installation.server_dir, installation.cluster.as_str());
-        let folders = [server.parent(), Some(server), Some(&ctx.input().state_dir)];
-        for folder in folders.into_iter().flatten() {
-            for name in dir_entry_names(folder) {
-                if crate::packages::is_staging_dir_name(server, cluster, &name)
+        let to_step_error = |e: files::Error| file_error(ctx, Code::UndoFailed, &e);
+        let (server_dir, cluster) = (&installation.server_dir, installation.cluster.as_str());
+        let dirs = [server_dir.parent(), Some(server_dir), Some(&ctx.input().state_dir)];
+        for dir in dirs.into_iter().flatten() {
+            for name in dir_entry_names(dir) {
+                if crate::packages::is_staging_dir_name(server_dir, cluster, &name)
                     || is_older_tree(ctx, &name)
                 {
-                    remove_tree(disk, &folder.join(&name)).map_err(failed)?;
+                    remove_tree(disk, &dir.join(&name)).map_err(to_step_error)?;
                 }
             }
         }
@@ -242,9 +248,9 @@ fn prune_backups(host: &HostSteps, ctx: &Context) -> Result<Vec<String>, StepErr
 /// S14: fails if a library of the new version is damaged, or this system is too old for it. After its first start it would be too late to find out.
 fn ensure_loadable(ctx: &Context, staged: &StagedPackage) -> Result<(), StepError> {
     if let Some(why) = crate::packages::unloadable_library(staged, &ctx.installation().server_dir) {
-        let text =
+        let message =
             format!("{why}: the new version would not start. Use the vendor's zip as it came");
-        return Err(StepError::new(Code::PackageCorrupt, text));
+        return Err(StepError::new(Code::PackageCorrupt, message));
     }
     let (plan, input) = (ctx.plan(), ctx.input());
     let is_accepted = plan.accepts_finding(&input.host, Code::MayNotRestart, C_LIBRARY);
@@ -252,11 +258,11 @@ fn ensure_loadable(ctx: &Context, staged: &StagedPackage) -> Result<(), StepErro
         return Ok(());
     };
     let accept = plan.accept_finding_commands(&input.rollout, grayfin_proto::clock::wall_ms());
-    let text = format!(
+    let message = format!(
         "{why}: the new version would not start here. Update the system, or ask the vendor for a package that runs \
          on it. To continue all the same: {accept}"
     );
-    Err(StepError::new(Code::MayNotRestart, text))
+    Err(StepError::new(Code::MayNotRestart, message))
 }
 
 /// The disk space that a backup of these parts needs. A part that cannot be measured cannot be copied either, so this
@@ -267,36 +273,38 @@ fn backup_bytes(parts: &[BackupSource]) -> Result<u64, StepError> {
     let Some((path, why)) = unknown else {
         return Ok(required_space(&parts, BackupClass::Optional));
     };
-    let text = format!("how much disk space a backup of `{path}` needs is unknown: {why}");
-    Err(StepError::new(Code::BackupIncomplete, text))
+    let message = format!("how much disk space a backup of `{path}` needs is unknown: {why}");
+    Err(StepError::new(Code::BackupIncomplete, message))
 }
 
 /// S5: fails if the executable cannot be moved away. With the nodes down it would be too late to find out.
 fn ensure_replaceable(installation: &Installation) -> Result<(), StepError> {
-    let server = &installation.server_dir;
-    let mounted = rustix::fs::statvfs(server);
-    let refused = |text: String| Err(StepError::new(Code::UpgradeFailed, text));
-    if mounted.is_ok_and(|found| found.f_flag.contains(StatVfsMountFlags::RDONLY)) {
+    let server_dir = &installation.server_dir;
+    let fs_stats = rustix::fs::statvfs(server_dir);
+    let refused = |message: String| Err(StepError::new(Code::UpgradeFailed, message));
+    if fs_stats.is_ok_and(|stats| stats.f_flag.contains(StatVfsMountFlags::RDONLY)) {
         return refused(format!(
             "{} is mounted read-only: mount it for writing",
-            display_path(server)
+            display_path(server_dir)
         ));
     }
     let is_immutable = |flags: IFlags| flags.contains(IFlags::IMMUTABLE);
     let is_locked = |path: &PathBuf| {
-        let folder = || rustix::fs::open(path, OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty());
+        let open_dir =
+            || rustix::fs::open(path, OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty());
         // The database's account may have linked the executable's name to a device, for which an ioctl means something else.
         let opened =
-            if path == server { folder().ok().map(File::from) } else { open_file(path).ok() };
-        let plain =
-            opened.filter(|it| it.metadata().is_ok_and(|found| found.is_file() || found.is_dir()));
-        plain.is_some_and(|it| ioctl_getflags(it).is_ok_and(is_immutable))
+            if path == server_dir { open_dir().ok().map(File::from) } else { open_file(path).ok() };
+        let file_or_dir = opened.filter(|it| {
+            it.metadata().is_ok_and(|metadata| metadata.is_file() || metadata.is_dir())
+        });
+        file_or_dir.is_some_and(|it| ioctl_getflags(it).is_ok_and(is_immutable))
     };
-    match [server.clone(), installation.executable_path()].iter().find(|path| is_locked(path)) {
+    match [server_dir.clone(), installation.executable_path()].iter().find(|path| is_locked(path)) {
         Some(path) => refused(format!(
             "nobody may change {} (`lsattr` shows an `i`): allow it with `chattr -R -i {}`",
             display_path(path),
-            server.display()
+            server_dir.display()
         )),
         None => Ok(()),
     }
@@ -304,16 +312,17 @@ fn ensure_replaceable(installation: &Installation) -> Result<(), StepError> {
 
 /// Whether `name` is the old tree of an earlier lock on this installation.
 fn is_older_tree(ctx: &Context, name: &str) -> bool {
-    let own = ctx.installation().server_dir.file_name().unwrap_or_default().to_string_lossy();
+    let server_dir_name =
+        ctx.installation().server_dir.file_name().unwrap_or_default().to_string_lossy();
     name.strip_prefix(OLD_PREFIX)
-        .and_then(|rest| rest.strip_prefix(own.as_ref())?.strip_prefix('-'))
+        .and_then(|rest| rest.strip_prefix(server_dir_name.as_ref())?.strip_prefix('-'))
         .and_then(|token| token.parse::<u64>().ok())
         .is_some_and(|token| token < ctx.token().0)
 }
 
-fn dir_entry_names(folder: &Path) -> Vec<String> {
-    let Ok(all) = folder.list_dir() else { return Vec::new() };
-    all.flatten().filter_map(|entry| entry.file_name().into_string().ok()).collect()
+fn dir_entry_names(dir: &Path) -> Vec<String> {
+    let Ok(entries) = dir.list_dir() else { return Vec::new() };
+    entries.flatten().filter_map(|entry| entry.file_name().into_string().ok()).collect()
 }
 
 #[cfg(test)]

@@ -31,8 +31,8 @@ pub(super) struct StartStep;
 
 impl HostStep for StartStep {
     async fn precheck(host: &HostSteps, ctx: &Context) -> Result<Precheck, StepError> {
-        let here = host.local_nodes(ctx, |_| true).await?;
-        let all_run = here.iter().all(|node| runs_installed_executable(ctx, node));
+        let nodes = host.local_nodes(ctx, |_| true).await?;
+        let all_run = nodes.iter().all(|node| runs_installed_executable(ctx, node));
         if all_run && installation_interlock(ctx).state() == InterlockState::Off {
             return Ok(Precheck::AlreadyDone);
         }
@@ -40,60 +40,61 @@ impl HostStep for StartStep {
     }
 
     async fn execute(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
-        if let Some(before) = recorded_start_failure(ctx) {
-            return Err(before);
+        if let Some(earlier_failure) = recorded_start_failure(ctx) {
+            return Err(earlier_failure);
         }
-        let done = start_all(host, ctx).await;
-        if let Err(error) = &done {
+        let result = start_all(host, ctx).await;
+        if let Err(error) = &result {
             record_start_failure(ctx, error);
             // The nodes that did start may run for days, until somebody has repaired the others.
             move_into_scopes(host, ctx).await;
         }
-        done
+        result
     }
 
     async fn verify(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
-        let here = host.local_nodes(ctx, |_| true).await?;
+        let nodes = host.local_nodes(ctx, |_| true).await?;
         let down: Vec<&LocalNode> =
-            here.iter().filter(|node| !runs_installed_executable(ctx, node)).collect();
+            nodes.iter().filter(|node| !runs_installed_executable(ctx, node)).collect();
         if !down.is_empty() {
             let names = format_aliases(down.iter().map(|node| &node.spec.alias));
-            let open = display_path(&installation_interlock(ctx).open);
-            let mut text = format!("did not start from {open}: {names}");
+            let executable = display_path(&installation_interlock(ctx).open);
+            let mut message = format!("did not start from {open}: {names}", open = executable);
             for node in down {
                 if let Some(process) = &node.process {
                     let (pid, other) = (process.pid, &process.executable);
-                    text.push_str(&format!("; process {pid} runs `{other}`: end it, and retry"));
+                    message.push_str(&format!("; process {pid} runs `{other}`: end it, and retry"));
                 } else {
-                    text.push_str(&log_excerpt(host, ctx, &node.spec).await);
+                    message.push_str(&log_excerpt(host, ctx, &node.spec).await);
                 }
             }
-            return Err(StepError::new(Code::StartFailed, text));
+            return Err(StepError::new(Code::StartFailed, message));
         }
-        Ok(format!("{} nodes run", here.len()).into())
+        Ok(format!("{} nodes run", nodes.len()).into())
     }
 
     /// Proves that the start changed nothing, and leaves the interlock engaged. If that cannot be proven, the
     /// executable is put back: rollback is impossible, and operators may want to start a node by hand.
     async fn undo(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
-        let may_have_worked = !records_start_intent(ctx)? || ctx.captured(&START_INTENT)?.is_some();
-        if !check_rule("no-data-node-told", !may_have_worked) {
-            let text = "data or compute nodes were told to start in the new version";
-            return Err(StepError::new(Code::UndoImpossible, text));
+        let workers_may_have_started =
+            !records_start_intent(ctx)? || ctx.captured(&START_INTENT)?.is_some();
+        if !check_rule("no-data-node-told", !workers_may_have_started) {
+            let message = "data or compute nodes were told to start in the new version";
+            return Err(StepError::new(Code::UndoImpossible, message));
         }
         ensure_no_data_node_ran(host, ctx).await?;
         let this = host.clone();
         ctx.run_blocking(move |ctx| {
-            let proven =
+            let verified =
                 engage_interlock(&this, ctx).and_then(|()| ensure_metadata_unchanged(&this, ctx));
-            let Err(mut error) = proven else {
+            let Err(mut error) = verified else {
                 return Ok("the executable is held, and the metadata equal the backup".into());
             };
-            let lock = installation_interlock(ctx);
-            if lock.state() == InterlockState::On
-                && let Err(stays) = lock.turn_off(&*this.disk)
+            let interlock = installation_interlock(ctx);
+            if interlock.state() == InterlockState::On
+                && let Err(release_error) = interlock.turn_off(&*this.disk)
             {
-                error.message.push_str(&format!("; {}", stays.message));
+                error.message.push_str(&format!("; {}", release_error.message));
             }
             Err(error)
         })
@@ -118,18 +119,18 @@ async fn start_all(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepE
 /// Without the executable bit nodes would fail to start silently, because the start scripts run them in the background.
 fn ensure_executable(ctx: &Context) -> Result<(), StepError> {
     let path = installation_interlock(ctx).open;
-    let mode = path.stat().map_or(0, |found| found.mode());
+    let mode = path.stat().map_or(0, |metadata| metadata.mode());
     if mode & 0o111 != 0 {
         return Ok(());
     }
-    let text = format!("{} is not executable: `chmod a+x` it and retry", display_path(&path));
-    Err(StepError::new(Code::StartFailed, text))
+    let message = format!("{} is not executable: `chmod a+x` it and retry", display_path(&path));
+    Err(StepError::new(Code::StartFailed, message))
 }
 
 async fn mark_logs(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
     if ctx.captured(&LOG_MARKS)?.is_none() {
-        let here = host.local_nodes(ctx, |_| true).await?;
-        let marks = ctx.with_deadline(host.nodes(ctx).mark_logs(ctx, &here)).await?;
+        let nodes = host.local_nodes(ctx, |_| true).await?;
+        let marks = ctx.with_deadline(host.nodes(ctx).mark_logs(ctx, &nodes)).await?;
         // An unreadable log must not keep a node down: a response from the node then has to suffice.
         let marks = marks.unwrap_or_else(|error| {
             tracing::warn!(%error, "the start marker is not looked for");
@@ -174,13 +175,13 @@ fn recorded_start_failure(ctx: &Context) -> Option<StepError> {
 pub(super) fn add_accepted_down_hint(ctx: &Context, mut error: StepError) -> StepError {
     let accepted = ctx.plan().down.as_deref().unwrap_or_default();
     let nodes = ctx.host_plan().nodes.iter().map(|node| &node.alias);
-    let own = format_aliases(
+    let accepted_here = format_aliases(
         nodes.filter(|alias| accepted.contains(alias) && !ctx.plan().failed_nodes.contains(*alias)),
     );
-    if !own.is_empty() && matches!(error.code, Code::StartFailed | Code::JoinFailed) {
+    if !accepted_here.is_empty() && matches!(error.code, Code::StartFailed | Code::JoinFailed) {
         error.message.push_str(&format!(
             "; this host is finished only when all its nodes run, also those that were accepted as down ({own}): \
-             repair what does not start, and retry"
+             repair what does not start, and retry", own = accepted_here
         ));
     }
     error
@@ -189,25 +190,26 @@ pub(super) fn add_accepted_down_hint(ctx: &Context, mut error: StepError) -> Ste
 /// Something else may have started a data node: one of the site's units, or a colleague.
 async fn ensure_no_data_node_ran(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
     let marks = log_marks(ctx)?;
-    let mut wrote = Vec::new();
+    let mut nodes_that_logged = Vec::new();
     for node in host.local_nodes(ctx, is_worker_role).await? {
         if ctx.with_deadline(host.nodes(ctx).has_log_grown(&node, &marks)).await? {
-            wrote.push(node.spec.alias);
+            nodes_that_logged.push(node.spec.alias);
         }
     }
-    if wrote.is_empty() {
+    if nodes_that_logged.is_empty() {
         return Ok(());
     }
-    let text = format!("{} wrote to the log: somebody has started it", format_aliases(&wrote));
-    Err(StepError::new(Code::UndoImpossible, text))
+    let message =
+        format!("{} wrote to the log: somebody has started it", format_aliases(&nodes_that_logged));
+    Err(StepError::new(Code::UndoImpossible, message))
 }
 
 fn ensure_metadata_unchanged(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
     let Some(backup) = open_manifest(host, ctx)? else {
-        let text = "there is no good backup of this sequence to compare with";
-        return Err(StepError::new(Code::UndoImpossible, text));
+        let message = "there is no good backup of this sequence to compare with";
+        return Err(StepError::new(Code::UndoImpossible, message));
     };
-    let same =
+    let comparison =
         compare_with_backup(host, ctx, &backup, &BackupSource::is_metadata, Code::UndoImpossible);
-    if check_rule("start-changed-nothing", same.is_ok()) { Ok(()) } else { same }
+    if check_rule("start-changed-nothing", comparison.is_ok()) { Ok(()) } else { comparison }
 }

@@ -29,7 +29,7 @@ use crate::{
 };
 
 /// Timeout for the site's stop script itself, which only sends signals and does not wait.
-const SCRIPT_LIMIT: Duration = Duration::from_secs(60);
+const SCRIPT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The step `stop`. Stops the controllers.
 pub(super) struct StopStep;
@@ -43,7 +43,7 @@ impl HostStep for StopStep {
     }
 
     async fn execute(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
-        let begun = ctx.now();
+        let started_at = ctx.now();
         let mut count = 0;
         for _ in 0..ROUNDS_MAX {
             let running = host.running_nodes(ctx, |_| true).await?;
@@ -52,9 +52,9 @@ impl HostStep for StopStep {
                 if count == 0 {
                     return Ok("no process of the installation runs".into());
                 }
-                let took = format_duration(millis(ctx.now().duration_since(begun)));
-                let what = if count == 1 { "process" } else { "processes" };
-                return Ok(format!("{count} {what} ended after {took}").into());
+                let took = format_duration(millis(ctx.now().duration_since(started_at)));
+                let noun = if count == 1 { "process" } else { "processes" };
+                return Ok(format!("{count} {what} ended after {took}", what = noun).into());
             }
             count += running.len();
             match &ctx.installation().stop {
@@ -64,9 +64,9 @@ impl HostStep for StopStep {
             // A process that started before the interlock engaged is found in the next round.
             hold_executable(host, ctx).await?;
         }
-        let text = "processes of the installation keep coming back while they are stopped: find out \
+        let message = "processes of the installation keep coming back while they are stopped: find out \
             what starts them";
-        Err(StepError::new(Code::ProcessAppeared, text))
+        Err(StepError::new(Code::ProcessAppeared, message))
     }
 
     async fn verify(_: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
@@ -98,14 +98,14 @@ async fn stop_by_signal(
     ctx: &Context,
     running: &[LocalNode],
 ) -> Result<(), StepError> {
-    let role = |wanted: fn(NodeRole) -> bool| -> Vec<LocalNode> {
-        running.iter().filter(|node| wanted(node.spec.role)).cloned().collect()
+    let with_role = |is_selected: fn(NodeRole) -> bool| -> Vec<LocalNode> {
+        running.iter().filter(|node| is_selected(node.spec.role)).cloned().collect()
     };
-    stop_nodes(host, ctx, &role(|role| !is_control_role(role))).await?;
-    let mut first = role(|role| role == NodeRole::DdbAgent);
-    let mut controllers = role(|role| role == NodeRole::Controller).into_iter();
-    first.extend(controllers.next());
-    stop_nodes(host, ctx, &first).await?;
+    stop_nodes(host, ctx, &with_role(|role| !is_control_role(role))).await?;
+    let mut first_batch = with_role(|role| role == NodeRole::DdbAgent);
+    let mut controllers = with_role(|role| role == NodeRole::Controller).into_iter();
+    first_batch.extend(controllers.next());
+    stop_nodes(host, ctx, &first_batch).await?;
     for controller in controllers {
         stop_nodes(host, ctx, &[controller]).await?;
     }
@@ -121,18 +121,18 @@ async fn stop_by_script(
     let installation = ctx.installation();
     let owner = script_account(ctx, script)?;
     let controllers = running.iter().filter(|node| node.spec.role == NodeRole::Controller);
-    let controllers: Vec<u32> =
+    let controller_pids: Vec<u32> =
         controllers.filter_map(|node| Some(node.process.as_ref()?.pid)).collect();
-    check_scope(installation, script, owner.uid, &controllers)?;
+    check_scope(installation, script, owner.uid, &controller_pids)?;
     let program = site_program(installation, owner, script, &installation.work_dir);
     record_stop_intent(host, ctx, running).await?;
     fail_point("step.stop.going_down");
     let helper = host.helper(ctx);
-    let ran = ctx.with_deadline(helper.run(&program, "", SCRIPT_LIMIT)).await?;
-    ran.map_err(|e| process_error(&e, "run the stop script"))?;
+    let result = ctx.with_deadline(helper.run(&program, "", SCRIPT_TIMEOUT)).await?;
+    result.map_err(|e| process_error(&e, "run the stop script"))?;
     // The script's exit code is meaningless (123 when there was nothing to do), so its targets are signalled again by
     // identity, and waited for.
-    let what = stop_targets(running);
-    signal_all(&what)?;
-    wait_or_kill(ctx, &what).await.map(drop)
+    let targets = stop_targets(running);
+    signal_all(&targets)?;
+    wait_or_kill(ctx, &targets).await.map(drop)
 }

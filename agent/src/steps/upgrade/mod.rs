@@ -42,15 +42,15 @@ use crate::{
 };
 
 /// How many differences a message lists; the rest are counted.
-const SHOWN_MAX: usize = 3;
+const LISTED_DIFFERENCES_MAX: usize = 3;
 
 /// The result of comparing the installed software with the package.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum InstallCheck {
     /// Everything matches the package.
-    Whole(String),
+    Matches(String),
     /// Something differs.
-    Wrong(String),
+    Differs(String),
 }
 
 /// The step `upgrade`. Replaces the software.
@@ -84,11 +84,11 @@ impl HostStep for UpgradeStep {
             if installation_interlock(ctx).state() == InterlockState::Both {
                 return Err(installation_interlock(ctx).duplicate_executable_error());
             }
-            let text = "the interlock is not on: the backup has to be taken again";
-            return Err(StepError::new(Code::UpgradeFailed, text));
+            let message = "the interlock is not on: the backup has to be taken again";
+            return Err(StepError::new(Code::UpgradeFailed, message));
         }
         ensure_staged_for_retry(host, ctx).await?;
-        let done = match ctx.mode() {
+        let summary = match ctx.mode() {
             UpgradeMode::Native => {
                 let this = host.clone();
                 ctx.run_blocking(move |ctx| {
@@ -99,7 +99,11 @@ impl HostStep for UpgradeStep {
             }
             UpgradeMode::Script => run_script(host, ctx).await?,
         };
-        Ok(if backed_up.is_empty() { done } else { format!("{backed_up}; {}", done.0).into() })
+        Ok(if backed_up.is_empty() {
+            summary
+        } else {
+            format!("{backed_up}; {}", summary.0).into()
+        })
     }
 
     async fn verify(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
@@ -115,10 +119,10 @@ impl HostStep for UpgradeStep {
                 }
             };
             match check_installed(&this, ctx, &staged, &kept)? {
-                InstallCheck::Whole(seen) => Ok(seen.into()),
-                InstallCheck::Wrong(why) => {
-                    let text = format!("{why}{}", script::output_excerpt(ctx));
-                    Err(StepError::new(Code::UpgradeFailed, text))
+                InstallCheck::Matches(summary) => Ok(summary.into()),
+                InstallCheck::Differs(why) => {
+                    let message = format!("{why}{}", script::output_excerpt(ctx));
+                    Err(StepError::new(Code::UpgradeFailed, message))
                 }
             }
         })
@@ -135,7 +139,7 @@ impl HostStep for UpgradeStep {
                 return Ok("the old version runs again, and equals the backup".into());
             }
             ensure_nothing_runs(ctx)?;
-            let done = match ctx.mode() {
+            let summary = match ctx.mode() {
                 UpgradeMode::Native => {
                     let count = undo_native(&this, ctx)?;
                     remove_empty_old_tree(&this, ctx)?;
@@ -144,7 +148,7 @@ impl HostStep for UpgradeStep {
                 UpgradeMode::Script => undo_script(&this, ctx)?,
             };
             verify_rollback(&this, ctx).map_err(|error| with_start_hint(ctx, error))?;
-            Ok(format!("{done}; software and metadata equal the backup").into())
+            Ok(format!("{done}; software and metadata equal the backup", done = summary).into())
         })
         .await
     }
@@ -174,9 +178,9 @@ fn staged_for_upgrade(host: &HostSteps, ctx: &Context) -> Result<StagedPackage, 
 
 fn require_staged(host: &HostSteps, ctx: &Context) -> Result<StagedPackage, StepError> {
     host.open_staged(ctx)?.ok_or_else(|| {
-        let place = stage_dir(ctx);
-        let text = format!("the unpacked package {} is not there any more", display_path(&place));
-        StepError::new(Code::PackageMissing, text)
+        let dir = stage_dir(ctx);
+        let message = format!("the unpacked package {} is not there any more", display_path(&dir));
+        StepError::new(Code::PackageMissing, message)
     })
 }
 
@@ -188,8 +192,9 @@ fn check_installed(
     kept: &[String],
 ) -> Result<InstallCheck, StepError> {
     let installation = ctx.installation();
-    let lock = installation_interlock(ctx);
-    let executable = if lock.state() == InterlockState::On { lock.held } else { lock.open };
+    let interlock = installation_interlock(ctx);
+    let executable =
+        if interlock.state() == InterlockState::On { interlock.held } else { interlock.open };
     let expected = expected_entries(&staged.entries, &installation.executable, kept);
     let (mut binary, mut others) = (Vec::new(), Vec::new());
     for (path, entry) in expected {
@@ -200,42 +205,46 @@ fn check_installed(
         }
     }
     let control = cancellable_control(ctx);
-    let comparison = CompareOptions {
+    let options = CompareOptions {
         workers: downtime_workers(),
         ..staged.compare_options(&*host.disk, &control)
     };
-    let failed = |e| file_error(ctx, Code::UpgradeFailed, &e);
-    let compared = comparison.run(&installation.server_dir, &others).map_err(failed)?;
-    let one = comparison.run(&executable, &binary).map_err(failed)?;
-    let mut wrong: Vec<String> =
-        compared.differences.iter().chain(&one.differences).map(ToString::to_string).collect();
+    let to_step_error = |e| file_error(ctx, Code::UpgradeFailed, &e);
+    let others_result = options.run(&installation.server_dir, &others).map_err(to_step_error)?;
+    let binary_result = options.run(&executable, &binary).map_err(to_step_error)?;
+    let mut differences: Vec<String> = others_result
+        .differences
+        .iter()
+        .chain(&binary_result.differences)
+        .map(ToString::to_string)
+        .collect();
     let mode = executable.stat().map_or(0, |m| m.mode());
     if mode & 0o100 == 0 {
-        wrong.push(format!("{} is not executable", display_path(&executable)));
+        differences.push(format!("{} is not executable", display_path(&executable)));
     }
-    if wrong.is_empty() {
-        let files = compared.files + one.files;
-        return Ok(InstallCheck::Whole(format!("{files} files equal the package")));
+    if differences.is_empty() {
+        let files = others_result.files + binary_result.files;
+        return Ok(InstallCheck::Matches(format!("{files} files equal the package")));
     }
-    let more = wrong.len().saturating_sub(SHOWN_MAX);
-    wrong.truncate(SHOWN_MAX);
+    let more = differences.len().saturating_sub(LISTED_DIFFERENCES_MAX);
+    differences.truncate(LISTED_DIFFERENCES_MAX);
     let more = if more > 0 { format!(" and {more} more") } else { String::new() };
-    Ok(InstallCheck::Wrong(format!("not as in the package: {}{more}", wrong.join("; "))))
+    Ok(InstallCheck::Differs(format!("not as in the package: {}{more}", differences.join("; "))))
 }
 
 /// Whether somebody has started the old version, with all of its software in place. That it runs proves more than its
 /// metadata could, which it has changed since; the undo of `quiesce` then queries every node.
 fn is_old_version_running(host: &HostSteps, ctx: &Context) -> Result<bool, StepError> {
-    let (running, lock) = (installation_processes(ctx)?, installation_interlock(ctx));
-    if running.is_empty() || lock.state() != InterlockState::Off {
+    let (running, interlock) = (installation_processes(ctx)?, installation_interlock(ctx));
+    if running.is_empty() || interlock.state() != InterlockState::Off {
         return Ok(false);
     }
     if has_operations(host, ctx)? || has_retired_files(ctx)? {
         return Ok(false);
     }
-    let open = lock.open.realpath().unwrap_or(lock.open);
+    let executable = interlock.open.realpath().unwrap_or(interlock.open);
     let is_old = |it: &InstallationProcess| {
-        !it.identity.executable_deleted && Path::new(&it.identity.executable) == open
+        !it.identity.executable_deleted && Path::new(&it.identity.executable) == executable
     };
     if !running.iter().all(is_old) {
         return Ok(false);
@@ -259,13 +268,13 @@ fn with_start_hint(ctx: &Context, mut error: StepError) -> StepError {
 /// After an undo, verifies that the software matches the backup and that no metadata has changed (S12).
 fn verify_rollback(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
     let Some(backup) = open_manifest(host, ctx)? else {
-        let text = "there is no good backup of this sequence to compare with";
-        return Err(StepError::new(Code::UndoFailed, text));
+        let message = "there is no good backup of this sequence to compare with";
+        return Err(StepError::new(Code::UndoFailed, message));
     };
     // The site's own script, which Grayfin ran, may have changed the old version's configuration.
     let by_script = has_script_started(ctx)?;
-    let wanted = |part: &BackupSource| is_replaced(part) || (by_script && part.id == "config");
-    compare_with_backup(host, ctx, &backup, &wanted, Code::UndoFailed)?;
+    let is_compared = |part: &BackupSource| is_replaced(part) || (by_script && part.id == "config");
+    compare_with_backup(host, ctx, &backup, &is_compared, Code::UndoFailed)?;
     if mutant_active("metadata-unchanged") {
         return Ok(());
     }
@@ -285,15 +294,15 @@ async fn ensure_staged_for_retry(host: &HostSteps, ctx: &Context) -> Result<(), 
         return Ok(());
     }
     let this = host.clone();
-    let whole = ctx.run_blocking(move |ctx| {
-        let whole = is_stage_intact(&this, ctx)?;
-        if !whole && ctx.mode() == UpgradeMode::Native {
+    let is_intact = ctx.run_blocking(move |ctx| {
+        let is_intact = is_stage_intact(&this, ctx)?;
+        if !is_intact && ctx.mode() == UpgradeMode::Native {
             undo_native(&this, ctx)?;
             remove_empty_old_tree(&this, ctx)?;
         }
-        Ok(whole)
+        Ok(is_intact)
     });
-    if whole.await? { Ok(()) } else { unpack_again(host, ctx).await }
+    if is_intact.await? { Ok(()) } else { unpack_again(host, ctx).await }
 }
 
 /// Only the package shows which files the site's script installed. A rollback needs that, so a missing package is
@@ -330,7 +339,7 @@ fn is_stage_intact(host: &HostSteps, ctx: &Context) -> Result<bool, StepError> {
 }
 
 /// The list of operations, in the old tree.
-const OPERATIONS: &str = "OPERATIONS.jsonl";
+const OPERATIONS_FILE: &str = "OPERATIONS.jsonl";
 
 /// The journal's key.
 const JOURNAL: Key<OperationsRecord> = Key::new("operations");
@@ -374,7 +383,7 @@ fn is_native_done(
     apply(&*host.disk, &paths, &list.operations, &mut |_| true)
         .map_err(|e| operation_error(ctx, &e, Code::UpgradeFailed))?;
     let installed = check_installed(host, ctx, staged, &list.notes.kept)?;
-    Ok(matches!(installed, InstallCheck::Whole(_)))
+    Ok(matches!(installed, InstallCheck::Matches(_)))
 }
 
 fn run_native(
@@ -426,54 +435,56 @@ fn undo_native(host: &HostSteps, ctx: &Context) -> Result<usize, StepError> {
 
 /// Removes the old tree if the operation list is the only file left in it.
 fn remove_empty_old_tree(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
-    let old = old_tree(ctx);
-    if !old.is_directory() {
+    let old_dir = old_tree(ctx);
+    if !old_dir.is_directory() {
         return Ok(());
     }
     if has_retired_files(ctx)? {
-        let text = format!("{} still holds files of the old software", display_path(&old));
-        return Err(StepError::new(Code::UndoFailed, text));
+        let message = format!("{} still holds files of the old software", display_path(&old_dir));
+        return Err(StepError::new(Code::UndoFailed, message));
     }
-    remove_tree(&*host.disk, &old).map_err(|e| file_error(ctx, Code::UndoFailed, &e))
+    remove_tree(&*host.disk, &old_dir).map_err(|e| file_error(ctx, Code::UndoFailed, &e))
 }
 
 /// Whether the old tree contains any file other than the operation list.
 fn has_retired_files(ctx: &Context) -> Result<bool, StepError> {
-    let old = old_tree(ctx);
-    if !old.is_directory() {
+    let old_dir = old_tree(ctx);
+    if !old_dir.is_directory() {
         return Ok(false);
     }
-    let found = crate::files::walk(&old, &|_| false);
-    let found = found.map_err(|e| file_error(ctx, Code::UndoFailed, &e))?;
+    let entries = crate::files::walk(&old_dir, &|_| false);
+    let entries = entries.map_err(|e| file_error(ctx, Code::UndoFailed, &e))?;
     // The list may be complete, or a temporary file left by a crash while it was written.
-    let list = old.join(OPERATIONS);
-    let is_list = |path: &Path| path == list || path == temp_path(&list);
-    Ok(found.iter().any(|f| !f.metadata.is_dir() && !is_list(&old.join(&f.relative))))
+    let list_path = old_dir.join(OPERATIONS_FILE);
+    let is_list = |path: &Path| path == list_path || path == temp_path(&list_path);
+    Ok(entries
+        .iter()
+        .any(|entry| !entry.metadata.is_dir() && !is_list(&old_dir.join(&entry.relative))))
 }
 
 /// Reads the list recorded in the ledger; `None` if there is none yet, or none any more.
 fn load_operations(host: &HostSteps, ctx: &Context) -> Result<Option<OperationList>, StepError> {
-    let lines: Vec<OperationsRecord> = ctx.read_journal(Step::Upgrade, &JOURNAL)?;
-    let Some(line) = lines.last().filter(|it| !it.digest.is_empty()) else { return Ok(None) };
-    let path = old_tree(ctx).join(OPERATIONS);
+    let records: Vec<OperationsRecord> = ctx.read_journal(Step::Upgrade, &JOURNAL)?;
+    let Some(record) = records.last().filter(|it| !it.digest.is_empty()) else { return Ok(None) };
+    let path = old_tree(ctx).join(OPERATIONS_FILE);
     // Rolled back and removed, by an undo that failed later on, or by a host agent that exited before recording it. The
     // comparison with the backup, or with the package, confirms this.
     if !path.entry_exists() && !has_retired_files(ctx)? {
         return Ok(None);
     }
-    let bad = |why: String| {
-        let text = format!(
+    let unusable_error = |why: String| {
+        let message = format!(
             "the list of operations {} is not usable: {why}. Without it nobody knows what is replaced already: \
                  `grayfin help when-it-waits.md`, at its end, says how to put the host in order by hand",
             display_path(&path)
         );
-        StepError::new(Code::UpgradeFailed, text)
+        StepError::new(Code::UpgradeFailed, message)
     };
     let (header, operations, digest) =
         read_manifest::<OperationsHeader, Operation>(&*host.disk, &path)
-            .map_err(|e: ManifestError| bad(error_chain(&e)))?;
-    if digest != line.digest || operations.len() != line.count {
-        return Err(bad("it is not the one that the ledger knows".to_owned()));
+            .map_err(|e: ManifestError| unusable_error(error_chain(&e)))?;
+    if digest != record.digest || operations.len() != record.count {
+        return Err(unusable_error("it is not the one that the ledger knows".to_owned()));
     }
     Ok(Some(OperationList { notes: header.notes, operations }))
 }
@@ -485,7 +496,7 @@ fn record_operations(
     staged: &StagedPackage,
 ) -> Result<OperationList, StepError> {
     let disk = &*host.disk;
-    let failed = |e: &crate::files::Error| file_error(ctx, Code::UpgradeFailed, e);
+    let to_step_error = |e: &crate::files::Error| file_error(ctx, Code::UpgradeFailed, e);
     if !ctx.read_journal(Step::Upgrade, &JOURNAL)?.is_empty() {
         // An earlier list was rolled back. Revoke its record, or a crash before the next one would leave a list that
         // does not match the ledger.
@@ -493,15 +504,15 @@ fn record_operations(
     }
     remove_empty_old_tree(host, ctx)?;
     let change = plan_operations(host, ctx, staged, &captured_site_paths(ctx)?)?;
-    let old = old_tree(ctx);
-    create_dir_durably(disk, &old, 0o755).map_err(|e| failed(&e))?;
+    let old_dir = old_tree(ctx);
+    create_dir_durably(disk, &old_dir, 0o755).map_err(|e| to_step_error(&e))?;
     let header = OperationsHeader {
         token: ctx.token().0,
         sha256: staged.sha256.clone(),
         notes: change.notes.clone(),
     };
-    let digest = write_manifest(disk, &old.join(OPERATIONS), &header, &change.operations)
-        .map_err(|e| failed(&e))?;
+    let digest = write_manifest(disk, &old_dir.join(OPERATIONS_FILE), &header, &change.operations)
+        .map_err(|e| to_step_error(&e))?;
     let count = change.operations.len();
     ctx.append_journal(&JOURNAL, &OperationsRecord { digest, count })?;
     Ok(OperationList { notes: change.notes, operations: change.operations })

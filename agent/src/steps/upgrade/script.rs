@@ -52,13 +52,13 @@ const MARGIN: Duration = Duration::from_secs(20);
 
 /// How long processes that the script leaves running may take to exit. Some scripts start the nodes, which then flush
 /// their data.
-const LEFT_MAX: Duration = Duration::from_secs(30);
+const LEFTOVER_EXIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How many characters of the script's output an error quotes.
-const SAID_MAX: usize = 1500;
+const OUTPUT_CHARS_MAX: usize = 1500;
 
 /// The same limit in bytes.
-const SAID_BYTES_MAX: u64 = 4 * SAID_MAX as u64;
+const OUTPUT_BYTES_MAX: u64 = 4 * OUTPUT_CHARS_MAX as u64;
 
 /// The journal record of what was in the work directory before the script ran.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -76,7 +76,7 @@ pub(super) fn is_script_done(
     dry_run_script(ctx)?;
     Ok(has_script_started(ctx)?
         && installation_interlock(ctx).state() == InterlockState::On
-        && matches!(check_installed(host, ctx, staged, &[])?, InstallCheck::Whole(_)))
+        && matches!(check_installed(host, ctx, staged, &[])?, InstallCheck::Matches(_)))
 }
 
 pub(super) async fn run_script(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
@@ -84,25 +84,27 @@ pub(super) async fn run_script(host: &HostSteps, ctx: &Context) -> Result<StepSu
     let program = ctx.run_blocking(move |ctx| prepare_script(&this, ctx)).await?;
     let answers = format!("y\n2\n{}\n", ctx.plan().target);
     // The policy's timeout applies to the script alone; the step's is longer, for the work around it.
-    let own = Duration::from_millis(ctx.plan().policy.upgrade_timeout_ms);
-    let limit = ctx.remaining().saturating_sub(MARGIN).min(own).max(Duration::from_secs(1));
+    let policy_timeout = Duration::from_millis(ctx.plan().policy.upgrade_timeout_ms);
+    let timeout =
+        ctx.remaining().saturating_sub(MARGIN).min(policy_timeout).max(Duration::from_secs(1));
     let mut helper = host.helper(ctx);
-    helper.patience = LEFT_MAX;
-    let outcome = ctx.with_deadline(helper.run(&program, &answers, limit)).await?;
+    helper.patience = LEFTOVER_EXIT_TIMEOUT;
+    let outcome = ctx.with_deadline(helper.run(&program, &answers, timeout)).await?;
     let outcome = outcome.map_err(|e| script_error(&e))?;
     fail_point("step.upgrade.script_ran");
     ensure_nothing_runs(ctx)?;
-    let said = output_tail(&outcome.output);
+    let output = output_tail(&outcome.output);
     if !outcome.succeeded() {
-        let text = format!("the upgrade script ended with {}: {said}", outcome.status);
-        return Err(StepError::new(Code::ScriptFailed, text));
+        let message =
+            format!("the upgrade script ended with {}: {said}", outcome.status, said = output);
+        return Err(StepError::new(Code::ScriptFailed, message));
     }
     let this = host.clone();
     ctx.run_blocking(move |ctx| {
         // Best effort: only used for the error message of `verify`.
-        drop(write_durably(&RealDisk, &script_log_file(ctx), said.as_bytes(), 0o600));
+        drop(write_durably(&RealDisk, &script_log_file(ctx), output.as_bytes(), 0o600));
         restore_package(&this, ctx).map_err(|e| file_error(ctx, Code::UpgradeFailed, &e))?;
-        adopt_executable(&this, ctx, &said)
+        adopt_executable(&this, ctx, &output)
     })
     .await?;
     Ok("the upgrade script ended well".into())
@@ -117,39 +119,39 @@ pub(super) fn has_script_started(ctx: &Context) -> Result<bool, StepError> {
 fn prepare_script(host: &HostSteps, ctx: &Context) -> Result<Program, StepError> {
     let disk = &*host.disk;
     let installation = ctx.installation();
-    let folder = script_dir(ctx);
-    let failed = |e: FilesError| file_error(ctx, Code::UpgradeFailed, &e);
+    let dir = script_dir(ctx);
+    let to_step_error = |e: FilesError| file_error(ctx, Code::UpgradeFailed, &e);
     // With leftovers, the script's unzip would show a prompt that nobody sees.
-    remove_tree(disk, &script_unpack_dir(ctx)).map_err(failed)?;
+    remove_tree(disk, &script_unpack_dir(ctx)).map_err(to_step_error)?;
     // An interrupted earlier run may already have copied its executable, or more.
-    restore_executable(host, ctx).map_err(failed)?;
+    restore_executable(host, ctx).map_err(to_step_error)?;
     let script = installation.upgrade_script.to_string_lossy().into_owned();
     let owner = script_account(ctx, &["bash".to_owned(), script])?;
-    restore_package(host, ctx).map_err(failed)?;
+    restore_package(host, ctx).map_err(to_step_error)?;
     let package = packages::find(&installation.package_dir, &ctx.plan().target)
         .map_err(|e| StepError::new(e.code(), error_chain(&e)))?;
-    let target = folder.join(&ctx.plan().package.file);
+    let target = dir.join(&ctx.plan().package.file);
     let mut source = package.path.clone();
-    let there = target.entry_exists();
+    let target_exists = target.entry_exists();
     if !has_script_started(ctx)? {
-        ctx.append_journal(&JOURNAL, &ScriptRecord { package_was_there: there })?;
+        ctx.append_journal(&JOURNAL, &ScriptRecord { package_was_there: target_exists })?;
     }
-    if there && is_same_file(&package.path, &target) {
+    if target_exists && is_same_file(&package.path, &target) {
         // Some sites store their packages next to the script, which deletes the package that it unpacks.
         source = saved_package_path(ctx);
-        rename_durably(disk, &target, &source).map_err(failed)?;
-    } else if there {
+        rename_durably(disk, &target, &source).map_err(to_step_error)?;
+    } else if target_exists {
         // A directory of that name is not ours to remove.
         disk.remove_file(&target)
             .map_err(FilesError::with_context("remove", &target))
-            .map_err(failed)?;
+            .map_err(to_step_error)?;
     }
     let attributes =
         Attributes { mode: 0o644, uid: owner.uid, gid: owner.gid, ..Attributes::default() };
     write_script_package(host, ctx, &source, &target, &attributes)?;
     let script = installation.upgrade_script.file_name().unwrap_or_default();
-    let words = ["bash".to_owned(), script.to_string_lossy().into_owned()];
-    let program = site_program(installation, owner, &words, &folder).with_env("LC_ALL", "C");
+    let command = ["bash".to_owned(), script.to_string_lossy().into_owned()];
+    let program = site_program(installation, owner, &command, &dir).with_env("LC_ALL", "C");
     Ok(Program { umask: Some(0o022), ..program })
 }
 
@@ -163,57 +165,62 @@ fn write_script_package(
     attributes: &Attributes,
 ) -> Result<(), StepError> {
     let (disk, control) = (&*host.disk, cancellable_control(ctx));
-    let failed = |e: FilesError| file_error(ctx, Code::UpgradeFailed, &e);
+    let to_step_error = |e: FilesError| file_error(ctx, Code::UpgradeFailed, &e);
     let mut staged = require_staged(host, ctx)?;
     let mut skipped = staged.skip_outdated_plugins(&ctx.installation().server_dir);
     skipped.extend(staged.skip(&captured_site_paths(ctx)?));
     // A package that can no longer be opened is copied, so that the checksum reports what is wrong.
     if !skipped.is_empty()
-        || packages::has_vendor_layout(disk, source).is_ok_and(|is_plain| !is_plain)
+        || packages::has_vendor_layout(disk, source).is_ok_and(|is_vendor_layout| !is_vendor_layout)
     {
-        return staged.repack(disk, &control, target, attributes).map_err(failed);
+        return staged.repack(disk, &control, target, attributes).map_err(to_step_error);
     }
     let digest =
-        Copier::new(disk, &control).copy_file(source, target, attributes).map_err(failed)?;
+        Copier::new(disk, &control).copy_file(source, target, attributes).map_err(to_step_error)?;
     if !digest.eq_ignore_ascii_case(&ctx.plan().package.sha256) {
-        let text = format!("{} is not the plan's package any more", display_path(source));
-        return Err(StepError::new(Code::PackageDiffers, text));
+        let message = format!("{} is not the plan's package any more", display_path(source));
+        return Err(StepError::new(Code::PackageDiffers, message));
     }
     Ok(())
 }
 
 /// The script has put the new executable in the old one's place. Moves the new one into the interlock, and the old one
 /// into the old tree.
-fn adopt_executable(host: &HostSteps, ctx: &Context, said: &str) -> Result<(), StepError> {
-    let lock = installation_interlock(ctx);
-    if lock.state() != InterlockState::Both {
-        let text = format!(
+fn adopt_executable(host: &HostSteps, ctx: &Context, output: &str) -> Result<(), StepError> {
+    let interlock = installation_interlock(ctx);
+    if interlock.state() != InterlockState::Both {
+        let message = format!(
             "the upgrade script ended, but there is no new {}; it said: {said}",
-            display_path(&lock.open)
+            display_path(&interlock.open),
+            said = output
         );
-        return Err(StepError::new(Code::ScriptFailed, text));
+        return Err(StepError::new(Code::ScriptFailed, message));
     }
-    swap_executables(host, &lock, &old_tree(ctx))
+    swap_executables(host, &interlock, &old_tree(ctx))
         .map_err(|e| file_error(ctx, Code::UpgradeFailed, &e))
 }
 
 /// First moves the new executable away from where it could be started. It gets its executable bit only behind the
 /// interlock.
-fn swap_executables(host: &HostSteps, lock: &Interlock, kept: &Path) -> Result<(), FilesError> {
+fn swap_executables(
+    host: &HostSteps,
+    interlock: &Interlock,
+    old_dir: &Path,
+) -> Result<(), FilesError> {
     let disk = &*host.disk;
-    let look = |path: &Path| path.lstat().map_err(FilesError::with_context("inspect", path));
-    let attributes = Attributes::read(&lock.held, &look(&lock.held)?)
-        .map_err(FilesError::with_context("read the attributes of", &lock.held))?;
-    let incoming = incoming_path(lock);
-    rename_durably(disk, &lock.open, &incoming)?;
+    let lstat = |path: &Path| path.lstat().map_err(FilesError::with_context("inspect", path));
+    let attributes = Attributes::read(&interlock.held, &lstat(&interlock.held)?)
+        .map_err(FilesError::with_context("read the attributes of", &interlock.held))?;
+    let incoming = incoming_path(interlock);
+    rename_durably(disk, &interlock.open, &incoming)?;
     // `cp` gives a new file the zip's mode, which has no executable bit.
-    let mtime_ns = mtime_nanos(&look(&incoming)?);
+    let mtime_ns = mtime_nanos(&lstat(&incoming)?);
     let attributes = Attributes { mode: attributes.mode | 0o111, mtime_ns, ..attributes };
     disk.set_attributes(&incoming, &attributes, OwnerPolicy::WhereAllowed)
         .map_err(FilesError::with_context("set owner and mode of", &incoming))?;
-    create_dir_durably(disk, kept, 0o755)?;
-    rename_durably(disk, &lock.held, &kept.join(BINARY))?;
-    rename_durably(disk, &incoming, &lock.held)
+    create_dir_durably(disk, old_dir, 0o755)?;
+    rename_durably(disk, &interlock.held, &old_dir.join(BINARY))?;
+    rename_durably(disk, &incoming, &interlock.held)
 }
 
 /// Fsyncs what the script wrote and removed, including the changes of an interrupted earlier run. Nothing else does.
@@ -226,50 +233,51 @@ pub(super) fn sync_software(
     let mut names: BTreeSet<PathBuf> =
         expected_entries(&staged.entries, BINARY, &[]).into_iter().map(|(path, _)| path).collect();
     if let Some(backup) = open_manifest(host, ctx)? {
-        let old = software_entries(&backup).filter(|e| matches!(e.kind, FileKind::File { .. }));
-        names.extend(old.filter_map(|entry| entry.relative_path()));
+        let old_files =
+            software_entries(&backup).filter(|e| matches!(e.kind, FileKind::File { .. }));
+        names.extend(old_files.filter_map(|entry| entry.relative_path()));
     }
-    let server = &ctx.installation().server_dir;
-    let mut all: Vec<PathBuf> = names.iter().map(|name| server.join(name)).collect();
-    all.extend([installation_interlock(ctx).held, old_tree(ctx).join(BINARY)]);
-    let mut folders: BTreeSet<PathBuf> =
-        all.iter().flat_map(|path| path.ancestors().skip(1)).map(Path::to_path_buf).collect();
+    let server_dir = &ctx.installation().server_dir;
+    let mut files: Vec<PathBuf> = names.iter().map(|name| server_dir.join(name)).collect();
+    files.extend([installation_interlock(ctx).held, old_tree(ctx).join(BINARY)]);
+    let mut dirs: BTreeSet<PathBuf> =
+        files.iter().flat_map(|path| path.ancestors().skip(1)).map(Path::to_path_buf).collect();
     // The copy of the package was removed from here.
-    folders.insert(script_dir(ctx));
+    dirs.insert(script_dir(ctx));
     // The old tree may have been removed too, which its parent directory records.
-    let old = old_tree(ctx);
-    let ours = |folder: &Path| {
-        folder.starts_with(server) || *folder == old || Some(folder) == old.parent()
+    let old_dir = old_tree(ctx);
+    let is_ours = |dir: &Path| {
+        dir.starts_with(server_dir) || *dir == old_dir || Some(dir) == old_dir.parent()
     };
-    folders.retain(|folder| folder.is_directory() && ours(folder));
-    all.retain(|path| path.lstat().is_ok_and(|found| found.is_file()));
-    sync_paths(&*host.disk, &all, &folders).map_err(|e| file_error(ctx, code, &e))
+    dirs.retain(|dir| dir.is_directory() && is_ours(dir));
+    files.retain(|path| path.lstat().is_ok_and(|metadata| metadata.is_file()));
+    sync_paths(&*host.disk, &files, &dirs).map_err(|e| file_error(ctx, code, &e))
 }
 
 /// Restores the software from the backup.
 pub(super) fn undo_script(host: &HostSteps, ctx: &Context) -> Result<String, StepError> {
-    let begun: Vec<ScriptRecord> = ctx.read_journal(Step::Upgrade, &JOURNAL)?;
-    let Some(begun) = begun.first() else {
+    let records: Vec<ScriptRecord> = ctx.read_journal(Step::Upgrade, &JOURNAL)?;
+    let Some(record) = records.first() else {
         return Ok("the script was never run".to_owned());
     };
     let Some(backup) = open_backup(host, ctx)? else {
-        let text = "there is no good backup of this sequence to restore the software from";
-        return Err(StepError::new(Code::UndoFailed, text));
+        let message = "there is no good backup of this sequence to restore the software from";
+        return Err(StepError::new(Code::UndoFailed, message));
     };
     let staged = staged_for_upgrade(host, ctx)?;
-    let put_back = || -> Result<_, FilesError> {
+    let restore = || -> Result<_, FilesError> {
         restore_executable(host, ctx)?;
         restore_package(host, ctx)?;
         let restored = restore_software(host, ctx, &backup)?;
         let removed = remove_new_files(host, ctx, &backup, &staged)?;
         remove_tree(&*host.disk, &script_unpack_dir(ctx))?;
-        if !begun.package_was_there {
+        if !record.package_was_there {
             let copy = script_dir(ctx).join(&ctx.plan().package.file);
             remove_tree(&*host.disk, &copy)?;
         }
         Ok((restored, removed))
     };
-    let (restored, removed) = put_back().map_err(|e| file_error(ctx, Code::UndoFailed, &e))?;
+    let (restored, removed) = restore().map_err(|e| file_error(ctx, Code::UndoFailed, &e))?;
     remove_empty_old_tree(host, ctx)?;
     sync_software(host, ctx, &staged, Code::UndoFailed)?;
     Ok(format!("{restored} files restored from the backup, {removed} removed"))
@@ -282,28 +290,31 @@ fn saved_package_path(ctx: &Context) -> PathBuf {
 
 /// Moves the original package back, whatever became of the copy.
 fn restore_package(host: &HostSteps, ctx: &Context) -> Result<(), FilesError> {
-    let (kept, place) = (saved_package_path(ctx), script_dir(ctx).join(&ctx.plan().package.file));
-    if kept.lstat().is_err() {
+    let (saved, original) =
+        (saved_package_path(ctx), script_dir(ctx).join(&ctx.plan().package.file));
+    if saved.lstat().is_err() {
         return Ok(());
     }
-    host.disk.rename_over(&kept, &place).map_err(FilesError::with_context("put back", &place))?;
-    sync_rename(&*host.disk, &kept, &place)
+    host.disk
+        .rename_over(&saved, &original)
+        .map_err(FilesError::with_context("put back", &original))?;
+    sync_rename(&*host.disk, &saved, &original)
 }
 
 /// Moves the old executable back into the interlock, whatever became of the new one.
 fn restore_executable(host: &HostSteps, ctx: &Context) -> Result<(), FilesError> {
     let disk = &*host.disk;
-    let lock = installation_interlock(ctx);
-    let kept = old_tree(ctx).join(BINARY);
-    let is_kept = kept.entry_exists();
-    if is_kept || lock.state() == InterlockState::Both {
-        remove_tree(disk, &lock.open)?;
+    let interlock = installation_interlock(ctx);
+    let saved = old_tree(ctx).join(BINARY);
+    let is_saved = saved.entry_exists();
+    if is_saved || interlock.state() == InterlockState::Both {
+        remove_tree(disk, &interlock.open)?;
     }
-    if is_kept {
-        remove_tree(disk, &lock.held)?;
-        rename_durably(disk, &kept, &lock.held)?;
+    if is_saved {
+        remove_tree(disk, &interlock.held)?;
+        rename_durably(disk, &saved, &interlock.held)?;
     }
-    remove_tree(disk, &incoming_path(&lock))
+    remove_tree(disk, &incoming_path(&interlock))
 }
 
 /// Restores every software file that differs from the backup.
@@ -313,24 +324,25 @@ fn restore_software(host: &HostSteps, ctx: &Context, backup: &Backup) -> Result<
     let mut restored = 0;
     for (number, copied) in backup.present_parts().filter(|(_, p)| p.part.id == "software") {
         let root = copied.part.path();
-        let from = backup.copy_path(copied);
+        let source = backup.copy_path(copied);
         let entries = backup.entries(number);
         let compared = CompareOptions::new(&*host.disk, &control).run(&root, &entries)?;
-        let wrong: BTreeSet<PathBuf> = compared.differences.into_iter().map(|d| d.path).collect();
-        let mut made: Vec<PathBuf> = Vec::new();
+        let differing: BTreeSet<PathBuf> =
+            compared.differences.into_iter().map(|d| d.path).collect();
+        let mut recreated_dirs: Vec<PathBuf> = Vec::new();
         for entry in &entries {
             let Some(relative) = entry.relative_path() else { continue };
             let target = root.join(&relative);
             // If a link had replaced a directory, the comparison followed the link.
-            let is_gone = made.iter().any(|folder| target.starts_with(folder));
-            if relative.as_os_str().is_empty() || !is_gone && !wrong.contains(&target) {
+            let is_gone = recreated_dirs.iter().any(|dir| target.starts_with(dir));
+            if relative.as_os_str().is_empty() || !is_gone && !differing.contains(&target) {
                 continue;
             }
-            let is_folder = target.lstat().is_ok_and(|found| found.is_dir());
-            if entry.kind == FileKind::Folder && !is_folder {
-                made.push(target.clone());
+            let is_dir = target.lstat().is_ok_and(|metadata| metadata.is_dir());
+            if entry.kind == FileKind::Folder && !is_dir {
+                recreated_dirs.push(target.clone());
             }
-            restore_entry(host, &copier, &from.join(&relative), &target, entry)?;
+            restore_entry(host, &copier, &source.join(&relative), &target, entry)?;
             restored += 1;
         }
         for entry in entries.iter().rev().filter(|e| e.kind == FileKind::Folder) {
@@ -345,19 +357,19 @@ fn restore_software(host: &HostSteps, ctx: &Context, backup: &Backup) -> Result<
 fn restore_entry(
     host: &HostSteps,
     copier: &Copier<'_>,
-    from: &Path,
+    source: &Path,
     target: &Path,
     entry: &TreeEntry,
 ) -> Result<(), FilesError> {
-    let at = FilesError::with_context;
+    let io_error = FilesError::with_context;
     match &entry.kind {
         FileKind::Folder => {
             // A link must not stand in for a directory, whatever it points to.
-            if target.lstat().is_ok_and(|found| found.is_dir()) {
+            if target.lstat().is_ok_and(|metadata| metadata.is_dir()) {
                 return host
                     .disk
                     .set_attributes(target, &entry.attributes, OwnerPolicy::Exact)
-                    .map_err(at("set owner and mode of", target));
+                    .map_err(io_error("set owner and mode of", target));
             }
             remove_tree(&*host.disk, target)?;
             host.disk
@@ -367,14 +379,14 @@ fn restore_entry(
                     &entry.attributes,
                     OwnerPolicy::Exact,
                 )
-                .map_err(at("create", target))
+                .map_err(io_error("create", target))
         }
         FileKind::File { .. } => {
             let name = target.file_name().unwrap_or_default().to_string_lossy();
-            let fresh = target.with_file_name(format!(".grayfin-restore-{name}"));
-            remove_tree(&*host.disk, &fresh)?;
-            copier.copy_file(from, &fresh, &entry.attributes)?;
-            host.disk.rename_over(&fresh, target).map_err(at("put back", target))
+            let temp_file = target.with_file_name(format!(".grayfin-restore-{name}"));
+            remove_tree(&*host.disk, &temp_file)?;
+            copier.copy_file(source, &temp_file, &entry.attributes)?;
+            host.disk.rename_over(&temp_file, target).map_err(io_error("put back", target))
         }
         FileKind::Link { target: points_to } => {
             remove_tree(&*host.disk, target)?;
@@ -386,7 +398,7 @@ fn restore_entry(
                     &entry.attributes,
                     OwnerPolicy::Exact,
                 )
-                .map_err(at("put back the link", target))
+                .map_err(io_error("put back the link", target))
         }
         FileKind::Special => Ok(()),
     }
@@ -399,30 +411,34 @@ fn remove_new_files(
     backup: &Backup,
     staged: &StagedPackage,
 ) -> Result<usize, FilesError> {
-    let old: BTreeSet<String> = software_entries(backup).map(|entry| entry.path).collect();
-    let server = &ctx.installation().server_dir;
+    let old_paths: BTreeSet<String> = software_entries(backup).map(|entry| entry.path).collect();
+    let server_dir = &ctx.installation().server_dir;
     let mut removed = 0;
-    let mut folders = BTreeSet::new();
+    let mut dirs = BTreeSet::new();
     for (path, _) in expected_entries(&staged.entries, BINARY, &[]) {
-        let here = server.join(&path);
-        let is_new = !old.contains(&encode_path(&path)) && path != Path::new(BINARY);
+        let installed = server_dir.join(&path);
+        let is_new = !old_paths.contains(&encode_path(&path)) && path != Path::new(BINARY);
         if is_new
-            && here.lstat().is_ok_and(|found| found.is_file() || found.file_type().is_symlink())
+            && installed
+                .lstat()
+                .is_ok_and(|metadata| metadata.is_file() || metadata.file_type().is_symlink())
         {
-            host.disk.remove_file(&here).map_err(FilesError::with_context("remove", &here))?;
+            host.disk
+                .remove_file(&installed)
+                .map_err(FilesError::with_context("remove", &installed))?;
             removed += 1;
         }
-        folders.extend(path.ancestors().skip(1).map(Path::to_path_buf));
+        dirs.extend(path.ancestors().skip(1).map(Path::to_path_buf));
     }
-    let folder_entries = staged.entries.iter().filter(|e| e.kind == FileKind::Folder);
-    folders.extend(folder_entries.filter_map(|e| {
+    let dir_entries = staged.entries.iter().filter(|e| e.kind == FileKind::Folder);
+    dirs.extend(dir_entries.filter_map(|e| {
         e.relative_path()?.strip_prefix(packages::TOP).ok().map(Path::to_path_buf)
     }));
-    for folder in folders.iter().rev().filter(|f| !f.as_os_str().is_empty()) {
-        let work = folder.starts_with("clusterDemo");
-        if !work && !old.contains(&encode_path(folder)) {
+    for dir in dirs.iter().rev().filter(|f| !f.as_os_str().is_empty()) {
+        let is_work_dir = dir.starts_with("clusterDemo");
+        if !is_work_dir && !old_paths.contains(&encode_path(dir)) {
             // A non-empty directory stays, and the comparison with the backup reports it.
-            drop(host.disk.remove_dir(&server.join(folder)));
+            drop(host.disk.remove_dir(&server_dir.join(dir)));
         }
     }
     Ok(removed)
@@ -435,14 +451,14 @@ fn script_unpack_dir(ctx: &Context) -> PathBuf {
 
 /// Whether two paths name the same inode. If `other` is a symlink to the file, they do not.
 fn is_same_file(file: &Path, other: &Path) -> bool {
-    let of = |found: Metadata| (found.dev(), found.ino());
-    let (file, other) = (file.stat().map(of), other.lstat().map(of));
+    let inode = |metadata: Metadata| (metadata.dev(), metadata.ino());
+    let (file, other) = (file.stat().map(inode), other.lstat().map(inode));
     matches!((file, other), (Ok(file), Ok(other)) if file == other)
 }
 
 /// The temporary path of the new executable while it moves into the interlock.
-fn incoming_path(lock: &Interlock) -> PathBuf {
-    lock.held.with_file_name(format!("{BINARY}.new"))
+fn incoming_path(interlock: &Interlock) -> PathBuf {
+    interlock.held.with_file_name(format!("{BINARY}.new"))
 }
 
 /// The entries of a backup's software part.
@@ -454,14 +470,14 @@ fn software_entries(backup: &Backup) -> impl Iterator<Item = TreeEntry> {
 /// Names the timeout setting if the script timed out: a site's own script may check and copy far more than the
 /// vendor's.
 fn script_error(error: &ProcessError) -> StepError {
-    let mut failed = process_error(error, "drive the upgrade script");
+    let mut step_error = process_error(error, "drive the upgrade script");
     if matches!(error, ProcessError::Timeout { .. }) {
-        failed.message.push_str(
+        step_error.message.push_str(
             ". If it only needs longer: end the rollout, set a larger `upgrade_timeout_ms` in `coordinator.toml`, \
              restart the coordinators, and start it again",
         );
     }
-    failed
+    step_error
 }
 
 fn script_log_file(ctx: &Context) -> PathBuf {
@@ -470,14 +486,16 @@ fn script_log_file(ctx: &Context) -> PathBuf {
 
 /// The script's last output under this lock, as a message suffix. Empty if there is none.
 pub(super) fn output_excerpt(ctx: &Context) -> String {
-    let said = read_owned_file(&script_log_file(ctx), SAID_BYTES_MAX).ok().flatten();
-    let said = said.map(|said| String::from_utf8_lossy(&said).into_owned());
-    said.map(|said| format!("; the upgrade script said: {said}")).unwrap_or_default()
+    let output = read_owned_file(&script_log_file(ctx), OUTPUT_BYTES_MAX).ok().flatten();
+    let output = output.map(|output| String::from_utf8_lossy(&output).into_owned());
+    output
+        .map(|output| format!("; the upgrade script said: {said}", said = output))
+        .unwrap_or_default()
 }
 
 /// The end of the script's output, on one line.
-fn output_tail(said: &str) -> String {
-    let count = said.chars().count();
-    let text: String = said.chars().skip(count.saturating_sub(SAID_MAX)).collect();
-    if text.is_empty() { "it said nothing".to_owned() } else { quoted(&text.replace('\n', " | ")) }
+fn output_tail(output: &str) -> String {
+    let count = output.chars().count();
+    let tail: String = output.chars().skip(count.saturating_sub(OUTPUT_CHARS_MAX)).collect();
+    if tail.is_empty() { "it said nothing".to_owned() } else { quoted(&tail.replace('\n', " | ")) }
 }
