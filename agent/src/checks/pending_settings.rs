@@ -13,7 +13,7 @@ use grayfin_types::host::{PendingSetting, SettingCaveat};
 use crate::{
     checks::start_command::is_same_value,
     host::{
-        config_files::{effective_settings, expand_alias, is_secret},
+        config_files::{NodeAddress, effective_settings, expand_alias, is_secret},
         state_dirs::{NodeSource, is_documented_default, state_locations},
     },
 };
@@ -64,7 +64,7 @@ pub(crate) fn compare(
         let first = first
             .get(key)
             .map(String::as_str)
-            .filter(|first| next.is_some_and(|last| !is_same_setting(node, first, last)));
+            .filter(|first| next.is_some_and(|last| !is_same_setting(node, key, first, last)));
         let setting =
             |running: Option<&str>, next: Option<&str>, changes_identity, caveat| PendingSetting {
                 node: node.spec.alias.clone(),
@@ -80,7 +80,7 @@ pub(crate) fn compare(
             found.extend(next.map(|_| setting(None, next, false, Some(SettingCaveat::Hidden))));
         } else if running
             .zip(next)
-            .is_some_and(|(running, next)| is_same_setting(node, running, next))
+            .is_some_and(|(running, next)| is_same_setting(node, key, running, next))
         {
             found.extend(first.map(|_| setting(running, running, false, caveat)));
         } else if next.is_some() || !is_documented_default(node, key) {
@@ -125,8 +125,13 @@ fn resolved_locations(node: &NodeSource) -> BTreeMap<String, PathBuf> {
     state_locations(node).into_iter().map(|(part, path)| (part, resolve(&path))).collect()
 }
 
-/// A node may report a relative path as an absolute one.
-fn is_same_setting(node: &NodeSource, running: &str, next: &str) -> bool {
+/// A node may report a relative path as an absolute one, and an address without the role behind it.
+fn is_same_setting(node: &NodeSource, key: &str, running: &str, next: &str) -> bool {
+    let is_address = ["localSite", "controllerSite"].iter().any(|it| it.eq_ignore_ascii_case(key));
+    if is_address && NodeAddress::parse(running).is_ok_and(|it| NodeAddress::parse(next) == Ok(it))
+    {
+        return true;
+    }
     let paths = |value: &str| -> Vec<PathBuf> {
         value.split(',').map(|item| resolve(&node.home.join(item.trim()))).collect()
     };
@@ -177,7 +182,6 @@ mod tests {
     use grayfin_types::ids::NodeRole;
 
     use super::*;
-    use crate::host::config_files::NodeAddress;
 
     fn pairs(text: &str) -> Vec<(String, String)> {
         let pairs = text.split_whitespace().filter_map(|line| line.split_once('='));
@@ -228,6 +232,7 @@ mod tests {
             (DataNode, "streamingRaftGroups=2:n1:n2", "streamingRaftGroups=2:n1:n3", Some(true)),
             (DataNode, "", "streamingRaftGroups=2:n1:n2", Some(true)),
             (Controller, "localSite=db1:8902:n1", "localSite=db1:8903:n1", Some(true)),
+            (Controller, "localSite=db1:8902:n1", "localSite=db1:8902:n1,controller", None),
             (Controller, "dfsHAMode=Raft", "", Some(true)),
             (Controller, "dfsMetaDir=/m", "dfsMetaDir=/n", Some(true)),
         ] {
