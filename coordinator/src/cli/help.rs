@@ -61,6 +61,11 @@ const ALIASES: &[(&str, &str)] = &[
     ("when-it-holds", "when-it-waits"),
 ];
 
+/// The pages as they are typed. Without `.md`, some would be commands.
+pub(crate) fn page_list() -> String {
+    PAGES.iter().map(|(name, _)| format!("{name}.md")).collect::<Vec<_>>().join(", ")
+}
+
 /// The name of the page that a topic would be.
 fn page_name(topic: &str) -> &str {
     let name = topic.strip_suffix(".md").unwrap_or(topic);
@@ -195,6 +200,18 @@ mod tests {
             let name = path.file_stem().unwrap().to_string_lossy();
             assert!(PAGES.iter().any(|(page, _)| *page == name), "`PAGES` lacks {name}.md");
         }
+    }
+
+    #[test]
+    fn the_help_screen_lists_a_working_topic_for_every_page() {
+        let screen = Cli::command().render_help().to_string();
+        let (_, list) = screen.split_once("pages:").expect("a list of pages");
+        let (list, _) = list.split_once(".\n\n").unwrap();
+        let pages = list.split(',').map(|word| {
+            let arguments = ["grayfin", "help", word.trim()].map(OsString::from);
+            page_name(&parse_topic(&arguments).expect(word).0).to_owned()
+        });
+        assert!(pages.eq(PAGES.iter().map(|(name, _)| *name)), "{list}");
     }
 
     /// Whoever adds a command describes it there.

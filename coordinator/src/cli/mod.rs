@@ -341,7 +341,7 @@ fn serve_error(error: &crate::serve::Error) -> Error {
 #[command(
     name = "grayfin",
     version,
-    after_help = "`grayfin help GF0303` explains a code, `grayfin help troubleshooting` prints a page of the manual.\n\nExit codes: 0 done; 1 refused or failed, and you can fix it; 2 bad command line or configuration; 3 it waits, nothing is wrong; 4 this coordinator was removed from its group; 5 the rollout halted and needs you; 70 a fault in Grayfin; 130 you pressed CTRL-C."
+    after_help = format!("`grayfin help GF0303` explains a code, `grayfin help troubleshooting` prints a page of the manual. The pages: {}.\n\nExit codes: 0 done; 1 refused or failed, and you can fix it; 2 bad command line or configuration; 3 it waits, nothing is wrong; 4 this coordinator was removed from its group; 5 the rollout halted and needs you; 70 a fault in Grayfin; 130 you pressed CTRL-C.", help::page_list())
 )]
 struct Cli {
     #[command(flatten)]
