@@ -2,6 +2,7 @@
 
 use data_encoding::HEXLOWER;
 use serde::{Deserialize, Serialize};
+use standin_lang::eval::{Condition, Operator};
 use standin_lang::value::{Cell, Table, Type, Value, Vector, cast_cell, format};
 use standin_lang::wire::{self, Limits, Recipient};
 
@@ -156,6 +157,35 @@ impl Partitioner {
         RowPlacement::Key(parts.join(LEVELS))
     }
 
+    /// Partition pruning: returns whether the partition with a key may have rows that meet the conditions. Only
+    /// equality with a constant of the column's own type prunes.
+    pub(crate) fn key_filter(
+        &self,
+        table: &TableSpec,
+        conditions: &[Condition],
+    ) -> impl Fn(&str) -> bool + use<> {
+        let required_part = |(level, position): &(ParsedLevel, usize)| {
+            let (column, type_code) = table.columns.get(*position)?;
+            let equality = conditions.iter().find(|it| {
+                it.operator == Operator::Equal && it.column.eq_ignore_ascii_case(column)
+            })?;
+            let Value::Scalar(constant) = &equality.value else { return None };
+            let RowPlacement::Key(part) = level.place(constant.ty, &constant.cell) else {
+                return None;
+            };
+            (constant.ty.code() == *type_code).then_some(part)
+        };
+        let required: Vec<Option<String>> = self.levels.iter().map(required_part).collect();
+        move |key| {
+            // A value may contain the separator.
+            key.split(LEVELS).count() != required.len()
+                || key
+                    .split(LEVELS)
+                    .zip(&required)
+                    .all(|(part, required)| required.as_ref().is_none_or(|it| it == part))
+        }
+    }
+
     /// The keys of partitions that a script names: by path, or by a value of the first level.
     pub(crate) fn keys_of(&self, given: &Value) -> Result<Vec<String>, String> {
         let vector = given.to_vector().ok_or("partitions are given by paths or values")?;
@@ -282,6 +312,26 @@ mod tests {
         assert_eq!(place(19_360 * day, 49), RowPlacement::New(0, Cell::Int(19_360)));
         assert_eq!(place(19_359 * day, 100), RowPlacement::Outside);
         assert_eq!(place(19_359 * day, -1), RowPlacement::Outside);
+    }
+
+    #[test]
+    fn only_equality_on_a_partition_column_prunes() {
+        let dates = Vector::new(Type::Date, vec![Cell::Int(19_358)]);
+        let levels = vec![
+            Level::new(VALUE, &Value::Vector(dates)).unwrap(),
+            Level::new(RANGE, &Value::Vector(Vector::ints([0, 50, 100]))).unwrap(),
+        ];
+        let partitioner = Partitioner::new(&spec(levels), &table_spec()).unwrap();
+        let scanned = |column: &str, operator| {
+            let condition =
+                Condition { column: column.to_owned(), operator, value: Value::int(50) };
+            ["20230101/0_50", "20230101/50_100"]
+                .map(partitioner.key_filter(&table_spec(), &[condition]))
+        };
+        assert_eq!(scanned("ID", Operator::Equal), [false, true]);
+        assert_eq!(scanned("id", Operator::NotEqual), [true, true]);
+        assert_eq!(scanned("price", Operator::Equal), [true, true]);
+        assert_eq!(scanned("time", Operator::Equal), [true, true]);
     }
 
     #[test]

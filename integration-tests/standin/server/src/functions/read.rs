@@ -14,7 +14,7 @@ use super::dfs::{empty_table, parse, require_table};
 use super::users;
 use crate::net::{PeerRequest, Response};
 use crate::node::{Node, NodeEngine};
-use crate::partition::{TableSpec, from_hex};
+use crate::partition::{Partitioner, TableSpec, from_hex};
 
 /// Between two attempts to read while replicas are on their way.
 const PAUSE: Duration = Duration::from_millis(50);
@@ -57,15 +57,21 @@ impl From<CallError> for ReadError {
 
 async fn attempt(node: &Node, handle: &TableHandle, scan: &Scan) -> Result<Table, ReadError> {
     let view = require_table(node, handle).await?;
-    let mut table = empty_table(&parse(&view.table.spec)?);
+    let spec: TableSpec = parse(&view.table.spec)?;
+    let mut table = empty_table(&spec);
     if scan.schema_only {
         return Ok(table);
     }
-    let key: Vec<String> = parse::<TableSpec>(&view.table.spec)?.primary_key;
-    for chunk in &view.chunks {
+    let partitioner =
+        Partitioner::new(&parse(&view.database.spec)?, &spec).map_err(CallError::Error)?;
+    let may_match = partitioner.key_filter(&spec, &scan.conditions);
+    let chunks: Vec<&ChunkLocation> =
+        view.chunks.iter().filter(|chunk| may_match(&chunk.place.key)).collect();
+    for chunk in chunks {
         let records = chunk_records(node, chunk).await?;
         table = with_records(table, records).map_err(CallError::Error)?;
     }
+    let key = spec.primary_key;
     Ok(if key.is_empty() { table } else { latest_by_key(&table, &key) })
 }
 
