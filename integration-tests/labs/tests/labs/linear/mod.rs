@@ -49,6 +49,8 @@ const FAULT_MS: std::ops::Range<u64> = 300..1_800;
 /// So many operations between two faults, if they come in time.
 const MORE: std::ops::Range<usize> = 10..80;
 const BETWEEN_LIMIT: Duration = Duration::from_millis(1_500);
+/// How much longer a busy machine may take, in all and between two faults.
+const BUSY_FACTOR: u32 = 8;
 /// For everything to come to rest, and for the check.
 const REST_LIMIT: Duration = Duration::from_secs(60);
 
@@ -58,7 +60,9 @@ async fn harm(members: &Members, parties: &Parties, seed: u64) -> BTreeMap<&'sta
     let mut done = BTreeMap::new();
     let began = Instant::now();
     // A busy machine gets more time, so that there is enough to check.
-    let limit = || if parties.operations() < OPERATIONS_MIN { FAULTS_FOR * 4 } else { FAULTS_FOR };
+    let limit = || {
+        if parties.operations() < OPERATIONS_MIN { FAULTS_FOR * BUSY_FACTOR } else { FAULTS_FOR }
+    };
     while began.elapsed() < limit() && parties.operations() < OPERATIONS_MAX {
         let first = rng.random_range(0..3);
         let second = (first + rng.random_range(1..3)) % 3;
@@ -87,7 +91,8 @@ async fn harm(members: &Members, parties: &Parties, seed: u64) -> BTreeMap<&'sta
         // Until somebody was elected and did some work, most of the time; else harm comes upon harm.
         let enough = parties.operations() + rng.random_range(MORE);
         let more = || async { parties.operations() >= enough };
-        drop(wait::until_true("more operations", BETWEEN_LIMIT, more).await);
+        let factor = if began.elapsed() > FAULTS_FOR { BUSY_FACTOR } else { 1 };
+        drop(wait::until_true("more operations", BETWEEN_LIMIT * factor, more).await);
     }
     done
 }
