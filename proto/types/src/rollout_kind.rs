@@ -61,19 +61,33 @@ impl RolloutKind {
         }
     }
 
+    // No `matches!`: a new kind must not compile before it has answered these too.
+
     pub const fn is_upgrade(self) -> bool {
-        matches!(self, Self::Upgrade)
+        match self {
+            Self::Upgrade => true,
+            Self::Restart | Self::Rollback | Self::Turn => false,
+        }
     }
 
     pub const fn is_restart(self) -> bool {
-        matches!(self, Self::Restart)
+        match self {
+            Self::Restart => true,
+            Self::Upgrade | Self::Rollback | Self::Turn => false,
+        }
     }
 
     pub const fn is_rollback(self) -> bool {
-        matches!(self, Self::Rollback)
+        match self {
+            Self::Rollback => true,
+            Self::Upgrade | Self::Restart | Self::Turn => false,
+        }
     }
 
     pub const fn is_turn(self) -> bool {
-        matches!(self, Self::Turn)
+        match self {
+            Self::Turn => true,
+            Self::Upgrade | Self::Restart | Self::Rollback => false,
+        }
     }
 }

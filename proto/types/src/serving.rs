@@ -159,3 +159,12 @@ pub struct ProbeSnapshot {
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub failing_subscriptions: BTreeSet<NodeAlias>,
 }
+
+impl ProbeSnapshot {
+    /// Whether an upgraded node keeps failing queries or writes.
+    pub fn fails_clients(&self, node: &NodeAlias) -> bool {
+        self.upgraded.get(node).is_some_and(|results| {
+            results.failing().is_some() || self.refusing_writes.iter().any(|it| it.contains(node))
+        })
+    }
+}

@@ -51,6 +51,11 @@ pub fn publisher_alias(topic: &str) -> Option<&str> {
     Some(topic.split_once('/')?.0.rsplit_once(':')?.1)
 }
 
+/// The ID of the Raft group that publishes a topic, where no node does.
+pub fn publisher_group(topic: &str) -> Option<&str> {
+    Some(topic.split_once('/')?.0.rsplit_once('_')?.1)
+}
+
 /// One sample of a subscription.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct SubscriptionCounters {

@@ -24,10 +24,7 @@ pub(super) fn needs_chunks(rollout: &Rollout) -> bool {
 
 /// Whether the status advises to stop a node, since it fails its clients.
 fn may_be_stopped(rollout: &Rollout, node: &NodeAlias) -> bool {
-    rollout.probes_after.as_ref().filter(|_| rollout.is_halted_by_probes()).is_some_and(|probes| {
-        probes.upgraded.get(node).is_some_and(|it| it.failing().is_some())
-            || probes.refusing_writes.iter().any(|it| it.contains(node))
-    })
+    rollout.is_halted_by_probes() && rollout.probes_after.iter().any(|it| it.fails_clients(node))
 }
 
 /// What an abort would record now.

@@ -8,7 +8,7 @@ use grayfin_types::{
 
 use crate::{
     decide::RolloutDecider,
-    gates::subscriptions::has_upgraded_publisher,
+    gates::{GatePhase, subscriptions::has_upgraded_publisher},
     state::{commands::Cmd, workload::WorkloadBaseline},
 };
 
@@ -40,7 +40,7 @@ fn update(
 impl RolloutDecider<'_> {
     /// Before each host, for all that are left: one host's downtime may disturb the subscriptions of the next.
     pub(super) fn record_workloads(&mut self) {
-        let rollout = self.rollout;
+        let (rollout, input) = (self.rollout, self.gate_input(GatePhase::Grant, None));
         for run in rollout
             .hosts
             .iter()
@@ -58,7 +58,7 @@ impl RolloutDecider<'_> {
                 })
             };
             let mut baseline = recorded.clone();
-            update(&mut baseline, facts, |it| is_fix(it) || has_upgraded_publisher(rollout, it));
+            update(&mut baseline, facts, |it| is_fix(it) || has_upgraded_publisher(&input, it));
             if baseline != recorded {
                 self.commands.push(Cmd::RecordWorkload {
                     rollout: rollout.id.clone(),

@@ -512,6 +512,9 @@ impl Applier<'_> {
         found: &CheckOutcome,
     ) -> Response {
         let at_ms = self.at_ms;
+        let waiting =
+            fleet::await_repair(self.state, cluster, found).filter(|_| self.knows_causes());
+        let found = waiting.as_ref().unwrap_or(found);
         let member = self
             .active_fleet_rollout_mut(id)
             .and_then(|fleet_rollout| fleet_rollout.members.get_mut(cluster));

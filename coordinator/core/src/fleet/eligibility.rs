@@ -12,7 +12,7 @@ use grayfin_types::{
 
 use crate::{
     fleet::Waves,
-    gates::{Gate, proofs},
+    gates::{Gate, failures::failure_notes, proofs},
     state::{
         FleetRollout, FleetRolloutMember, FleetRolloutStage, HostRun, State, fleet::CheckOutcome,
     },
@@ -498,6 +498,7 @@ pub fn plan(
         of.keys().filter_map(|it| windows::inverted_calendar_warning(&state.fleet, it)).collect();
     warnings.sort();
     warnings.dedup();
+    warnings.extend(failure_notes(state, target, None));
     FleetPlan {
         warnings,
         at_ms: now_ms,

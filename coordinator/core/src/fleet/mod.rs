@@ -175,6 +175,25 @@ pub fn preflight_outcome(answer: &PlanResponse) -> CheckOutcome {
     }
 }
 
+/// Turns a cluster's block into a wait, if it is a left-down host that the fleet rollout itself is to repair.
+fn await_repair(state: &State, cluster: &ClusterId, found: &CheckOutcome) -> Option<CheckOutcome> {
+    let why = found.reason.clone().filter(|why| why.code == Code::HostLeftDown)?;
+    let members = &state.fleet.active()?.members;
+    let wave = members.get(cluster)?.wave;
+    let is_repaired = |other: &ClusterId| {
+        members.get(other).is_some_and(|it| {
+            other != cluster && it.wave <= wave && !it.has_failed() && !it.is_settled()
+        })
+    };
+    let own = BTreeSet::from([cluster.clone()]);
+    let damaged: Vec<&ClusterId> = state.left_down_hosts(&own).map(|(other, _)| other).collect();
+    let other = damaged.first().filter(|_| damaged.iter().all(|it| is_repaired(it)))?;
+    let evidence = format!("a host of {other} is left down, and is repaired first");
+    let reason =
+        Reason::new(Code::TurnToCome, why.subject, evidence, "its turn comes automatically");
+    Some(CheckOutcome { reason: Some(reason), blocked: false, ..found.clone() })
+}
+
 /// Names a host whose data nodes are down, and that may have the only current copies of some chunks. An operator who
 /// accepted down nodes for an entire fleet does not know of them, and there is no rollback once the new version has
 /// started.

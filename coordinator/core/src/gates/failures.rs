@@ -1,7 +1,7 @@
 //! What earlier failures mean for a rollout (S7).
 
 use grayfin_types::{
-    ClusterId, Code, HostId, RolloutKind,
+    ClusterId, Code, DdbVersion, HostId, RolloutKind,
     plan::CanarySpec,
     reason::{Finding, Reason},
 };
@@ -9,7 +9,7 @@ use grayfin_types::{
 use crate::{
     failures::{has_soaked, unfinished_soak},
     gates::{Gate, GateInput, GateResult, GateVerdict, serving, subscriptions},
-    state::{FailedHost, Failure, FailureCause, Rollout},
+    state::{FailedHost, Failure, FailureCause, Rollout, State},
     verdicts::{Clearing, Verdict, verdict},
 };
 
@@ -70,8 +70,16 @@ fn start_remedy(input: &GateInput<'_>) -> String {
 
 /// Names the failures of a plan's version in other clusters, those that need consent first.
 pub(crate) fn other_cluster_notes(input: &GateInput<'_>) -> Vec<String> {
-    let all = input.state.version_failures(input.target);
-    let mut others: Vec<_> = all.filter(|(cluster, _)| *cluster != input.cluster).collect();
+    failure_notes(input.state, input.target, Some(input.cluster))
+}
+
+pub(crate) fn failure_notes(
+    state: &State,
+    version: &DdbVersion,
+    except: Option<&ClusterId>,
+) -> Vec<String> {
+    let all = state.version_failures(version);
+    let mut others: Vec<_> = all.filter(|(cluster, _)| Some(*cluster) != except).collect();
     others.sort_by_key(|(_, failure)| std::cmp::Reverse(failure.cause));
     let named =
         others.iter().take(NOTES_MAX).map(|(cluster, failure)| failure.describe_in(cluster));

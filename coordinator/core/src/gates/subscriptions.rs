@@ -4,10 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
     Code, HostId, NodeAlias,
+    ids::NodeRole,
     reason::Reason,
     rollout::HostPhase,
     subscriptions::{
         SubscriptionHealth, SubscriptionStatus, WINDOW_MS, is_same_topic, publisher_alias,
+        publisher_group,
     },
     text::{quoted, truncate_foreign},
 };
@@ -30,9 +32,20 @@ struct Regressions<'a> {
     suspected: BTreeMap<&'a NodeAlias, &'a SubscriptionStatus>,
 }
 
-pub(crate) fn has_upgraded_publisher(rollout: &Rollout, status: &SubscriptionStatus) -> bool {
-    let publisher = publisher_alias(&status.topic);
-    rollout.upgraded_nodes().any(|node| Some(node.alias.as_str()) == publisher)
+/// A Raft group counts from its first upgraded member on. If its members are unknown, any data or compute node does.
+pub(crate) fn has_upgraded_publisher(input: &GateInput<'_>, status: &SubscriptionStatus) -> bool {
+    let mut upgraded = input.rollout.into_iter().flat_map(Rollout::upgraded_nodes);
+    if let Some(publisher) = publisher_alias(&status.topic) {
+        return upgraded.any(|node| node.alias.as_str() == publisher);
+    }
+    let groups = input.cluster_facts().ok().and_then(|facts| facts.raft_groups.known());
+    let group = groups.into_iter().flatten().find(|group| {
+        group.kind == "streaming" && publisher_group(&status.topic) == Some(group.id.as_str())
+    });
+    upgraded.any(|node| match group {
+        Some(group) => group.members.contains(&node.alias),
+        None => matches!(node.role, NodeRole::DataNode | NodeRole::ComputeNode),
+    })
 }
 
 fn find_regressions<'a>(input: &GateInput<'a>) -> Regressions<'a> {
@@ -44,7 +57,7 @@ fn find_regressions<'a>(input: &GateInput<'a>) -> Regressions<'a> {
             let mut topics =
                 workload.baseline.subscriptions.get(&status.node).into_iter().flatten();
             topics.any(|topic| is_same_topic(topic, &status.topic))
-                && (is_upgraded || has_upgraded_publisher(rollout, status))
+                && (is_upgraded || has_upgraded_publisher(input, status))
         };
         let statuses = input.workload(host).into_iter().flat_map(|facts| &facts.subscriptions);
         let is_settled = std::cell::LazyCell::new(|| is_settled(input, host));

@@ -551,12 +551,16 @@ fn group_waits(
     who: impl Fn(Code) -> Responsible,
 ) -> Vec<Wait> {
     let mut waits: Vec<Wait> = Vec::new();
-    for reason in reasons {
-        if waits.iter().any(|wait| wait.code == reason.code) {
+    // Each node that has gone down has its own start command.
+    let shares_line = |one: &Reason, other: &Reason| {
+        one.code == other.code && (!is_emergency(one) || one.remedy == other.remedy)
+    };
+    for (at, reason) in reasons.iter().enumerate() {
+        if reasons.iter().take(at).any(|earlier| shares_line(earlier, reason)) {
             continue;
         }
         let alike: Vec<&Reason> =
-            reasons.iter().filter(|other| other.code == reason.code).collect();
+            reasons.iter().filter(|other| shares_line(reason, other)).collect();
         let progress = progress(reason, alike.len());
         let text = progress.as_ref().and_then(|so_far| describe_timed_wait(reason, so_far));
         waits.push(Wait {

@@ -39,11 +39,8 @@ pub(super) fn for_halt(
     }
     let input = GateInput::for_rollout(state, view, rollout, GatePhase::Grant, None, now_ms);
     let probes = gates::snapshot(&input).ok().or_else(|| rollout.probes_after.clone())?;
-    let refusing = probes.refusing_writes.unwrap_or_default();
-    let fails = |node: &&NodeSpec| {
-        let reads = probes.upgraded.get(&node.alias);
-        reads.is_some_and(|it| it.failing().is_some() || refusing.contains(&node.alias))
-    };
+    let refusing = probes.refusing_writes.clone().unwrap_or_default();
+    let fails = |node: &&NodeSpec| probes.fails_clients(&node.alias);
     let has_failing_node = |host: &&HostPlan| host.nodes.iter().any(|node| fails(&node));
     let HostPlan { host, nodes, .. } = rollout.plan.hosts.iter().find(has_failing_node)?;
     let failing: Vec<&NodeSpec> = nodes.iter().filter(fails).collect();

@@ -126,6 +126,30 @@ fn a_cluster_with_a_failed_host_goes_first_even_if_others_wait_for_its_repair() 
 }
 
 #[test]
+fn a_cluster_that_waits_for_the_repair_of_a_shared_machine_does_not_halt_the_fleet_rollout() {
+    let mut world = World::new(NOW, &[("a", 3), ("c", 3)]);
+    fail_a_host(&mut world, "c");
+    let host = world.sites[&cluster("c")].hosts[0].clone();
+    let mut hosts = serde_json::to_value(&world.state.hosts).unwrap();
+    hosts[host.as_str()]["clusters"] = serde_json::json!(["a", "c"]);
+    let (shared, own) = (serde_json::from_value(hosts).unwrap(), world.state.hosts.clone());
+    let failures = world.state.failures.get_mut(&cluster("c")).unwrap();
+    failures.hosts.get_mut(&host).unwrap().left_down = Some(grayfin_types::Token(0));
+    world.state.hosts = shared;
+    let blocked = Some((reason(Code::HostLeftDown), true));
+    world.sites.get_mut(&cluster("a")).unwrap().against = blocked;
+    world.declare("[strategy.s]\nwaves = [{ at_once = 1 }]");
+    world.launch("s");
+    world.until("the repair", |it| it.of("c") == ClusterState::Running);
+    let status = world.status();
+    assert_eq!((status.state, status.remedy.as_str()), (FleetRolloutState::Running, ""));
+
+    (world.state.hosts, world.sites.get_mut(&cluster("a")).unwrap().against) = (own, None);
+    world.state.failures.clear();
+    world.until("its end", |it| it.status().state == FleetRolloutState::Succeeded);
+}
+
+#[test]
 fn a_failed_host_does_not_take_its_cluster_past_an_approval() {
     let mut world = World::new(NOW, &[("a", 3), ("b", 3), ("c", 3), ("d", 3), ("e", 3)]);
     fail_a_host(&mut world, "e");

@@ -1,7 +1,9 @@
 //! A failure in another cluster counts here too (S7). The order of hosts is db2, db3, db1.
 
+use std::collections::BTreeMap;
+
 use grayfin_coordinator_core::{
-    Response,
+    Response, fleet,
     gates::failures,
     notices::WaitTracker,
     state::{
@@ -12,6 +14,7 @@ use grayfin_coordinator_core::{
 };
 use grayfin_types::{
     Code,
+    fleet::{RolloutOptions, Strategy},
     plan::{PlanRequest, PlanResponse},
     rollout::{HostPhase, RolloutState},
 };
@@ -52,6 +55,10 @@ fn every_plan_names_it_and_evidence_from_a_node_needs_consent() {
     for cause in [FailureCause::Node, FailureCause::Unknown, FailureCause::Unrecorded] {
         let mut world = World::new(3);
         fail_elsewhere(&mut world, NEW, cause);
+        let (strategy, target) =
+            (("", &Strategy::builtin()), (&version(NEW), &RolloutOptions::default()));
+        let planned = fleet::plan(&world.state, &world.view, strategy, target, &BTreeMap::new());
+        assert!(planned.warnings.concat().contains("has failed in the cluster test"), "{cause:?}");
         let mut response = world.start_next(&request(CANARY));
         assert!(
             names_it(&response) && response.ready == (cause != FailureCause::Node),

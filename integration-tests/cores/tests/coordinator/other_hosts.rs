@@ -161,6 +161,18 @@ fn what_gets_worse_during_a_halt_is_named_and_notified_until_it_is_mended() {
 }
 
 #[test]
+fn each_node_that_is_down_in_a_halt_has_its_own_start_command() {
+    let mut world = halted_in_join(Code::HookFailed);
+    world.steps(50);
+    for node in ["node3", "agent1"] {
+        world.model.set_up(&alias(node), false, world.now_ms);
+    }
+    world.steps(20);
+    let screen = serde_json::to_string(&world.screen()).unwrap();
+    assert!(screen.contains("startDataNode") && screen.contains("startAgent.sh"), "{screen}");
+}
+
+#[test]
 fn no_start_command_is_printed_for_a_node_of_the_locked_host() {
     let mut world = World::started(3, CANARY);
     world.until_phase(2, HostPhase::Recovering);

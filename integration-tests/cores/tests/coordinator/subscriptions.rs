@@ -192,7 +192,8 @@ fn a_failure_after_the_grant_turns_the_next_host_back() {
 
 /// Only db1, the last host, subscribes.
 fn subscribe_to(facts: &mut HostFacts, publisher: &str, health: SubscriptionHealth) {
-    let (node, topic) = (alias("node1"), format!("db:1:{publisher}/trades/sums"));
+    let address = if publisher.starts_with("node") { "db:1:" } else { "" };
+    let (node, topic) = (alias("node1"), format!("{address}{publisher}/trades/sums"));
     let status = SubscriptionStatus { node, topic, health, last_error: String::new() };
     let own = (facts.host == host(1)).then_some(status);
     facts.workload.get_or_insert_default().subscriptions.extend(own);
@@ -236,4 +237,15 @@ fn an_old_node_holds_nothing_back_if_it_fails_only_in_a_restart_or_with_an_old_p
     world.until_at_work(2);
     world.tamper = |facts| subscribe_to(facts, "node3", Failing);
     world.finish(RolloutState::Succeeded);
+}
+
+#[test]
+fn a_raft_group_publishes_from_its_first_upgraded_member_on() {
+    let mut world = start(|facts| subscribe_to(facts, "trade_2", Healthy), PauseAfter::First);
+    world.until_state(RolloutState::Paused);
+    world.tamper = |facts| subscribe_to(facts, "trade_2", Failing);
+    world.steps(20);
+    world.control(ControlAction::Resume);
+    assert_eq!(world.until_waiting(Code::SubscriptionFails).subject, "node1");
+    assert_eq!(world.granted(), [host(2)]);
 }
