@@ -11,7 +11,7 @@ use grayfin_types::{
     events::{Event, EventBody},
     fleet::{ClusterState, WaveState},
     host_sequence::{Report, ReportKind, SequenceState},
-    plan::{Plan, with_change},
+    plan::{HostPlan, Plan, with_change},
     proofs::EvidenceKind,
     reason::Reason,
     rollout::{RolloutState, RolloutStatus},
@@ -185,13 +185,18 @@ fn describe_start(who: &str, plan: &Plan) -> String {
     if plan
         .hosts
         .iter()
+        .filter(|it| !it.already_done)
         .filter_map(|it| it.from.as_ref())
         .any(|from| from.numbers() > target.numbers())
     {
         let hosts = pluralize(plan.hosts.iter().filter(|it| !it.already_done).count(), "host");
         return format!("started by {who}: rollback of {cluster} to {target}, {hosts}");
     }
-    let hosts = pluralize(plan.hosts.len(), "host");
+    // Nor does it say that it is a repair, which leaves hosts on other versions.
+    let is_meant = |it: &&HostPlan| {
+        !it.already_done || it.from.as_ref().is_none_or(|from| from.has_same_numbers(target))
+    };
+    let hosts = pluralize(plan.hosts.iter().filter(is_meant).count(), "host");
     let evidence = plan.compatibility.evidence.as_ref();
     let evidence = evidence.filter(|evidence| evidence.kind != EvidenceKind::Patch);
     let versions = evidence.map_or_else(String::new, |it| format!("; versions: {it}"));

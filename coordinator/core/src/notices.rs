@@ -307,6 +307,10 @@ fn notice_text(rollout: &Rollout, event: NoticeKind, reason: Option<&Reason>) ->
             {
                 format!("{what} is done, but the failed host {host} is not repaired yet{units}")
             }
+            RolloutState::Succeeded if rollout.plan.is_repair() => {
+                let hosts = grayfin_types::text::join_names(&rollout.plan.repair);
+                format!("{what} is done for `{hosts}`; the other hosts keep their version{units}")
+            }
             RolloutState::Succeeded if !rollout.plan.kind().is_upgrade() => {
                 format!("{what} is done: every node is up{units}")
             }

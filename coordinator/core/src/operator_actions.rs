@@ -356,7 +356,7 @@ pub(crate) fn upgrade_request(
     target: &DdbVersion,
 ) -> PlanRequest {
     match state.upgrades_to(cluster, target).first() {
-        Some(rollout) => rollout.repeat_request(),
+        Some(rollout) => PlanRequest { repair: Vec::new(), ..rollout.repeat_request() },
         None => RolloutOptions::default().plan_request(cluster, target, ""),
     }
 }

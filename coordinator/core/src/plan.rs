@@ -16,6 +16,7 @@ use grayfin_types::{
         PlanResponse, Policy, RecoveryPolicy, RemainingCapacity, UpgradeMode,
     },
     reason::{Decision, Finding, Observed, Reason},
+    start_command::split_override,
     status_view::Preflight,
 };
 
@@ -75,6 +76,7 @@ pub fn build(
         turn: request.turn.as_ref(),
         kind: request.kind(),
         rollback: request.rollback.as_ref(),
+        repair: &request.repair,
         schedule: &request.schedule,
         rollout: None,
         request: Some(request),
@@ -115,6 +117,7 @@ pub fn resolve_target(
     view: &View,
     request: &PlanRequest,
 ) -> Result<DdbVersion, Reason> {
+    check_named_hosts(state, request)?;
     if request.kind().is_rollback() {
         if !matches!((&request.turn, &request.restart, request.target.as_str()), (None, None, "")) {
             let evidence = "a rollback has no `target`, `turn` or `restart`";
@@ -126,14 +129,6 @@ pub fn resolve_target(
             ));
         }
         return Ok(gates::rollback::require_record(state, &request.cluster)?.previous);
-    }
-    let named = request.turn.iter().map(|it| &it.host).chain(request.restart.iter().flatten());
-    for host in named {
-        if !state.hosts_of(&request.cluster).any(|it| it.host == *host) {
-            let evidence = format!("it is no host of `{}`", request.cluster);
-            let remedy = "`grayfin hosts` shows the clusters of each host";
-            return Err(Reason::new(Code::BadRequest, host.as_str(), evidence, remedy));
-        }
     }
     match (&request.turn, &request.restart) {
         (None, None) => request.target.parse::<DdbVersion>().map_err(|error| {
@@ -153,6 +148,26 @@ pub fn resolve_target(
             Err(Reason::new(Code::BadRequest, request.cluster.as_str(), evidence, remedy))
         }
     }
+}
+
+fn check_named_hosts(state: &State, request: &PlanRequest) -> Result<(), Reason> {
+    let cluster = &request.cluster;
+    let named = request.turn.iter().map(|it| &it.host).chain(request.restart.iter().flatten());
+    for host in named.chain(&request.repair) {
+        if !state.hosts_of(cluster).any(|it| it.host == *host) {
+            let evidence = format!("it is no host of `{}`", request.cluster);
+            let remedy = "`grayfin hosts` shows the clusters of each host";
+            return Err(Reason::new(Code::BadRequest, host.as_str(), evidence, remedy));
+        }
+    }
+    let is_refused = |host: &&HostId| {
+        state.failed_host(cluster, host).is_none() || !request.kind().replaces_software()
+    };
+    request.repair.iter().find(is_refused).map_or(Ok(()), |host| {
+        let evidence = "only a failed host can be upgraded or rolled back alone";
+        let remedy = "leave `--host` out; `grayfin hosts` shows the failed hosts";
+        Err(Reason::new(Code::BadRequest, host.as_str(), evidence, remedy))
+    })
 }
 
 /// Computes a plan's hash. It excludes the hash itself, the sizes of the backup's parts, and directories that are
@@ -279,13 +294,30 @@ fn partition_hosts(
     let done = |host: &HostId| match (&request.turn, &request.restart) {
         (Some(turn), _) => turn.host != *host,
         (None, Some(named)) => !named.is_empty() && !named.contains(host),
+        (None, None) if !request.repair.is_empty() && !request.repair.contains(host) => true,
         // It has never finished its `join`, whatever runs there now.
         (None, None) if state.is_left_down(&request.cluster, host) => false,
-        (None, None) => {
-            view.facts(host, &request.cluster).is_some_and(|seen| is_done(&seen.value, target))
-        }
+        (None, None) => view.facts(host, &request.cluster).is_some_and(|seen| {
+            is_done(&seen.value, target)
+                || has_nothing_to_roll_back(state, request, &seen.value, target)
+        }),
     };
     state.hosts_of(&request.cluster).map(|e| e.host.clone()).partition(done)
+}
+
+/// A host that still has the older version only needs its nodes started, unless an operator has accepted them as down.
+fn has_nothing_to_roll_back(
+    state: &State,
+    request: &PlanRequest,
+    facts: &HostFacts,
+    target: &DdbVersion,
+) -> bool {
+    request.kind().is_rollback()
+        && state.failed_host(&request.cluster, &facts.host).is_none()
+        && request.overrides.iter().all(|(name, _)| split_override(name).0 != Gate::NodesUp.name())
+        && !facts.has_replaced_executable()
+        && facts.installed.known().is_some_and(|it| is_target(it, target))
+        && host_version(state, &facts.host, facts).is_ok_and(|it| is_target(&it, target))
 }
 
 /// Returns whether a host needs no upgrade: every node reports the target version, and the installation on disk agrees.
@@ -389,6 +421,7 @@ fn assemble_plan(
             .to_owned(),
         restart: input.kind.is_restart(),
         rollback: request.rollback.clone(),
+        repair: request.repair.clone(),
         changed_settings: notes::changed_settings(input),
         agent_job_wait_ms: None,
         host_boot_id: input.turn.and_then(|it| input.view.boot_id(&it.host)).map(str::to_owned),
@@ -450,15 +483,18 @@ fn pinned_package(input: &GateInput<'_>, done: &[HostId]) -> Option<Package> {
     if !input.kind.replaces_software() {
         return Some(none);
     }
-    let found = input.hosts.iter().chain(done).find_map(|host| {
-        let facts = &input.view.facts(host, input.cluster)?.value;
-        let package = package_of(facts, input.target)?;
-        Some(Package {
-            file: package.file.clone(),
-            sha256: package.sha256.known().cloned().unwrap_or_default(),
-            bytes: package.bytes,
-        })
-    });
+    let found =
+        input.hosts.iter().chain(done.iter().filter(|it| !input.keeps_version(it))).find_map(
+            |host| {
+                let facts = &input.view.facts(host, input.cluster)?.value;
+                let package = package_of(facts, input.target)?;
+                Some(Package {
+                    file: package.file.clone(),
+                    sha256: package.sha256.known().cloned().unwrap_or_default(),
+                    bytes: package.bytes,
+                })
+            },
+        );
     if found.is_none() && input.hosts.is_empty() && !done.is_empty() {
         // Everything is done: no package is needed to prove that.
         return Some(none);
@@ -494,7 +530,9 @@ fn host_plan(
     let facts = &input.view.facts(host, input.cluster)?.value;
     let has_leader = leads == Some(host);
     let reason = match leader {
-        _ if already_done && !input.kind.replaces_software() => "it stays up".to_owned(),
+        _ if already_done && (!input.kind.replaces_software() || input.keeps_version(host)) => {
+            "it stays up".to_owned()
+        }
         _ if already_done => format!("it is on {} already: verified and skipped", input.target),
         _ if !input.accepted_exited_nodes(host).is_empty() => goes_first_reason(input, host),
         _ if input.kind.controls_nodes() && input.is_failed_host(host) => {

@@ -43,7 +43,7 @@ impl Applier<'_> {
         for cluster in &gone {
             proofs.trials.remove(cluster);
         }
-        if kind == Some(EvidenceKind::Operator) {
+        if kind == Some(EvidenceKind::Operator) && !plan.is_repair() {
             proofs.trials.insert(plan.cluster.clone(), proofs::begin_trial(plan, rollout));
         } else if proofs.trials.get(&plan.cluster).is_some_and(Trial::is_open) {
             self.void_trial(&plan.cluster, "its next upgrade began");

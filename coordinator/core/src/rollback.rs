@@ -118,7 +118,10 @@ impl Applier<'_> {
         {
             let from = rollout.plan.host(host).and_then(|it| it.from.as_ref());
             let newest = from.max(record.rolled_back.get(host)).unwrap_or(&record.newest).clone();
-            record.rolled_back.insert(host.clone(), newest);
+            // A host that has never had the newer version keeps no file of it.
+            if newest.numbers() > record.previous.numbers() || !self.knows_causes() {
+                record.rolled_back.insert(host.clone(), newest);
+            }
             record.unsoaked.insert(host.clone());
             self.state.upgrades.insert(rollout.cluster.clone(), record);
         }

@@ -351,7 +351,7 @@ impl Applier<'_> {
             && let Some(entry) = self.state.rollouts.get_mut(id)
         {
             let names: Vec<String> = left_out.iter().map(|h| format!("`{h}`")).collect();
-            let evidence = if ok && entry.plan.kind().is_restart() {
+            let evidence = if ok && (entry.plan.kind().is_restart() || entry.plan.is_repair()) {
                 format!("an operator left out {}: the other hosts are done", names.join(", "))
             } else if ok {
                 format!(

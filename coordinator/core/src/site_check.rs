@@ -62,7 +62,9 @@ pub fn for_preflight(plan: &Plan) -> Option<CheckInput> {
     }
     let (mut new_nodes, mut old_nodes) = (Vec::new(), Vec::new());
     for host in &plan.hosts {
-        if host.already_done && plan.kind().is_upgrade() || plan.soak_first.contains(&host.host) {
+        if host.already_done && plan.kind().controls_nodes() && !plan.leaves_alone(&host.host)
+            || plan.soak_first.contains(&host.host)
+        {
             new_nodes.extend(host.nodes.clone());
         } else if !plan.failed_hosts.contains(&host.host) {
             old_nodes.extend(host.nodes.clone());

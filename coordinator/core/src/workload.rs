@@ -29,7 +29,10 @@ pub(crate) fn inherited(state: &State, plan: &Plan) -> BTreeMap<HostId, HostWork
         let mut sources = earlier.iter().filter(|it| {
             has_failed
                 || plan.kind().is_restart() && plan.soak_first.contains(host)
-                || *already_done && plan.kind().replaces_software() && it.plan.target == plan.target
+                || *already_done
+                    && plan.kind().replaces_software()
+                    && !plan.keeps_version(host)
+                    && it.plan.target == plan.target
         });
         Some((host.clone(), sources.find_map(|it| it.workloads.get(host))?.inherit()))
     };

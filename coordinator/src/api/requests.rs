@@ -3,6 +3,7 @@
 use std::{fmt::Display, str::FromStr, time::Duration};
 
 use grayfin_types::{
+    HostId,
     plan::{
         CANARY_RATE, CanarySpec, PauseAfter, PlanRequest, RecoveryPolicy, StartTime, UpgradeMode,
     },
@@ -35,6 +36,10 @@ pub(super) fn parse_optional<T: FromStr<Err: Display>>(
     (!text.is_empty()).then(|| parse(field, text)).transpose()
 }
 
+fn parse_hosts(field: &str, hosts: &[String]) -> Result<Vec<HostId>, Status> {
+    hosts.iter().map(|host| parse(field, host)).collect()
+}
+
 /// A value of a later release must not be taken for the default.
 fn known<T: TryFrom<i32>>(field: &str, number: i32) -> Result<T, Status> {
     T::try_from(number)
@@ -65,14 +70,15 @@ pub(super) fn plan_request(spec: Option<v1::RolloutSpec>) -> Result<PlanRequest,
     match kind {
         Some(Kind::Upgrade(upgrade)) => set_upgrade(&mut request, upgrade)?,
         Some(Kind::Restart(restart)) => {
-            let hosts = restart.hosts.iter().map(|it| parse("spec.restart.hosts", it));
-            request.restart = Some(hosts.collect::<Result<_, _>>()?);
+            request.restart = Some(parse_hosts("spec.restart.hosts", &restart.hosts)?);
         }
         Some(Kind::Rollback(v1::Rollback {
             accept_rollback_risk,
             confirm_cluster,
             vendor_confirmed,
+            hosts,
         })) => {
+            request.repair = parse_hosts("spec.rollback.hosts", &hosts)?;
             let vendor_reference = Some(vendor_confirmed).filter(|it| !it.is_empty());
             request.rollback = Some(RollbackConsent {
                 reason: accept_rollback_risk,
@@ -113,7 +119,8 @@ pub(super) fn plan_request(spec: Option<v1::RolloutSpec>) -> Result<PlanRequest,
 }
 
 fn set_upgrade(request: &mut PlanRequest, upgrade: v1::Upgrade) -> Result<(), Status> {
-    let v1::Upgrade { version, mode, accept_compat_risk, accept_proof } = upgrade;
+    let v1::Upgrade { version, mode, accept_compat_risk, accept_proof, hosts } = upgrade;
+    request.repair = parse_hosts("spec.upgrade.hosts", &hosts)?;
     request.target = parse("spec.upgrade.version", &version)?;
     (request.mode, request.mode_of_hosts) = match known("spec.upgrade.mode", mode)? {
         v1::UpgradeMode::Unspecified => (UpgradeMode::Native, true),

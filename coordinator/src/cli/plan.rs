@@ -164,7 +164,7 @@ pub(crate) async fn start(
 fn print_unseen_findings(findings: &[Finding], output: Output) {
     for finding in findings {
         match (finding.gate.as_str(), &finding.note, finding.decision.reasons().first()) {
-            ("overrides", Some(note), _) => output.print_note(note),
+            ("overrides" | "rollback" | "window", Some(note), _) => output.print_note(note),
             (
                 check @ (crate::planning::CONFIGURATION | grayfin_types::plan::SITE_CHECK),
                 Some(note),
@@ -444,13 +444,10 @@ fn draw_order(out: &mut Text, plan: &Plan, said: &Preflight, width: usize) {
     draw_reasons(out, &todo, width);
     let done: Vec<&HostPlan> = plan.hosts.iter().filter(|host| host.already_done).collect();
     if !done.is_empty() {
-        let text = match plan.kind() {
-            RolloutKind::Restart => {
-                format!("{}: not restarted", format_hosts(&done))
-            }
-            RolloutKind::Upgrade | RolloutKind::Rollback | RolloutKind::Turn => {
-                format!("{}: already on {}", format_hosts(&done), plan.target)
-            }
+        let text = if done.iter().any(|it| plan.keeps_version(&it.host)) {
+            format!("{}: not restarted", format_hosts(&done))
+        } else {
+            format!("{}: already on {}", format_hosts(&done), plan.target)
         };
         out.paragraph(Tone::Plain, "", &text, width);
     }

@@ -20,7 +20,7 @@ use crate::cli::{
 #[derive(Debug, Subcommand)]
 pub(crate) enum RolloutCommand {
     /// Upgrade a cluster: show the plan, ask you, then start
-    #[command(mut_arg("restart", |arg| arg.hide(true)), mut_arg("hosts", |arg| arg.hide(true)))]
+    #[command(mut_arg("restart", |arg| arg.hide(true)), mut_arg("hosts", |arg| arg.help("Upgrade only this failed host; may be repeated")))]
     #[command(mut_arg("rollback", |arg| arg.hide(true)), mut_arg("vendor_confirmed", |arg| arg.hide(true)))]
     Start {
         #[command(flatten)]

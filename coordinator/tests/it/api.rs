@@ -252,6 +252,7 @@ fn a_rollback_needs_the_clusters_name_and_is_called_one_everywhere() {
 
         let request = |name: &str| {
             let rollback = v1::Rollback {
+                hosts: Vec::new(),
                 accept_rollback_risk: "slow".to_owned(),
                 confirm_cluster: name.to_owned(),
                 vendor_confirmed: "T-1".to_owned(),

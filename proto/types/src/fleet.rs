@@ -521,6 +521,7 @@ impl RolloutOptions {
             restart: None,
             rollback: None,
             site_check: false,
+            repair: Vec::new(),
             schedule: crate::plan::Schedule::default(),
             for_fleet: true,
         }

@@ -52,8 +52,11 @@ pub const SCHEMA_RESTART: u32 = 2;
 /// The same for a rollback.
 pub const SCHEMA_ROLLBACK: u32 = 3;
 
+/// That of a request that upgrades or rolls back only some failed hosts.
+pub const SCHEMA_REPAIR: u32 = 4;
+
 /// A reader refuses a higher one.
-pub const SCHEMA_MAX: u32 = SCHEMA_ROLLBACK;
+pub const SCHEMA_MAX: u32 = SCHEMA_REPAIR;
 
 /// The maximum bytes of foreign text in an error: enough to find the place, but an input of megabytes cannot flood
 /// terminal, ledger and event log.

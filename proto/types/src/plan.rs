@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    ClusterId, Code, DdbVersion, HostId, NodeAlias, RolloutId, RolloutKind, SCHEMA, SCHEMA_RESTART,
-    SCHEMA_ROLLBACK,
+    ClusterId, Code, DdbVersion, HostId, NodeAlias, RolloutId, RolloutKind, SCHEMA, SCHEMA_REPAIR,
+    SCHEMA_RESTART, SCHEMA_ROLLBACK,
     host::{BackupPart, MemoryObject, NodeSpec, PendingSetting},
     proofs::Compatibility,
     reason::{Finding, HasReasons, Reason},
@@ -44,6 +44,9 @@ pub const NODES_UP: &str = "nodes-up";
 
 /// The check whose override is the consent to a version that has failed.
 pub const FAILED_VERSION: &str = "failed-version";
+
+/// An override that names no check: failed hosts go outside the maintenance windows, and healthy ones wait.
+pub const REPAIR_WINDOW: &str = "repair-window";
 
 /// The rows that the canary writes per second, unless a request says otherwise.
 pub const CANARY_RATE: u32 = 100;
@@ -282,7 +285,7 @@ pub struct HostPlan {
     pub reason: String,
     /// What it runs now.
     pub from: Option<DdbVersion>,
-    /// On the target already, or not named in a restart: verified and skipped.
+    /// On the target already, or not named with `--host`: verified and skipped.
     pub already_done: bool,
     /// Every node of the host; all are stopped.
     pub nodes: Vec<NodeSpec>,
@@ -449,6 +452,9 @@ pub struct Plan {
     /// Set if `target` is the version from before the last upgrade.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rollback: Option<RollbackConsent>,
+    /// See [`PlanRequest::repair`]. Such a rollout proves and clears no version.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub repair: Vec<HostId>,
     #[serde(default, skip_serializing_if = "Schedule::is_empty")]
     pub schedule: Schedule,
     /// The site's own check must pass, whichever coordinator leads.
@@ -527,6 +533,7 @@ impl Plan {
             turn: None,
             restart: false,
             rollback: None,
+            repair: Vec::new(),
             requested: None,
             accepted_failure: None,
             soak_first: Vec::new(),
@@ -552,6 +559,7 @@ impl Plan {
     pub fn for_event(&self) -> Self {
         Self {
             rollback: None,
+            repair: Vec::new(),
             accepted_findings: None,
             requested: None,
             accepted_failure: None,
@@ -577,10 +585,25 @@ impl Plan {
         plan
     }
 
-    /// The version that a host runs afterwards. In a restart each keeps its own.
+    /// The version that a host runs afterwards.
     pub fn target_of(&self, host: &HostId) -> &DdbVersion {
-        let own = self.kind().is_restart().then(|| self.host(host)?.from.as_ref());
+        let own = self.keeps_version(host).then(|| self.host(host)?.from.as_ref());
         own.flatten().unwrap_or(&self.target)
+    }
+
+    /// In a restart every host does, and in a repair those that it does not name.
+    pub fn keeps_version(&self, host: &HostId) -> bool {
+        self.kind().is_restart() || self.is_repair() && !self.repair.contains(host)
+    }
+
+    /// Whether it upgrades or rolls back only some failed hosts.
+    pub const fn is_repair(&self) -> bool {
+        !self.repair.is_empty()
+    }
+
+    /// Whether it neither stops nor judges a host that needs no work, unless that owes a soak.
+    pub fn leaves_alone(&self, host: &HostId) -> bool {
+        self.kind().starts_known_version() || self.keeps_version(host)
     }
 
     /// Whether it is a restart in a cluster whose hosts run different versions.
@@ -595,11 +618,11 @@ impl Plan {
         RolloutKind::from_flags(self.turn.is_some(), self.restart, self.rollback.is_some())
     }
 
-    /// The hosts that a restart or a rollback does not stop.
+    /// The hosts that a restart, a rollback or a repair does not stop.
     pub fn untouched_hosts(&self) -> impl Iterator<Item = &HostId> {
         self.hosts
             .iter()
-            .filter(|it| it.already_done && self.kind().starts_known_version())
+            .filter(|it| it.already_done && self.leaves_alone(&it.host))
             .map(|it| &it.host)
     }
 
@@ -713,6 +736,9 @@ pub struct PlanRequest {
     /// A rollback. It has no `target` either.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rollback: Option<RollbackConsent>,
+    /// `--host` of an upgrade or a rollback: only these failed hosts; empty for the whole cluster.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub repair: Vec<HostId>,
     /// The cluster has a site check; set by the coordinator from its configuration.
     #[serde(skip)]
     pub site_check: bool,
@@ -740,7 +766,11 @@ impl PlanRequest {
 
     /// The oldest schema whose readers understand all of this request.
     pub const fn schema(&self) -> u32 {
-        min_schema(self.kind(), !self.schedule.is_empty())
+        if self.repair.is_empty() {
+            min_schema(self.kind(), !self.schedule.is_empty())
+        } else {
+            SCHEMA_REPAIR
+        }
     }
 
     /// A minimal request: native mode, no canary, no overrides.
@@ -764,6 +794,7 @@ impl PlanRequest {
             for_fleet: false,
             restart: None,
             rollback: None,
+            repair: Vec::new(),
             site_check: false,
             schedule: Schedule::default(),
         }

@@ -268,13 +268,16 @@ pub struct RolloutStatus {
     /// `target` is the version from before the last upgrade.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub rollback: bool,
+    /// The failed hosts that it upgrades or rolls back alone; empty if it is for the whole cluster.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub repair: Vec<HostId>,
     /// What differed from the configuration at the end.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unapplied_settings: Vec<PendingSetting>,
     /// Scheduled jobs that were due while their host was down.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub missed_jobs: Vec<MissedRuns>,
-    /// The hosts that a restart or a rollback does not stop.
+    /// The hosts that a restart, a rollback or a repair does not stop.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub untouched_hosts: Vec<HostId>,
     /// The change ticket of `--change`.

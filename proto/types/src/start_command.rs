@@ -119,13 +119,14 @@ impl PlanRequest {
             for_fleet: _,
             restart,
             rollback,
+            repair,
             site_check: _,
             schedule: Schedule { first, not_before, change },
         } = self;
         let is_upgrade = restart.is_none() && rollback.is_none();
         let mut command = CommandLine([&["grayfin"], verbs].concat().join(" "));
         command.option("--to", is_upgrade.then_some(target));
-        command.option("--host", restart.iter().flatten());
+        command.option("--host", restart.iter().flatten().chain(repair));
         command.option("--pause-after", pause_value(*pause_after));
         command.option("--soak", soak_ms.map(duration_value));
         command.option("--first", first);
@@ -194,6 +195,7 @@ impl Plan {
             allow_kill,
             pause_after: self.pause_after,
             restart: self.restart_of(hosts),
+            repair: self.repair.clone(),
             rollback: self
                 .rollback
                 .as_ref()

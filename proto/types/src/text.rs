@@ -196,3 +196,8 @@ pub fn shell_quote(word: &str) -> String {
     }
     format!("'{}'", word.replace('\'', r"'\''"))
 }
+
+/// Lists names, separated by commas.
+pub fn join_names(names: impl IntoIterator<Item: ToString>) -> String {
+    Vec::from_iter(names.into_iter().map(|name| name.to_string())).join(", ")
+}

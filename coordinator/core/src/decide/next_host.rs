@@ -3,8 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
-    Code, HostId, NodeAlias, RolloutKind, Token, reason::Reason, rollout::RolloutState,
-    rule::check_rule,
+    Code, HostId, NodeAlias, Token, reason::Reason, rollout::RolloutState, rule::check_rule,
 };
 
 use crate::{
@@ -91,11 +90,10 @@ impl RolloutDecider<'_> {
             let findings = gates::evaluate_gates([Gate::Versions], &input);
             let blockers = gates::failures(&findings);
             if blockers.is_empty() {
-                let reason = match rollout.plan.kind() {
-                    RolloutKind::Restart => "it stays up".to_owned(),
-                    RolloutKind::Upgrade | RolloutKind::Rollback | RolloutKind::Turn => {
-                        format!("every node answers with {} already", rollout.plan.target)
-                    }
+                let reason = if rollout.plan.keeps_version(&run.host) {
+                    "it stays up".to_owned()
+                } else {
+                    format!("every node answers with {} already", rollout.plan.target)
                 };
                 let (rollout, host) = (rollout.id.clone(), run.host.clone());
                 self.commands.push(Cmd::SkipDone { rollout, host, reason });

@@ -33,7 +33,11 @@ impl Applier<'_> {
 
     /// Called when a rollout succeeds.
     pub(super) fn clear_proven_version(&mut self, id: &RolloutId) {
-        if let Some(rollout) = self.state.rollouts.get(id).filter(|it| it.plan.kind().is_upgrade())
+        if let Some(rollout) = self
+            .state
+            .rollouts
+            .get(id)
+            .filter(|it| it.plan.kind().is_upgrade() && !it.plan.is_repair())
             && let Some(failures) = self.state.failures.get_mut(&rollout.cluster)
         {
             failures.versions.retain(|failure| !failure.is_of(&rollout.plan.target));

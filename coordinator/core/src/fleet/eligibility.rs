@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use grayfin_types::{
     ClusterId, Code, DdbVersion,
     fleet::{ClusterPlan, ClusterState, FleetPlan, Readiness, RolloutOptions, Strategy, WavePlan},
+    plan::REPAIR_WINDOW,
     reason::{Reason, Responsible},
     text::pluralize,
     windows::Span,
@@ -194,7 +195,10 @@ impl<'a> FleetRolloutView<'a> {
         if let Some(partner) = self.busy_partner(cluster) {
             return Some(Blocker::Partner(partner));
         }
-        if ignores_windows(&self.fleet_rollout.terms) {
+        let terms = &self.fleet_rollout.terms;
+        let repairs_now = terms.overrides.iter().any(|(name, _)| name == REPAIR_WINDOW)
+            && self.state.has_failed_hosts(cluster);
+        if ignores_windows(terms) || repairs_now {
             return None;
         }
         let (state, view, host_ms) = (self.state, self.view, next_host_ms(member));

@@ -117,6 +117,8 @@ pub(crate) fn hosts_to_soak(input: &GateInput<'_>, staying: &[HostId]) -> Vec<Ho
         input.is_failed_host(host) || !input.hosts.is_empty() && (is_unproven || is_cut_short(host))
     };
     let must_soak = |host: &&HostId| match input.kind {
+        // The repair of another host waits for no soak.
+        RolloutKind::Upgrade | RolloutKind::Rollback if input.keeps_version(host) => false,
         RolloutKind::Upgrade => is_due(host, !has_soaked(&upgrades, host)),
         RolloutKind::Rollback => {
             is_due(host, input.state.rolled_back_from(input.cluster, host).is_some())

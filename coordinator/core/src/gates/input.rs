@@ -69,6 +69,8 @@ pub struct GateInput<'a> {
     /// Another tool's turn, in which nothing is upgraded.
     pub turn: Option<&'a MaintenanceTurn>,
     pub rollback: Option<&'a RollbackConsent>,
+    /// The failed hosts that are upgraded or rolled back alone; empty for the whole cluster.
+    pub repair: &'a [HostId],
     pub schedule: &'a Schedule,
     /// The rollout; none before the start.
     pub rollout: Option<&'a Rollout>,
@@ -127,6 +129,7 @@ impl<'a> GateInput<'a> {
             turn: plan.turn.as_ref(),
             kind: plan.kind(),
             rollback: plan.rollback.as_ref(),
+            repair: &plan.repair,
             schedule: &plan.schedule,
             rollout: Some(rollout),
             request: None,
@@ -172,13 +175,19 @@ impl<'a> GateInput<'a> {
         if self.rollout.is_some() { self.hosts.first() } else { None }
     }
 
-    /// The version that a host is to run. In a restart each keeps its own.
+    /// See [`Plan::keeps_version`].
+    pub(crate) fn keeps_version(&self, host: &HostId) -> bool {
+        self.kind.is_restart() || !self.repair.is_empty() && !self.repair.contains(host)
+    }
+
+    /// The version that a host is to run.
     pub(crate) fn target_of(&self, host: &HostId) -> DdbVersion {
         if let Some(rollout) = self.rollout {
             return rollout.plan.target_of(host).clone();
         }
-        let running_version =
-            self.kind.is_restart().then(|| host_version(self.state, host, self.host_facts(host)?));
+        let running_version = self
+            .keeps_version(host)
+            .then(|| host_version(self.state, host, self.host_facts(host)?));
         running_version.and_then(Result::ok).unwrap_or_else(|| self.target.clone())
     }
 

@@ -30,6 +30,7 @@ mod start_options;
 mod stays_up;
 pub(crate) mod subscriptions;
 mod unreadable;
+pub(crate) mod window;
 pub(crate) mod writes;
 
 use grayfin_types::{
@@ -152,7 +153,10 @@ pub fn evaluate_all(input: &GateInput<'_>) -> Vec<Finding> {
         evaluate_gates(Gate::for_phase(input.phase).filter(|it| it.applies(input)), input);
     // That a window is open would not be true: before the start it only matters whether one will be.
     findings.retain(|it| {
-        input.phase != Start || it.gate != Gate::Window.name() || !it.decision.is_pass()
+        input.phase != Start
+            || it.gate != Gate::Window.name()
+            || !it.decision.is_pass()
+            || it.note.is_some()
     });
     for cluster in input.state.colocated_clusters(input.cluster, input.turn) {
         findings.extend(colocated_cluster_findings(cluster, input));
@@ -631,7 +635,7 @@ gates! {
         => row("not-before", "S9", &[Grant], schedule::not_before).only(GateScope::StartTime),
     /// A maintenance window is open.
     Window: "a maintenance window is open"
-        => row("window", "S9", &[Start, Grant, FirstPermit], start_options::window).overridable().may_wait(),
+        => row("window", "S9", &[Start, Grant, FirstPermit], window::window).overridable().may_wait(),
     /// The fleet rollout that this rollout belongs to may continue.
     FleetRollout: "no paused fleet rollout stops it"
         => row("campaign", "S9", &[Grant, FirstPermit], start_options::fleet_rollout),

@@ -31,10 +31,9 @@ impl GateInput<'_> {
             return BTreeSet::new();
         }
         let Some(rollout) = self.rollout else {
-            let pending = self
-                .state
-                .failed_hosts(self.cluster)
-                .filter(|it| self.kind.is_restart() || self.hosts.contains(&it.failure.host));
+            let pending = self.state.failed_hosts(self.cluster).filter(|it| {
+                self.keeps_version(&it.failure.host) || self.hosts.contains(&it.failure.host)
+            });
             return pending
                 .flat_map(|it| &it.nodes & &self.nodes_of(&it.failure.host).unwrap_or_default())
                 .collect();

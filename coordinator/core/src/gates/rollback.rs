@@ -1,6 +1,8 @@
 //! When a rollback may be attempted (S12).
 
-use grayfin_types::{ClusterId, Code, DdbVersion, HostId, SCHEMA_ROLLBACK, reason::Reason};
+use grayfin_types::{
+    ClusterId, Code, DdbVersion, HostId, SCHEMA_ROLLBACK, reason::Reason, text::join_names,
+};
 
 use crate::{
     gates::{Gate, GateInput, GateResult, check_each_host, host_version},
@@ -48,10 +50,28 @@ pub(super) fn rollback(input: &GateInput<'_>) -> GateResult {
     }
     verdict.blocks.extend(running_fleet_reason(input));
     let is_confirmed = input.rollback.is_some_and(|it| it.vendor_confirmation().is_some());
-    if verdict.blocks.is_empty() && record.needs_vendor(input.hosts) && !is_confirmed {
-        verdict.block(unconfirmed_reason(input, &record));
+    let is_newer = |host: &HostId| {
+        let version =
+            input.host_facts(host).and_then(|facts| host_version(input.state, host, facts));
+        version.is_ok_and(|it| it.numbers() > record.previous.numbers())
+    };
+    // A host whose version is unknown makes this check wait.
+    let counted: Vec<HostId> = input.hosts.iter().filter(|it| is_newer(it)).cloned().collect();
+    if verdict.blocks.is_empty() && record.needs_vendor(&counted) && !is_confirmed {
+        verdict.block(unconfirmed_reason(input, &record, &counted));
     }
+    verdict.note = newer_hosts_note(input, &record);
     Ok(verdict)
+}
+
+/// Names the hosts that the rollback of a failed host leaves on the newer version.
+pub(crate) fn newer_hosts_note(input: &GateInput<'_>, record: &UpgradeRecord) -> Option<String> {
+    let hosts = input.state.hosts_of(input.cluster).map(|it| &it.host);
+    let newer: Vec<&HostId> =
+        hosts.filter(|host| input.target_of(host).numbers() > record.previous.numbers()).collect();
+    let (names, version) = (join_names(&newer), input.target_of(newer.first()?));
+    let named = join_names(input.repair);
+    Some(format!("`{names}` keep {version}, and damage could spread to them from `{named}`"))
 }
 
 fn version_problem(record: &UpgradeRecord, from: &DdbVersion) -> Option<String> {
@@ -85,9 +105,9 @@ fn running_fleet_reason(input: &GateInput<'_>) -> Option<Reason> {
     ))
 }
 
-fn unconfirmed_reason(input: &GateInput<'_>, record: &UpgradeRecord) -> Reason {
-    let earlier = record.rolled_back.keys().filter(|host| !input.hosts.contains(host));
-    let hosts = Vec::from_iter(earlier.chain(input.hosts).map(HostId::as_str)).join(", ");
+fn unconfirmed_reason(input: &GateInput<'_>, record: &UpgradeRecord, counted: &[HostId]) -> Reason {
+    let earlier = record.rolled_back.keys().filter(|host| !counted.contains(host));
+    let hosts = join_names(earlier.chain(counted));
     let UpgradeRecord { previous, newest, .. } = record;
     Reason::new(
         Code::RollbackUnconfirmed,

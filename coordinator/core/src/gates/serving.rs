@@ -78,7 +78,7 @@ fn upgraded_nodes(input: &GateInput<'_>) -> BTreeSet<NodeAlias> {
         return rollout.upgraded_nodes().map(|spec| spec.alias.clone()).collect();
     }
     let hosts = input.state.hosts_of(input.cluster).filter(|_| input.kind.is_upgrade());
-    let done = hosts.filter(|it| !input.hosts.contains(&it.host));
+    let done = hosts.filter(|it| !input.hosts.contains(&it.host) && !input.keeps_version(&it.host));
     done.flat_map(|it| input.nodes_of(&it.host).unwrap_or_default()).collect()
 }
 

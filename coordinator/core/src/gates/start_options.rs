@@ -16,13 +16,13 @@ use grayfin_types::{
 use crate::{
     data_loss,
     failures::acknowledge_target,
-    forecast::{Forecast, downtime_ms},
+    forecast::downtime_ms,
     gates::{GateInput, GatePhase, GateResult, GateVerdict, check_each_host},
     locks,
     state::{CanaryPhase, HostLock, LockStage, OrderKind, Rollout},
     temporary_settings::outstanding_settings,
     view::LiveCanary,
-    windows::{closed_reason, hold_reason, partner_busy_reason},
+    windows::{hold_reason, partner_busy_reason},
 };
 
 /// The most rows a second that the canary may write, so that no client of the site notices it.
@@ -396,24 +396,6 @@ pub(super) fn canary(input: &GateInput<'_>) -> GateResult {
 
 fn pass_unless(blocker: Option<Reason>) -> GateResult {
     blocker.map_or_else(|| Ok(GateVerdict::default()), Err)
-}
-
-/// A window is open, and the next host's predicted duration fits into the rest of it.
-pub(super) fn window(input: &GateInput<'_>) -> GateResult {
-    if !input.state.fleet.has_time_limits(input.cluster) {
-        // Fast path: every rollout runs this constantly, and a prediction scans all earlier rollouts.
-        return Ok(GateVerdict::default());
-    }
-    // Once the host has its lock, only the window itself must still be open.
-    let granting = input.rollout.filter(|_| input.phase == GatePhase::Grant);
-    let host_ms = granting.and_then(|rollout| {
-        let host = rollout.plan.host(input.host()?)?;
-        Some(Forecast::new(input.state, &rollout.plan, Some(rollout)).host_ms(host))
-    });
-    let closed = closed_reason(input.state, input.view, input.cluster, host_ms.unwrap_or_default());
-    // A rollout may start long before its window, but should know if none will come.
-    let applies = |why: &Reason| input.phase != GatePhase::Start || why.code == Code::NoWindow;
-    pass_unless(closed.map(|(why, _)| why).filter(applies))
 }
 
 /// No partner of the cluster is being upgraded, or was left with a host that may be down. Partners may have been

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
     Code, NodeAlias, RolloutId,
-    plan::{Override, Plan, PlanRequest},
+    plan::{Override, Plan, PlanRequest, REPAIR_WINDOW},
     reason::Reason,
     start_command::split_override,
     text::quoted,
@@ -27,7 +27,9 @@ pub(super) fn invalid(request: &PlanRequest) -> impl Iterator<Item = Reason> {
     request.overrides.iter().filter_map(|(name, reason)| {
         let (check, _) = split_override(name);
         let evidence = match Gate::from_name(check) {
-            None if check != WITHOUT_SHOULD => "there is no check of this name".to_owned(),
+            None if ![WITHOUT_SHOULD, REPAIR_WINDOW].contains(&check) => {
+                "there is no check of this name".to_owned()
+            }
             Some(gate) if !gate.is_overridable() => {
                 format!("this check serves rule {} and cannot be overridden", gate.rule())
             }

@@ -8,7 +8,7 @@ use grayfin_types::{
 };
 
 use crate::{
-    gates::{GateInput, package_of, plugins, software::added_packages},
+    gates::{GateInput, package_of, plugins, rollback::newer_hosts_note, software::added_packages},
     rollback::is_same_release,
     state::UpgradeRecord,
 };
@@ -41,7 +41,9 @@ pub(super) fn warnings(input: &GateInput<'_>) -> Vec<String> {
     }
     let pause = (input.hosts.len() > 1)
         .then(|| "it pauses after the first host: check your data before you resume".to_owned());
-    [RISK.to_owned()].into_iter().chain(pause).chain(replaced_plugins(input)).collect()
+    let record = input.state.upgrade_record(input.cluster);
+    let newer = record.and_then(|it| newer_hosts_note(input, &it));
+    [RISK.to_owned()].into_iter().chain(newer).chain(pause).chain(replaced_plugins(input)).collect()
 }
 
 fn replaced_plugins(input: &GateInput<'_>) -> Option<String> {
@@ -59,7 +61,7 @@ fn replaced_plugins(input: &GateInput<'_>) -> Option<String> {
 
 /// Says in the plan of an upgrade whether Grayfin would attempt its rollback.
 pub(super) fn outlook(input: &GateInput<'_>, plan: &Plan) -> Vec<String> {
-    if !plan.kind().is_upgrade() || input.hosts.is_empty() {
+    if !plan.kind().is_upgrade() || plan.is_repair() || input.hosts.is_empty() {
         return Vec::new();
     }
     let (target, earlier) = (&plan.target, input.state.upgrade_record(input.cluster));

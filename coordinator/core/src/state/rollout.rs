@@ -205,8 +205,8 @@ impl Rollout {
     /// Returns the hosts that are judged: those on the new version, or those that were restarted or rolled back.
     pub fn upgraded_hosts(&self) -> impl Iterator<Item = &HostRun> {
         let is_untouched = |run: &HostRun| {
-            self.plan.kind().starts_known_version()
-                && run.staging == StagingProgress::NotNeeded
+            run.staging == StagingProgress::NotNeeded
+                && self.plan.leaves_alone(&run.host)
                 && !self.plan.soak_first.contains(&run.host)
         };
         self.hosts.iter().filter(move |run| run.is_upgraded() && !is_untouched(run))
@@ -325,6 +325,10 @@ impl Rollout {
         let left = || self.hosts.iter().filter(|run| !run.is_upgraded()).map(|run| &run.host);
         if left().next().is_some() {
             request.restart = self.plan.restart_of(left());
+        }
+        let is_pending = |host: &HostId| self.host(host).is_some_and(|run| !run.soaked);
+        if request.repair.iter().any(is_pending) {
+            request.repair.retain(is_pending);
         }
         if self.has_begun() {
             request.schedule.not_before = None;

@@ -166,7 +166,7 @@ pub(super) fn annotate_staging(rollout: &Rollout, lines: &mut [HostSummary]) {
         |line: &&mut HostSummary| matches!(line.group, HostGroup::Pending | HostGroup::Skipped);
     for line in lines.iter_mut().filter(idle) {
         match rollout.host(&line.host).map(|run| &run.staging) {
-            Some(StagingProgress::NotNeeded) if rollout.plan.kind().is_restart() => {
+            Some(StagingProgress::NotNeeded) if rollout.plan.keeps_version(&line.host) => {
                 "stays up".clone_into(&mut line.step);
             }
             Some(StagingProgress::NotNeeded) => {
@@ -203,6 +203,29 @@ pub(super) fn annotate_failed_checks(rollout: &Rollout, lines: &mut [HostSummary
             "left down".clone_into(&mut line.step);
         } else if rollout.host(&line.host).is_some_and(|run| run.phase() == HostPhase::Done) {
             "up, but its check failed".clone_into(&mut line.step);
+        }
+    }
+}
+
+/// A host that is down does not just wait for its turn.
+pub(super) fn annotate_down_hosts(
+    state: &State,
+    rollout: &Rollout,
+    view: Option<&View>,
+    lines: &mut [HostSummary],
+) {
+    let has_exited_nodes = |host: &HostId| {
+        let facts = view.and_then(|view| view.facts(host, &rollout.cluster));
+        facts.is_some_and(|it| {
+            it.value.nodes.iter().any(|node| node.process == ProcessState::Absent)
+        })
+    };
+    let is_waiting = !rollout.state.is_final() && rollout.plan.kind().controls_nodes();
+    for line in lines.iter_mut().filter(|line| is_waiting && line.group == HostGroup::Pending) {
+        if state.is_left_down(&rollout.cluster, &line.host) {
+            "down, waits for its repair".clone_into(&mut line.step);
+        } else if has_exited_nodes(&line.host) {
+            "a node is down; waits for its turn".clone_into(&mut line.step);
         }
     }
 }

@@ -141,6 +141,7 @@ fn build_status(
         turn: rollout.plan.turn.clone(),
         restart: rollout.plan.kind().is_restart(),
         rollback: rollout.plan.kind().is_rollback(),
+        repair: rollout.plan.repair.clone(),
         unapplied_settings: rollout.unapplied_settings.clone(),
         missed_jobs: rollout.missed_jobs(),
         untouched_hosts: rollout.plan.untouched_hosts().cloned().collect(),

@@ -17,7 +17,7 @@ use grayfin_types::{
     reason::{Reason, Responsible},
     rollout::{CanaryStatus, EngineRows, HostPhase, HostStatus, RolloutState, RolloutStatus},
     status_view::{HostGroup, OperatorAction, Progress, RolloutHealth, StatusView, Wait},
-    text::{format_count, format_duration, format_time_progress, pluralize},
+    text::{format_count, format_duration, format_time_progress, join_names, pluralize},
     vouch::VouchedFact,
 };
 
@@ -52,6 +52,7 @@ pub fn build(
     now.actions = available_actions(state, rollout, wall_ms);
     hosts::annotate_staging(rollout, &mut now.hosts);
     hosts::annotate_failed_checks(rollout, &mut now.hosts);
+    hosts::annotate_down_hosts(state, rollout, live.map(|(view, _)| view), &mut now.hosts);
     now.comparison = comparison::build(state, rollout, live);
     hosts::annotate_exits(rollout, &mut now.hosts);
     if rollout.state == RolloutState::Staging {
@@ -247,7 +248,16 @@ fn headline(status: &RolloutStatus) -> String {
                 |(_, run)| format!("aborting, bringing {} up first", run.host),
             )
         }
-        RolloutState::Verifying if status.kind().is_restart() => "checking every node".to_owned(),
+        RolloutState::Verifying if status.kind().is_restart() || !status.repair.is_empty() => {
+            "checking every node".to_owned()
+        }
+        RolloutState::Succeeded if !status.repair.is_empty() => {
+            let hosts = join_names(&status.repair);
+            format!("done, `{hosts}` on {target}; the other hosts keep their version")
+        }
+        RolloutState::Incomplete if !status.repair.is_empty() => {
+            "done, but a failed host was left out".to_owned()
+        }
         RolloutState::Succeeded if status.kind().is_restart() => {
             format!("done, {} restarted", pluralize(done, "host"))
         }
@@ -649,7 +659,8 @@ fn available_actions(state: &State, rollout: &Rollout, wall_ms: u64) -> Vec<Oper
             .collect();
     }
     let effects = verbs.into_iter().map(|verb| {
-        rollback::describe_effect(verb, rollout).unwrap_or_else(|| describe_effect(verb, rollout))
+        rollback::describe_effect(verb, rollout)
+            .unwrap_or_else(|| describe_effect(state, verb, rollout))
     });
     let both = commands.into_iter().zip(effects);
     both.map(|(command, effect)| OperatorAction { command, effect }).collect()
@@ -678,7 +689,7 @@ fn is_version_suspect(rollout: &Rollout) -> bool {
     rollout.plan.kind().replaces_software() && rollout.halted.as_ref().is_some_and(is_verdict)
 }
 
-fn describe_effect(verb: RolloutAction, rollout: &Rollout) -> String {
+fn describe_effect(state: &State, verb: RolloutAction, rollout: &Rollout) -> String {
     let run = rollout.current_host();
     let host = run.map(|run| run.host.as_str()).unwrap_or_default();
     match verb {
@@ -721,6 +732,9 @@ fn describe_effect(verb: RolloutAction, rollout: &Rollout) -> String {
         RolloutAction::RollbackHost => format!("bring {host} back to the old version"),
         RolloutAction::LeaveDown => {
             format!("end the rollout with {host} down, to repair it with another one")
+        }
+        RolloutAction::Abort if run.is_none() && state.has_failed_hosts(&rollout.cluster) => {
+            "end the rollout; the failed host is not repaired".to_owned()
         }
         RolloutAction::Abort => run.map_or_else(
             || "end the rollout; no host is down".to_owned(),

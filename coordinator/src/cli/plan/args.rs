@@ -26,7 +26,7 @@ pub(crate) struct PlanArgs {
     #[arg(long, conflicts_with_all = ["to", "mode", "accept_compat_risk", "accept_proof"])]
     restart: bool,
     /// A rollback instead of an upgrade
-    #[arg(long, conflicts_with_all = ["to", "mode", "accept_compat_risk", "accept_proof", "restart", "hosts"])]
+    #[arg(long, conflicts_with_all = ["to", "mode", "accept_compat_risk", "accept_proof", "restart"])]
     pub(super) rollback: bool,
     /// With `--rollback`: where the vendor has confirmed it
     #[arg(long, value_name = "REFERENCE", conflicts_with_all = ["to", "restart"])]
@@ -35,8 +35,8 @@ pub(crate) struct PlanArgs {
     rollback_reason: String,
     #[arg(skip)]
     pub(super) confirm: Option<String>,
-    /// With `--restart`: only this host; may be repeated
-    #[arg(long = "host", value_name = "HOST", conflicts_with = "to")]
+    /// Only this host, which must have failed unless it is only restarted; may be repeated
+    #[arg(long = "host", value_name = "HOST")]
     hosts: Vec<HostId>,
     #[command(flatten)]
     terms: RolloutOptionArgs,
@@ -78,6 +78,9 @@ pub(crate) struct RollbackArgs {
     /// For scripts: the cluster's name, which you would otherwise type
     #[arg(long, value_name = "CLUSTER")]
     confirm: Option<String>,
+    /// Roll back only this failed host; may be repeated
+    #[arg(long = "host", value_name = "HOST")]
+    hosts: Vec<HostId>,
     #[command(flatten)]
     run: RunArgs,
     #[command(flatten)]
@@ -86,12 +89,14 @@ pub(crate) struct RollbackArgs {
 
 impl RollbackArgs {
     pub(crate) fn to_plan_args(&self) -> PlanArgs {
-        let Self { accept_rollback_risk, vendor_confirmed, confirm, run, cluster } = self.clone();
+        let Self { accept_rollback_risk, vendor_confirmed, confirm, hosts, run, cluster } =
+            self.clone();
         PlanArgs {
             rollback: true,
             vendor_confirmed,
             rollback_reason: accept_rollback_risk,
             confirm,
+            hosts,
             ..PlanArgs::new(run, cluster)
         }
     }
@@ -292,6 +297,7 @@ pub(super) fn build_request(args: &PlanArgs, cluster: ClusterId) -> PlanRequest 
         for_fleet: false,
         site_check: false,
         restart: args.restart.then(|| args.hosts.clone()),
+        repair: if args.restart { Vec::new() } else { args.hosts.clone() },
         schedule: Schedule {
             first: args.cluster.first.clone(),
             not_before: args

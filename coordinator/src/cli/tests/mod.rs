@@ -129,6 +129,7 @@ pub(crate) fn status() -> RolloutStatus {
         turn: None,
         restart: false,
         rollback: false,
+        repair: Vec::new(),
         unapplied_settings: Vec::new(),
         missed_jobs: Vec::new(),
         untouched_hosts: Vec::new(),

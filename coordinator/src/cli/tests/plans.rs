@@ -105,6 +105,7 @@ pub(crate) fn sample_plan() -> Plan {
         agent_job_wait_ms: None,
         host_boot_id: None,
         site_check: false,
+        repair: Vec::new(),
         plugins: Vec::new(),
         schedule: grayfin_types::plan::Schedule::default(),
         windows: Vec::new(),

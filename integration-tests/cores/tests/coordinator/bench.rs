@@ -86,6 +86,7 @@ impl Bench {
         let cluster = cluster();
         let target = version(&self.target);
         let input = GateInput {
+            repair: &[],
             request: None,
             state: &self.world.state,
             view: &self.world.view,

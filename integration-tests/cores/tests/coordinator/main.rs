@@ -51,6 +51,7 @@ mod properties;
 mod raft_groups;
 mod readmit;
 mod repair;
+mod repair_alone;
 mod reports;
 mod requests;
 mod restarts;

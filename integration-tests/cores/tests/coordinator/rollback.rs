@@ -66,7 +66,7 @@ fn upgraded_to(target: &'static str) -> World {
     with_old_package(world)
 }
 
-fn versions(world: &mut World) -> [String; 3] {
+pub(crate) fn versions(world: &mut World) -> [String; 3] {
     ["node1", "node2", "node3"].map(|it| world.model.node_mut(it).version.to_string())
 }
 
