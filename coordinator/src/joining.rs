@@ -551,6 +551,14 @@ impl AdmissionService {
         reason: String,
         by: auth::Operator,
     ) -> Result<ControlAnswer, Status> {
+        crate::planning::probe_clusters_of(&self.ctx, &host).await;
+        let state = self.ctx.store.state();
+        let review =
+            |view: &_| grayfin_coordinator_core::dead_hosts::review_removal(&state, view, &host);
+        if let Some(refusal) = self.ctx.view.read(review) {
+            return Ok(control_answer(refusal));
+        }
+        drop(state);
         tracing::info!(%host, by = by.name, "a host leaves");
         let leave = Admission::Leave { host: host.clone(), reason, by: by.name };
         let applied = self.propose(&by.certificate, leave).await?;

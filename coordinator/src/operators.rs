@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use grayfin_coordinator_core::{
-    Cmd, Response as CmdResponse, State,
+    Cmd, Response as CmdResponse, State, dead_hosts,
     gates::Gate,
     left_down, lost_state,
     state::{
@@ -11,7 +11,7 @@ use grayfin_coordinator_core::{
         commands::{Control, ControlAction},
     },
     status_view::lists,
-    vouching,
+    vouching, ways_out,
 };
 use grayfin_proto::{
     clock::wall_ms,
@@ -123,7 +123,11 @@ impl OperatorService {
         }
         let mut status = self.ctx.view.read(|view| {
             let live = (!stale).then(|| (view, monotonic_ms()));
-            lists::describe(&state, rollout, live, wall_ms())
+            let mut status = lists::describe(&state, rollout, live, wall_ms());
+            live.inspect(|(view, now_ms)| {
+                ways_out::add_to_status(&state, view, &mut status, *now_ms);
+            });
+            status
         });
         if let Some(now) = &mut status.situation {
             now.unsent = self.ctx.unsent.describe(&status.id, acts);
@@ -185,6 +189,7 @@ impl OperatorService {
             | ControlAction::Retry
             | ControlAction::Skip { .. }
             | ControlAction::LeaveDown
+            | ControlAction::LeaveDownAtRisk
             | ControlAction::RollbackHost
             | ControlAction::GiveBack
             | ControlAction::AwaitReboot { .. }
@@ -259,7 +264,11 @@ impl OperatorService {
             return Ok(self.ctx.view.read(review));
         }
         if message.action() != v1::ControlAction::Readmit {
-            return parse_simple_action(message).map(Ok);
+            let mut action = parse_simple_action(message)?;
+            if let ControlAction::AttestPoweredOff { host, nodes, .. } = &mut action {
+                *nodes = self.ctx.view.read(|view| dead_hosts::nodes_of(state, view, host));
+            }
+            return Ok(Ok(action));
         }
         if message.reason.trim().is_empty() {
             return Err(bad_request("readmitting a host needs a reason"));
@@ -278,7 +287,11 @@ impl OperatorService {
         require_leader(&self.ctx).await?;
         planning::probe_hosts(&self.ctx).await;
         let (ctx, state) = (&self.ctx, self.ctx.store.state());
-        let mut lines = ctx.view.read(|view| lists::hosts(&state, view, monotonic_ms()));
+        let mut lines = ctx.view.read(|view| {
+            let mut lines = lists::hosts(&state, view, monotonic_ms());
+            ways_out::add_to_hosts(&state, view, &mut lines, monotonic_ms());
+            lines
+        });
         ctx.refusals.annotate_hosts(&mut lines, &state, &ctx.config);
         Ok(documents::to_document(&lines))
     }
@@ -295,10 +308,12 @@ impl OperatorService {
         require_leader(&self.ctx).await?;
         let state = self.ctx.store.state();
         let id = find_rollout(&state, request.get_ref())?.id.clone();
-        let explained = self
-            .ctx
-            .view
-            .read(|view| lists::explain_with_status(&state, view, &id, monotonic_ms(), wall_ms()));
+        let explained = self.ctx.view.read(|view| {
+            let mut explained =
+                lists::explain_with_status(&state, view, &id, monotonic_ms(), wall_ms())?;
+            ways_out::add_to_explanation(&state, view, &mut explained, monotonic_ms());
+            Some(explained)
+        });
         let mut explained = explained.ok_or_else(|| no_such_rollout(id.as_str()))?;
         if let Some(now) = &mut explained.situation {
             now.unsent = self.ctx.unsent.describe(&id, acts);
@@ -433,9 +448,11 @@ fn parse_simple_action(request: &ControlRequest) -> Result<ControlAction, Status
         v1::ControlAction::AttestPoweredOff if request.reason.trim().is_empty() => {
             return Err(bad_request("declaring a host dead needs a reason"));
         }
-        v1::ControlAction::AttestPoweredOff => {
-            ControlAction::AttestPoweredOff { host: host()?, token: Token(request.token) }
-        }
+        v1::ControlAction::AttestPoweredOff => ControlAction::AttestPoweredOff {
+            host: host()?,
+            token: Token(request.token),
+            nodes: std::collections::BTreeMap::new(),
+        },
     })
 }
 
@@ -500,6 +517,15 @@ impl Operator for OperatorService {
 
     async fn explain(&self, request: Request<RolloutName>) -> Result<Response<Document>, Status> {
         with_deadline(auth::READ_MAX, self.explain(request)).await
+    }
+
+    async fn ways_out(&self, request: Request<Document>) -> Result<Response<Document>, Status> {
+        let by = auth::require_viewer(&request)?;
+        let request = parse_document("WaysRequest", Some(request.get_ref()))?;
+        let find = async {
+            Ok(documents::to_document(&planning::ways_out(&self.ctx, request, by).await?))
+        };
+        with_deadline(PLAN_MAX, find).await
     }
 
     async fn coordinators(

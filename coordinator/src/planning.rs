@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use grayfin_coordinator_core::{
-    Cmd, Response, State, View, plan, requests, site_check, state::rollout,
+    Cmd, Response, State, View, plan, requests, site_check, state::rollout, ways_out,
 };
 use grayfin_proto::{
     documents,
@@ -15,6 +15,7 @@ use grayfin_types::{
     plan::{Plan, PlanRequest, PlanResponse},
     reason::{Decision, Finding, Reason},
     text::millis,
+    ways_out::{WayStep, WaysOut, WaysRequest},
 };
 use tonic::Status;
 
@@ -53,22 +54,7 @@ pub(crate) async fn plan(
         time.text = format_start_time(time.at_ms)?;
     }
     require_leader(ctx).await?;
-    // An invalid version is refused without probing the cluster.
-    let state = ctx.store.state();
-    let target = match request.kind() {
-        // Its version comes from the probes.
-        RolloutKind::Restart => NO_PACKAGE.parse().ok(),
-        RolloutKind::Upgrade | RolloutKind::Rollback | RolloutKind::Turn => {
-            ctx.view.read(|view| plan::resolve_target(&state, view, &request)).ok()
-        }
-    };
-    if let Some(target) = target {
-        // Probe the request's own cluster last: the plan is built from its facts.
-        for cluster in state.colocated_clusters(&request.cluster, request.turn.as_ref()) {
-            deep_probe(ctx, cluster, &request, &target).await;
-        }
-        deep_probe(ctx, &request.cluster, &request, &target).await;
-    }
+    probe_for(ctx, &request).await;
     // Probing took a while: leadership may be lost, and the state may have changed.
     require_leader(ctx).await?;
     let state = ctx.store.state();
@@ -78,6 +64,67 @@ pub(crate) async fn plan(
     let judge = move || plan::build(&state, &view, &request, &policy, &sha256_hex, monotonic_ms());
     let judged = tokio::task::spawn_blocking(judge).await;
     judged.map_err(|e| Status::internal(format!("{}: a plan was not made: {e}", Code::Internal)))
+}
+
+/// Probes what the plan of a request needs. An invalid version is refused without that.
+async fn probe_for(ctx: &CoordinatorContext, request: &PlanRequest) {
+    let state = ctx.store.state();
+    let target = match request.kind() {
+        // Its version comes from the probes.
+        RolloutKind::Restart => NO_PACKAGE.parse().ok(),
+        RolloutKind::Upgrade | RolloutKind::Rollback | RolloutKind::Turn => {
+            // Before an abort, a host may not count as failed yet.
+            let whole = PlanRequest { repair: Vec::new(), ..request.clone() };
+            ctx.view.read(|view| plan::resolve_target(&state, view, &whole)).ok()
+        }
+    };
+    let Some(target) = target else { return };
+    // Probe the request's own cluster last: the plan is built from its facts.
+    for cluster in state.colocated_clusters(&request.cluster, request.turn.as_ref()) {
+        deep_probe(ctx, cluster, request, &target).await;
+    }
+    deep_probe(ctx, &request.cluster, request, &target).await;
+}
+
+/// A removal has a deadline of ten seconds.
+const REMOVAL_PROBE_MAX: Duration = Duration::from_secs(3);
+
+/// Asks which nodes the clusters of a host list. Without an answer in time, the last one counts.
+pub(crate) async fn probe_clusters_of(ctx: &CoordinatorContext, host: &grayfin_types::HostId) {
+    let clusters =
+        ctx.store.state().hosts.get(host).map(|it| it.clusters.clone()).unwrap_or_default();
+    let probes = async {
+        for cluster in clusters {
+            probe_for(
+                ctx,
+                &PlanRequest { restart: Some(Vec::new()), ..PlanRequest::new(cluster, "") },
+            )
+            .await;
+        }
+    };
+    tokio::time::timeout(REMOVAL_PROBE_MAX, probes).await.ok();
+}
+
+/// Finds the ways out of a cluster, after probing for the one that the request names.
+pub(crate) async fn ways_out(
+    ctx: &CoordinatorContext,
+    request: WaysRequest,
+    by: String,
+) -> Result<Option<WaysOut>, Status> {
+    let find = async || {
+        require_leader(ctx).await?;
+        let state = ctx.store.state();
+        Ok::<_, Status>(
+            ctx.view.read(|view| ways_out::find(&state, view, &request, monotonic_ms())),
+        )
+    };
+    let found = find().await?;
+    let way = found.iter().flat_map(|it| &it.ways).find(|way| Some(way.kind) == request.probe);
+    let Some(WayStep::Start(start)) = way.and_then(|way| way.steps.last()) else {
+        return Ok(found);
+    };
+    probe_for(ctx, &PlanRequest { by, ..(**start).clone() }).await;
+    find().await
 }
 
 /// A plan and the site check together must fit into the deadline of their request.

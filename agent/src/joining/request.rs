@@ -439,7 +439,7 @@ pub(super) fn with_recovery_hint(settings: &AgentConfig, mut refusal: CliError) 
         .map(|it| format!(", type `{}` on its controller", it.undo_script()))
         .collect();
     refusal.words.push_str(&format!(
-        ". If the coordinators of that time are gone for good: put this host in order (`grayfin help when-it-waits.md`, \
+        ". If the coordinators of that time are gone for good: put this host in order (`grayfin help GF0604`, \
          \"A read-only host agent\", step 3){}, rename `{}`, and type this command again",
         undone.concat(),
         settings.state_dir.display()
@@ -562,6 +562,6 @@ mod tests {
         let words = with_recovery_hint(&settings, refusal).words;
         assert!(words.contains("`resumeRecovery()`") && words.contains("/state`"), "{words}");
         // An executable that is held back, or a masked unit, would stand in the way again.
-        assert!(words.contains("`grayfin help when-it-waits.md`"), "{words}");
+        assert!(words.contains("`grayfin help GF0604`"), "{words}");
     }
 }

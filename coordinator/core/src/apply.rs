@@ -52,21 +52,19 @@ fn run_applier(
     work: impl FnOnce(&mut Applier<'_>) -> Response,
 ) -> Applied {
     let last_token = state.last_token;
-    let mut applier = Applier {
-        state,
-        at_ms,
-        signed_with: String::new(),
-        request_digest: String::new(),
-        form: FORM,
-        hasher,
-        events: Vec::new(),
-        forgotten: Vec::new(),
-    };
+    let mut applier = Applier::new(state, at_ms, hasher);
     let response = work(&mut applier);
     let (events, forgotten) = (applier.events, applier.forgotten);
     let mut violations = check_invariants(state);
     violations.extend(check_transition(last_token, state));
     Applied { response, events, forgotten, violations }
+}
+
+/// Returns the state that a change would leave. Its events are dropped, and nothing of it may be stored.
+pub(crate) fn assume(state: &State, at_ms: u64, change: impl FnOnce(&mut Applier<'_>)) -> State {
+    let mut state = state.clone();
+    change(&mut Applier::new(&mut state, at_ms, &|_| String::new()));
+    state
 }
 
 /// The context in which one command is applied to the state.
@@ -84,7 +82,20 @@ pub(crate) struct Applier<'a> {
     pub(crate) forgotten: Vec<RolloutId>,
 }
 
-impl Applier<'_> {
+impl<'a> Applier<'a> {
+    const fn new(state: &'a mut State, at_ms: u64, hasher: Hasher<'a>) -> Self {
+        Self {
+            state,
+            at_ms,
+            signed_with: String::new(),
+            request_digest: String::new(),
+            form: FORM,
+            hasher,
+            events: Vec::new(),
+            forgotten: Vec::new(),
+        }
+    }
+
     fn dispatch(&mut self, cmd: &Cmd) -> Response {
         match cmd {
             Cmd::Found { group, incarnation } => self.found_group(group, *incarnation),

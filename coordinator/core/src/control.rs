@@ -22,8 +22,8 @@ use crate::{
 
 impl Applier<'_> {
     pub(crate) fn apply_control(&mut self, control: &Control) -> Response {
-        if let ControlAction::AttestPoweredOff { host, token } = &control.action {
-            return self.declare_dead(control, host, *token);
+        if let ControlAction::AttestPoweredOff { host, token, nodes } = &control.action {
+            return self.declare_dead(control, host, *token, nodes);
         }
         if let ControlAction::AcknowledgeHost { host, cluster, clears_version } = &control.action {
             return self.acknowledge_host(control, host, cluster.as_ref(), *clears_version);
@@ -36,7 +36,7 @@ impl Applier<'_> {
         {
             return self.acknowledge_loss(control);
         }
-        if control.action == ControlAction::LeaveDown
+        if matches!(control.action, ControlAction::LeaveDown | ControlAction::LeaveDownAtRisk)
             && let Some(response) = self.leave_down(control)
         {
             return response;
@@ -54,6 +54,12 @@ impl Applier<'_> {
                         operator_actions::next_request(self.state, entry).start_command()
                     )
                 });
+            let next_rollout_remedy =
+                if self.state.has_failed_hosts(&entry.cluster) && self.knows_causes() {
+                    format!("`{}`", grayfin_types::ways_out::repair_command(&entry.cluster))
+                } else {
+                    next_rollout_remedy
+                };
             let acknowledge = data_loss::unacknowledged(entry).map(|why| why.remedy);
             if matches!(control.action, ControlAction::Abort | ControlAction::Retry)
                 && let Some(response) = self.bring_up_broken(id, &control.action)
@@ -74,7 +80,9 @@ impl Applier<'_> {
         let response = match &control.action {
             ControlAction::Pause => self.pause(id),
             ControlAction::Resume => self.resume(id),
-            ControlAction::Abort | ControlAction::LeaveDown => self.abort(id),
+            ControlAction::Abort | ControlAction::LeaveDown | ControlAction::LeaveDownAtRisk => {
+                self.abort(id)
+            }
             ControlAction::Retry => self.retry(id),
             ControlAction::GiveBack => self.give_back(id),
             ControlAction::AwaitReboot { boot_id } => {

@@ -515,7 +515,21 @@ impl Applier<'_> {
                 operator_actions::next_action(rollout, sequence)
             }
         };
-        if offers_leave_down {
+        let is_failure = offers_leave_down
+            && self.knows_causes()
+            && operator_actions::is_left_down_at_abort(sequence);
+        if let Some(cluster) = cluster.filter(|_| is_failure) {
+            let repair = grayfin_types::ways_out::repair_command(cluster);
+            remedy = if entry.is_some_and(|it| it.plan.kind().replaces_software()) {
+                format!(
+                    "`{repair}` leads out of it; or fix the cause, then `grayfin rollout retry {rollout}`"
+                )
+            } else {
+                format!(
+                    "`{repair}` leads out of it; or fix the cause, such as a wrong setting, then `grayfin rollout retry {rollout}`"
+                )
+            };
+        } else if offers_leave_down {
             let command = operator_actions::RolloutAction::LeaveDown.command(rollout);
             remedy = format!(
                 "{remedy}. If the host cannot come up, `{command}` ends the rollout, so that another one can repair it"

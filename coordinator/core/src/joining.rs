@@ -107,8 +107,14 @@ impl Applier<'_> {
                 let (machine, addresses) = (machine.clone(), addresses.clone());
                 let known = self.state.joining.hosts.get(name);
                 let allotted = known.map(|it| it.allotted).unwrap_or_default();
-                let joined =
-                    JoinRecord { generation: next, machine, addresses, allotted, left: false };
+                let joined = JoinRecord {
+                    dead_nodes: crate::state::NodesByCluster::new(),
+                    generation: next,
+                    machine,
+                    addresses,
+                    allotted,
+                    left: false,
+                };
                 self.state.joining.hosts.insert(name.clone(), joined);
                 name.to_string()
             }
@@ -183,6 +189,7 @@ impl Applier<'_> {
             if let Some(joined) = self.state.joining.hosts.get_mut(host) {
                 // The host joined, but its agent never connected.
                 joined.left = true;
+                joined.dead_nodes.clear();
                 return Response::Done;
             }
             let why = format!("there is no host `{host}`: `grayfin hosts` lists all");

@@ -6,8 +6,9 @@ use grayfin_types::{
     ClusterId, Code, HostId, RolloutId, Token,
     host_sequence::{LeaveDownStatus, LeftDown, SequenceState},
     reason::Observed,
-    rollout::{HostPhase, RolloutState},
+    rollout::{HostPhase, LossAcknowledgement, RolloutState},
     text::truncate_foreign,
+    ways_out::repair_command,
 };
 
 use crate::{
@@ -40,18 +41,33 @@ pub fn review(
     if !view.is_connected(host) || view.facts(host, cluster).is_none() {
         return Err(refuse_without_agent(host));
     }
+    match disk_risk(state, view, cluster, host, now_ms) {
+        None => Ok(ControlAction::LeaveDown),
+        Some(_) if accepts_disk_risk => Ok(ControlAction::LeaveDownAtRisk),
+        Some(risk) => {
+            let command =
+                format!("{} --accept-disk-risk", RolloutAction::LeaveDown.command(&rollout.id));
+            let repair = repair_command(cluster);
+            let why = format!("{risk}. `{repair}` starts the repair at once. By hand: `{command}`");
+            Err(Response::refused(Code::LeaveDownRefused, why))
+        }
+    }
+}
+
+/// Says why leaving a host down needs consent, if it does.
+pub(crate) fn disk_risk(
+    state: &State,
+    view: &View,
+    cluster: &ClusterId,
+    host: &HostId,
+    now_ms: u64,
+) -> Option<String> {
     let facts = view.clusters.get(cluster).and_then(|it| it.facts.as_ref());
     let may_copy = facts.is_none_or(|it| it.value.recovery_wait_ms != Observed::Known(0))
         && !is_up(view, cluster, host, now_ms);
-    if may_copy && !accepts_disk_risk && would_fill_others(state, view, cluster, host) {
-        let command =
-            format!("{} --accept-disk-risk", RolloutAction::LeaveDown.command(&rollout.id));
-        let why = format!(
-            "recovery would resume, and the other hosts may lack the disk space for the chunks of `{host}`. Have the fix ready first, with `grayfin package add FILE`, and start it at once after `{command}`"
-        );
-        return Err(Response::refused(Code::LeaveDownRefused, why));
-    }
-    Ok(ControlAction::LeaveDown)
+    (may_copy && would_fill_others(state, view, cluster, host)).then(|| {
+        format!("recovery resumes until the repair begins, and the other hosts may lack the disk space for the chunks of `{host}`")
+    })
 }
 
 /// The agent of a left-down host must take part.
@@ -108,8 +124,12 @@ impl Applier<'_> {
         }
         let SequenceState::Failed { step, .. } = *run.sequence()? else { return None };
         let is_broken = rollout.state.is_final();
+        let (by, reason, at_ms) = (control.by.clone(), control.reason.clone(), self.at_ms);
         let run = self.run_mut(id, &host)?;
         run.leave_down = Some(LeaveDownStatus::Ordered);
+        if control.action == ControlAction::LeaveDownAtRisk {
+            run.disk_risk = Some(LossAcknowledgement { by, reason, at_ms });
+        }
         if !is_broken {
             run.on_ordered(step);
             self.set_state(id, RolloutState::Aborting);

@@ -26,6 +26,7 @@ mod canary;
 pub mod clocks;
 mod control;
 pub mod data_loss;
+pub mod dead_hosts;
 pub mod decide;
 pub mod failures;
 pub mod fleet;
@@ -54,6 +55,7 @@ pub mod turns;
 pub mod verdicts;
 pub mod view;
 pub mod vouching;
+pub mod ways_out;
 pub mod windows;
 mod workload;
 

@@ -20,8 +20,8 @@ use crate::{
     control::bring_up_order,
     operator_actions::{self, reprobe_remedy, start_agent_remedy},
     state::{
-        BrokenLock, CanaryPhase, DeadHostRecord, Enrolment, LockStage, OrderBody, OrderKind,
-        Readmission, StagingProgress, State,
+        BrokenLock, CanaryPhase, DeadHostRecord, Enrolment, JoinRecord, LockStage, NodesByCluster,
+        OrderBody, OrderKind, Readmission, StagingProgress, State,
         commands::{Control, ControlAction, Enrol, Response, wrong_state},
     },
     view::View,
@@ -384,9 +384,20 @@ impl Applier<'_> {
         control: &Control,
         host: &HostId,
         token: Token,
+        nodes: &NodesByCluster,
     ) -> Response {
         if let Some(refusal) = refuse_without_reason(control) {
             return refusal;
+        }
+        // A host that was removed has no lock, and nobody asks it for a promise. Only its nodes are left.
+        if self.state.hosts.get(host).is_none()
+            && !nodes.is_empty()
+            && self.state.joining.hosts.contains_key(host)
+        {
+            self.remember_dead_nodes(host, nodes);
+            let (action, reason) = (control.action.label().to_owned(), control.reason.clone());
+            self.broadcast_action(&control.by, &EventBody::Operator { action, reason });
+            return Response::Done;
         }
         let Some(enrolment) = self.state.hosts.get(host) else {
             return Response::refused(
@@ -420,8 +431,21 @@ impl Applier<'_> {
             );
         }
         self.mark_dead(host, control);
+        self.remember_dead_nodes(host, nodes);
         self.clear_failed_host(host);
         Response::Done
+    }
+
+    /// A plan may never have named them, and plans are not kept for ever.
+    fn remember_dead_nodes(&mut self, host: &HostId, nodes: &NodesByCluster) {
+        let Some(generation) = self.state.generation_of(host).filter(|_| !nodes.is_empty()) else {
+            return;
+        };
+        let joined = self.state.joining.hosts.entry(host.clone());
+        joined
+            .or_insert_with(|| JoinRecord { generation, ..JoinRecord::default() })
+            .dead_nodes
+            .clone_from(nodes);
     }
 
     fn mark_dead(&mut self, host: &HostId, control: &Control) {

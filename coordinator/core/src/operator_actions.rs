@@ -11,11 +11,13 @@ use grayfin_types::{
     plan::PlanRequest,
     reason::Reason,
     rollout::{HostPhase, RolloutState},
+    ways_out::repair_command,
 };
 
 use crate::{
     data_loss, rollback,
     state::{HostLock, HostRun, Rollout, StagingProgress, State},
+    verdicts::{Clearing, verdict},
 };
 
 /// Describes the commands with which an operator continues after a halt.
@@ -192,6 +194,14 @@ pub(crate) const fn can_leave_down(sequence: Option<&SequenceState>) -> bool {
     matches!(sequence, Some(SequenceState::Failed { step, first_start, .. }) if *first_start || step.takes_nodes_down())
 }
 
+/// Whether a plain abort would fail like the step before it. Missing objects do not keep a host from coming up.
+pub(crate) fn is_left_down_at_abort(sequence: Option<&SequenceState>) -> bool {
+    let Some(SequenceState::Failed { first_start: true, code, .. }) = sequence else {
+        return false;
+    };
+    verdict(*code).failure.is_some_and(|rule| rule.check != Clearing::MemoryLoss)
+}
+
 fn actions_by_state(state: &State, rollout: &Rollout) -> Vec<RolloutAction> {
     match rollout.state {
         RolloutState::Staging | RolloutState::Running => {
@@ -304,14 +314,10 @@ pub fn suggested_commands(state: &State, rollout: &Rollout, wall_ms: u64) -> Vec
     if rollout.state == RolloutState::Succeeded || rollout.plan.kind().is_turn() {
         return vec![format!("grayfin rollout status {id}")];
     }
-    let offer = rollback::offer(state, rollout)
-        .filter(|_| has_failed_target(state, rollout))
-        .map(|it| it.request);
-    [next_request(state, rollout)]
-        .into_iter()
-        .chain(offer)
-        .map(|it| it.as_of(wall_ms).start_command())
-        .collect()
+    if state.has_failed_hosts(&rollout.cluster) {
+        return vec![repair_command(&rollout.cluster)];
+    }
+    vec![next_request(state, rollout).as_of(wall_ms).start_command()]
 }
 
 /// Whether a rollout is an upgrade to a version that has failed in its cluster.
@@ -333,7 +339,10 @@ pub(crate) fn describe_fix(request: PlanRequest) -> String {
 
 /// The request that is advised after a rollout which did not succeed.
 pub(crate) fn next_request(state: &State, rollout: &Rollout) -> PlanRequest {
-    let request = rollout.repeat_request();
+    let mut request = rollout.repeat_request();
+    if !state.has_failed_hosts(&rollout.cluster) {
+        request.repair.clear();
+    }
     if has_failed_target(state, rollout) || rollback::has_failed(state, rollout) {
         return request.for_fixed_version();
     }
@@ -341,10 +350,7 @@ pub(crate) fn next_request(state: &State, rollout: &Rollout) -> PlanRequest {
     let has_failed = |run: &HostRun| state.failed_host(&rollout.cluster, &run.host).is_some();
     if rollout.hosts.iter().any(has_failed) {
         let hosts = rollout.hosts.iter().filter(|run| has_failed(run) || !run.is_upgraded());
-        return PlanRequest {
-            restart: rollout.plan.restart_of(hosts.map(|run| &run.host)),
-            ..request
-        };
+        request.restart = rollout.plan.restart_of(hosts.map(|run| &run.host));
     }
     request
 }

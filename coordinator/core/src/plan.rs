@@ -16,6 +16,7 @@ use grayfin_types::{
         PlanResponse, Policy, RecoveryPolicy, RemainingCapacity, UpgradeMode,
     },
     reason::{Decision, Finding, Observed, Reason},
+    rollback::RollbackConsent,
     start_command::split_override,
     status_view::Preflight,
 };
@@ -174,6 +175,10 @@ fn check_named_hosts(state: &State, request: &PlanRequest) -> Result<(), Reason>
 /// listed only because they are not copied: these change while the cluster is in use, and are not decisions.
 pub fn hash(plan: &Plan, hasher: Hasher<'_>) -> String {
     let mut bare = Plan { hash: String::new(), ..plan.clone() };
+    // The wording of a consent is no decision either: a plan needs none, and its start does.
+    if let Some(consent) = &mut bare.rollback {
+        *consent = RollbackConsent::template(consent.vendor_confirmation().is_some());
+    }
     for host in &mut bare.hosts {
         host.backup.retain(|part| part.class != BackupClass::Optional);
     }
@@ -560,7 +565,9 @@ fn host_plan(
     Some(HostPlan {
         host: host.clone(),
         reason,
-        from: host_version(input.state, host, facts).ok(),
+        from: host_version(input.state, host, facts).ok().or_else(|| {
+            facts.installed.known().filter(|_| already_done && !input.repair.is_empty()).cloned()
+        }),
         already_done,
         nodes: facts.nodes.iter().map(|n| n.spec.clone()).collect(),
         has_leader,

@@ -27,7 +27,9 @@ fn json_digest(request: impl Serialize, hasher: Hasher<'_>) -> String {
 /// plan.
 pub fn digest(command: &Cmd, hasher: Hasher<'_>) -> String {
     if let Cmd::Control(control) = command {
-        let asked = (control.action.label(), &control.reason, &control.by);
+        let is_at_risk = control.action == ControlAction::LeaveDownAtRisk;
+        let action = if is_at_risk { &ControlAction::LeaveDown } else { &control.action };
+        let asked = (action.label(), &control.reason, &control.by);
         if let ControlAction::Readmit { host, .. }
         | ControlAction::AcknowledgeHost { host, cluster: None, clears_version: false }
         | ControlAction::AttestPoweredOff { host, .. } = &control.action
@@ -41,7 +43,7 @@ pub fn digest(command: &Cmd, hasher: Hasher<'_>) -> String {
             let facts: Vec<_> = vouches.iter().map(|it| (it.fact, &it.reason)).collect();
             return json_digest((asked, &control.rollout, host, facts, resume), hasher);
         }
-        json_digest((asked, &control.rollout, &control.action), hasher)
+        json_digest((asked, &control.rollout, action), hasher)
     } else if let Cmd::Coordinators(request) = command {
         if request.what == GroupAction::TransferLead {
             return transfer_digest(hasher);

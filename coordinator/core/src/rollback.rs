@@ -1,7 +1,7 @@
 //! Records the previous version and the hosts that went back to it, and says when a rollback can be offered (S12).
 
 use grayfin_types::{
-    Code, DdbVersion, HostId, RolloutId,
+    ClusterId, Code, DdbVersion, HostId, RolloutId,
     events::EventBody,
     host_sequence::SequenceState,
     plan::{Plan, PlanRequest},
@@ -24,17 +24,22 @@ pub(crate) struct RollbackOffer {
     pub(crate) request: PlanRequest,
 }
 
-/// The rollback that could follow an upgrade, unless a later rollout has replaced software.
-pub(crate) fn offer(state: &State, rollout: &Rollout) -> Option<RollbackOffer> {
-    let (cluster, plan) = (&rollout.cluster, &rollout.plan);
-    let is_later = |it: &Rollout| {
-        it.cluster == *cluster
+/// The last rollout that has replaced software in the cluster since this one.
+pub(crate) fn successor<'a>(state: &'a State, rollout: &Rollout) -> Option<&'a Rollout> {
+    let is_later = |it: &&Rollout| {
+        it.cluster == rollout.cluster
             && it.started_ms > rollout.started_ms
             && it.plan.kind().replaces_software()
             && it.has_begun()
     };
+    state.rollouts.values().filter(is_later).max_by_key(|it| it.started_ms)
+}
+
+/// The rollback that could follow an upgrade, unless a later rollout has replaced software.
+pub(crate) fn offer(state: &State, rollout: &Rollout) -> Option<RollbackOffer> {
+    let (cluster, plan) = (&rollout.cluster, &rollout.plan);
     if !plan.kind().is_upgrade()
-        || state.rollouts.values().any(is_later)
+        || successor(state, rollout).is_some()
         || rollout.has_open_loss()
         || data_loss::blocking_losses(state, cluster).next().is_some()
     {
@@ -42,14 +47,16 @@ pub(crate) fn offer(state: &State, rollout: &Rollout) -> Option<RollbackOffer> {
     }
     let record = state.upgrade_record(cluster)?;
     let mut hosts = Vec::new();
-    for host in &plan.hosts {
+    let dead = state.dead_hosts(cluster);
+    for host in plan.hosts.iter().filter(|it| !dead.contains(&it.host)) {
         let version = rollout
             .installed_version(&host.host)
             .or(host.from.as_ref())
             .filter(|it| is_same_release(it, &record.previous))?;
         hosts.extend((version.numbers() > record.previous.numbers()).then(|| host.host.clone()));
     }
-    let request = rollout.repeat_request().for_rollback(record.needs_vendor(&hosts));
+    let whole = PlanRequest { repair: Vec::new(), ..rollout.repeat_request() };
+    let request = whole.for_rollback(record.needs_vendor(&hosts));
     (!hosts.is_empty()).then_some(RollbackOffer { previous: record.previous, request })
 }
 
@@ -60,6 +67,21 @@ pub(crate) fn has_failed(state: &State, rollout: &Rollout) -> bool {
     rollout.plan.kind().is_rollback()
         && (state.failed_hosts(&rollout.cluster).any(|it| is_own(&it.failure))
             || rollout.hosts.iter().any(|run| run.is_left_down()))
+}
+
+/// Whether a rollback to this version has left a host down, or up with a failed check.
+pub(crate) fn has_ever_failed(state: &State, cluster: &ClusterId, previous: &DdbVersion) -> bool {
+    let has_failed = |it: &Rollout| {
+        it.hosts
+            .iter()
+            .any(|run| run.is_left_down() || run.exits > 0 || data_loss::has_failed_check(it, run))
+    };
+    state.rollouts.values().any(|it| {
+        it.cluster == *cluster
+            && it.plan.kind().is_rollback()
+            && it.plan.target == *previous
+            && has_failed(it)
+    })
 }
 
 pub(crate) fn refuse_without_consent(plan: &Plan) -> Option<Response> {

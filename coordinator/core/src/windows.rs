@@ -2,14 +2,17 @@
 
 use grayfin_types::{
     ClusterId, Code,
+    fleet::ClusterState,
     reason::Reason,
     text::quoted,
+    ways_out::repair_command,
     windows::{Freeze, Span},
 };
 
 use crate::{
     clocks,
     state::{Fleet, FleetRollout, FleetRolloutMember, MarketCalendar, Rollout, State},
+    verdicts::verdict,
     view::View,
 };
 
@@ -18,23 +21,39 @@ pub(crate) fn hold_reason(state: &State, rollout: &Rollout) -> Option<Reason> {
     let fleet_rollout = state.fleet.active()?;
     let member = fleet_rollout.members.get(&rollout.cluster)?;
     if member.rollout.as_ref() == Some(&rollout.id) {
-        fleet_hold_reason(fleet_rollout)
+        fleet_hold_reason(state, fleet_rollout)
     } else {
         None
     }
 }
 
 /// Returns why no host of any cluster may begin, including those of rollouts in progress.
-pub(crate) fn fleet_hold_reason(fleet_rollout: &FleetRollout) -> Option<Reason> {
+pub(crate) fn fleet_hold_reason(state: &State, fleet_rollout: &FleetRollout) -> Option<Reason> {
     if let Some(against) = &fleet_rollout.against {
         let evidence = format!(
             "{} speaks against {}: {}",
             against.cluster, fleet_rollout.target, against.reason.evidence
         );
-        let remedy = format!(
-            "{}; then `grayfin fleet resume`, or `grayfin fleet stop`",
-            against.reason.remedy
-        );
+        let (cluster, member) = (&against.cluster, fleet_rollout.members.get(&against.cluster));
+        let halt = state.active_rollout(cluster).and_then(|it| it.halted.as_ref());
+        let has_ended =
+            member.is_none_or(|it| !it.is_in_progress() && it.state != ClusterState::Soaking);
+        let remedy = if state.has_failed_hosts(cluster)
+            || halt.is_some_and(|why| verdict(why.code).failure.is_some())
+        {
+            let repair = repair_command(cluster);
+            format!(
+                "`grayfin fleet stop`, then `{repair}`. Only if the version is not at fault: `grayfin fleet resume`"
+            )
+        } else if has_ended {
+            "`grayfin fleet stop`. Only if the version is not at fault: `grayfin fleet resume`"
+                .to_owned()
+        } else {
+            format!(
+                "{}; then `grayfin fleet resume`, or `grayfin fleet stop`",
+                against.reason.remedy
+            )
+        };
         return Some(Reason::new(
             Code::FleetRolloutHeld,
             &against.reason.subject,

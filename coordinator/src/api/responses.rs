@@ -15,6 +15,7 @@ use grayfin_types::{
     rollout::{CanaryStatus, HostLine, HostPhase, HostStatus, RolloutState, RolloutStatus},
     status_view::PreflightOutcome,
     step::Step,
+    ways_out::{WayOut, WaysOut},
 };
 
 use crate::{
@@ -35,8 +36,14 @@ fn strings<T: ToString>(all: &[T]) -> Vec<String> {
     all.iter().map(ToString::to_string).collect()
 }
 
-pub(super) fn cluster(state: &State, view: &View, line: ClusterLine) -> v1::Cluster {
+pub(super) fn cluster(
+    state: &State,
+    view: &View,
+    line: ClusterLine,
+    found: Option<WaysOut>,
+) -> v1::Cluster {
     v1::Cluster {
+        ways_out: ways(found),
         failed_hosts: state
             .failed_hosts(&line.cluster)
             .map(|it| it.failure.host.to_string())
@@ -54,6 +61,18 @@ pub(super) fn cluster(state: &State, view: &View, line: ClusterLine) -> v1::Clus
         window_open: line.window.open,
         window_text: line.window.text,
     }
+}
+
+fn ways(found: Option<WaysOut>) -> Vec<v1::WayOut> {
+    let way = |it: WayOut| v1::WayOut {
+        kind: it.kind.name().to_owned(),
+        title: it.title,
+        commands: it.commands,
+        risks: it.risks.into_iter().map(|risk| risk.text).collect(),
+        lacks: reasons(&it.lacks),
+        unchecked: it.unchecked,
+    };
+    found.into_iter().flat_map(|it| it.ways).map(way).collect()
 }
 
 pub(super) fn host(line: HostLine) -> v1::Host {
@@ -142,6 +161,7 @@ pub(super) fn rollout(status: RolloutStatus) -> v1::Rollout {
         end_time: status.ended_ms.and_then(timestamp),
         last_sequence: status.last_seq.0,
         plan_hash: status.plan_hash,
+        ways_out: ways(status.ways_out),
     }
 }
 

@@ -115,7 +115,16 @@ impl ClusterService for ApiService {
         let state = self.ctx.store.state();
         let clusters = self.ctx.view.read(|view| {
             let lines = fleet::fleet_overview(&state, view).clusters.into_iter();
-            lines.map(|line| responses::cluster(&state, view, line)).collect()
+            let all = grayfin_coordinator_core::ways_out::for_fleet(
+                &state,
+                view,
+                crate::raft::monotonic_ms(),
+            );
+            let with_ways = |line: grayfin_types::fleet::ClusterLine| {
+                let found = all.iter().find(|it| it.cluster == line.cluster).cloned();
+                responses::cluster(&state, view, line, found)
+            };
+            lines.map(with_ways).collect()
         });
         Ok(Response::new(v1::ListClustersResponse { clusters }))
     }
@@ -129,6 +138,13 @@ impl ClusterService for ApiService {
         let cluster = self.cluster_filter(&name)?;
         let mut lines: Vec<HostLine> = read_fresh(&self.ctx, &response)?;
         lines.retain(|line| cluster.as_ref().is_none_or(|it| line.clusters.contains(it)));
+        if let Some(cluster) = &cluster {
+            grayfin_coordinator_core::status_view::lists::keep_failures_of(
+                &self.ctx.store.state(),
+                cluster,
+                &mut lines,
+            );
+        }
         Ok(Response::new(v1::ListHostsResponse {
             hosts: lines.into_iter().map(responses::host).collect(),
         }))

@@ -381,6 +381,9 @@ pub(crate) fn render_status(status: &FleetRolloutStatus, layout: &FleetLayout) -
         rows.extend(groups.iter().flat_map(group_rows));
     }
     out.table(&rows, 3, width);
+    for found in &status.ways_out {
+        super::ways_out::append(&mut out, found, width);
+    }
     out
 }
 

@@ -150,7 +150,10 @@ pub(crate) async fn declare_dead(
     DeclareDeadArgs { host, token, confirmation }: &DeclareDeadArgs,
     output: Output,
 ) -> Result<Exit, Error> {
-    show_host(client, host, output).await?;
+    // The coordinator also knows the hosts that were removed.
+    if show::fetch_hosts(client).await?.iter().any(|line| line.host == *host) {
+        show_host(client, host, output).await?;
+    }
     output.print_note(&format!(
         "WARNING: make sure that `{host}` has no power and cannot start on its own. If it still runs, two hosts can be down at once. To come back, it needs a new certificate."
     ));
@@ -160,7 +163,11 @@ pub(crate) async fn declare_dead(
         host: host.to_string(),
         ..ControlRequest::default()
     };
-    confirm_and_send(client, request, confirmation, "declare it dead", output).await
+    let exit = confirm_and_send(client, request, confirmation, "declare it dead", output).await?;
+    let lines = show::fetch_hosts(client).await.unwrap_or_default();
+    let problems = lines.iter().filter(|line| line.host == *host).flat_map(|line| &line.problems);
+    problems.filter(|it| it.code == Code::PoweredOff).for_each(|it| output.print_note(&it.detail));
+    Ok(exit)
 }
 
 /// Readmits a host: shows what is known of it, explains the effect, and requires a reason and the host's name. The
@@ -178,7 +185,7 @@ pub(crate) async fn readmit(
         ));
     }
     output.print_note(&format!(
-        "The agent of `{host}` continues with the ledger that it has. It closes an open lock there and undoes nothing. First check that nothing is half done: every node runs the right version, no systemd unit of it is masked, and its software directory has no `.grayfin-held` (`grayfin help when-it-waits`)."
+        "The agent of `{host}` continues with the ledger that it has. It closes an open lock there and undoes nothing. First check that nothing is half done: every node runs the right version, no systemd unit of it is masked, and its software directory has no `.grayfin-held` (`grayfin help GF0604`)."
     ));
     let request = ControlRequest {
         action: ControlAction::Readmit.into(),

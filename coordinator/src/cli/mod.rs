@@ -1,5 +1,6 @@
 //! The operator's CLI. Most commands call the coordinators.
 
+mod abort;
 mod certificates;
 mod client;
 mod coordinators;
@@ -8,13 +9,14 @@ mod fleet;
 mod fleet_view;
 mod help;
 mod joining;
-mod leave_down;
 mod lost_state;
 mod names;
 mod notices;
 mod output;
 mod packages;
+mod placeholders;
 mod plan;
+mod repair;
 mod rollout;
 mod setup;
 mod show;
@@ -22,6 +24,7 @@ mod status_view;
 mod text;
 mod turn;
 mod watch;
+mod ways_out;
 mod web;
 mod windows;
 
@@ -56,6 +59,10 @@ pub fn main(args: impl IntoIterator<Item = OsString>, commit: &str) -> ExitCode 
         }
         return report_outcome(help::run(&topic, Output::new(json, false)), json);
     }
+    let args = match placeholders::resolve(args, definition, Output::new(json, false)) {
+        Ok(args) => args,
+        Err(error) => return report_outcome(Err(error), json),
+    };
     let parsed = command_line::with_commit(definition(), commit).try_get_matches_from(&args);
     let parsed =
         parsed.and_then(|matches| Ok((clap::FromArgMatches::from_arg_matches(&matches)?, matches)));

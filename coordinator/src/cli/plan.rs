@@ -40,7 +40,7 @@ use crate::cli::{
 };
 
 /// The coordinator takes up to 45 s to reply (it hashes and scans a package).
-const PLAN_MAX: Duration = Duration::from_secs(75);
+pub(super) const PLAN_MAX: Duration = Duration::from_secs(75);
 
 /// Checks whether a rollout could start now.
 pub(crate) async fn preflight(
@@ -211,7 +211,7 @@ fn confirm_rollback(cluster: &ClusterId, output: Output) -> Result<(), Error> {
     ensure_cluster_named(name.trim(), cluster)
 }
 
-fn ensure_cluster_named(name: &str, cluster: &ClusterId) -> Result<(), Error> {
+pub(super) fn ensure_cluster_named(name: &str, cluster: &ClusterId) -> Result<(), Error> {
     if name != cluster.as_str() {
         return Err(Error::unconfirmed(format!("`{name}` is not `{cluster}`: nothing was done")));
     }

@@ -10,10 +10,11 @@ use grayfin_types::{ClusterId, Code, HostId, RolloutId, rollout::RolloutStatus};
 use serde_json::json;
 
 use crate::cli::{
+    abort,
     client::{CONTROL_MAX, Client, new_request_id, operator_client},
-    leave_down,
     output::{Error, Exit, Output, Override, ensure_accepted},
     plan::{self, PlanArgs, RestartArgs, RollbackArgs, StartArgs},
+    repair::{self, RepairArgs},
     show, watch, web,
 };
 
@@ -51,6 +52,8 @@ pub(crate) enum RolloutCommand {
         #[arg(long, requires = "watch")]
         until_halt: bool,
     },
+    /// Lead out of a halt or a failure: choose a way, end the halted rollout, and repair the failed hosts
+    Repair(RepairArgs),
     /// Watch a rollout until it ends; on a terminal also until it halts. CTRL-C ends only the view
     Watch {
         /// The rollout; the newest if none is named
@@ -151,7 +154,7 @@ impl ResumeArgs {
     }
 }
 
-fn control_request(action: ControlAction, host: Option<&HostId>) -> ControlRequest {
+pub(super) fn control_request(action: ControlAction, host: Option<&HostId>) -> ControlRequest {
     let host = host.map(ToString::to_string).unwrap_or_default();
     ControlRequest { action: action.into(), host, ..ControlRequest::default() }
 }
@@ -181,6 +184,7 @@ pub(crate) async fn run(
         RolloutCommand::Rollback { rollback, start_args, until_halt } => {
             plan::start(client, &rollback.to_plan_args(), start_args, *until_halt, output).await
         }
+        RolloutCommand::Repair(args) => repair::run(client, args, output).await,
         RolloutCommand::Watch { id, from, until_halt } => {
             watch::run(client, id.as_ref(), *from, *until_halt, output).await
         }
@@ -296,14 +300,12 @@ fn select_running(
     }
 }
 
-/// Sends a control request and prints the outcome.
-pub(crate) async fn send_control(
+/// Sends a control request. A refusal is an error.
+pub(super) async fn request_control(
     client: &Client,
-    request: ControlRequest,
-    output: Output,
-) -> Result<Exit, Error> {
-    let id = &request.rollout;
-    let (word, recorded) = action_names(request.action());
+    request: &ControlRequest,
+) -> Result<(), Error> {
+    let (id, (word, _)) = (&request.rollout, action_names(request.action()));
     let answer = client
         .call(CONTROL_MAX, async |channel| {
             operator_client(channel).control(request.clone()).await.map_err(explain_unknown_action)
@@ -316,10 +318,22 @@ pub(crate) async fn send_control(
         (format!("rollout {id}"), format!("`grayfin explain {id}` lists what you can do now"))
     };
     ensure_accepted(answer, format!("{about}: `{word}` was refused"))
-        .map_err(|error| error.hint(hint))?;
+        .map_err(|error| error.hint(hint))
+}
+
+/// The same, and prints the outcome.
+pub(crate) async fn send_control(
+    client: &Client,
+    request: ControlRequest,
+    output: Output,
+) -> Result<Exit, Error> {
+    request_control(client, &request).await?;
+    let (id, (_, recorded)) = (&request.rollout, action_names(request.action()));
     let mut document = json!({ "id": id, "action": recorded, "accepted": true });
-    if let (ControlAction::LeaveDown, Ok(id)) = (request.action(), id.parse()) {
-        return leave_down::report_outcome(client, &id, &document, output).await;
+    if let (ControlAction::Abort | ControlAction::LeaveDown, Ok(id)) =
+        (request.action(), id.parse())
+    {
+        return abort::report_outcome(client, &id, &document, output).await;
     }
     if !request.host.is_empty()
         && let Some(fields) = document.as_object_mut()
@@ -335,6 +349,10 @@ fn explain_unknown_action(status: tonic::Status) -> tonic::Status {
     if !status.message().contains("the action is missing or unknown") {
         return status;
     }
+    too_old_status()
+}
+
+pub(super) fn too_old_status() -> tonic::Status {
     let why = "nothing was changed: the coordinators are too old for this. Upgrade them: `grayfin help migration`";
     crate::auth::status_with(Code::BadRequest, tonic::Code::InvalidArgument, why)
 }

@@ -22,7 +22,7 @@ use crate::cli::{
     client::{Client, operator_client},
     output::{Error, Exit, Output},
     status_view::{
-        self, StatusLayout, describe_elapsed, draw_actions, draw_failed_notifications, draw_waits,
+        self, StatusLayout, describe_elapsed, draw_advice, draw_failed_notifications, draw_waits,
     },
     text::{TableRow, Text, Tone, format_day_time},
 };
@@ -348,7 +348,7 @@ pub(crate) fn draw_explanation(explained: &Explanation, width: usize) -> Text {
         out.blank_line();
         status_view::draw_findings(&mut out, &explained.gates, width);
     }
-    draw_actions(&mut out, now, StatusLayout::full(width));
+    draw_advice(&mut out, now, explained.ways_out.as_ref(), StatusLayout::full(width));
     out
 }
 
@@ -440,6 +440,9 @@ pub(crate) fn draw_hosts(hosts: &[HostLine], width: usize) -> Text {
         draw_host_notes(&mut out, host, width);
     }
     draw_disconnected(&mut out, hosts, width);
+    for found in hosts.iter().flat_map(|host| &host.ways_out) {
+        super::ways_out::append(&mut out, found, width);
+    }
     out
 }
 
@@ -523,6 +526,7 @@ mod tests {
             open_lock: None,
             lent_to: None,
             problems: Vec::new(),
+            ways_out: Vec::new(),
         }
     }
 

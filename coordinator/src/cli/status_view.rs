@@ -1,9 +1,12 @@
 //! Renders the coordinator's status view of a rollout on a terminal.
 
-use grayfin_coordinator_core::status_view::{self, lists};
+use grayfin_coordinator_core::{
+    status_view::{self, lists},
+    verdicts::verdict,
+};
 use grayfin_proto::clock::system_ms;
 use grayfin_types::{
-    Code, RolloutId,
+    Code, RolloutId, RolloutKind,
     plan::PlanResponse,
     reason::{Finding, Responsible},
     rollout::{Explanation, RolloutState, RolloutStatus},
@@ -12,11 +15,13 @@ use grayfin_types::{
         RolloutHealth, StatusView, Wait,
     },
     text::{format_duration, format_estimate, pluralize},
+    ways_out::WaysOut,
 };
 
 use crate::cli::{
     output::WIDTH,
     text::{TableRow, Text, Tone},
+    ways_out,
 };
 use crate::event_text::rollout_title;
 
@@ -61,7 +66,20 @@ pub(crate) fn draw_rollout(status: &RolloutStatus, layout: StatusLayout) -> Text
     let took = format_duration(status.ended_ms.unwrap_or(now_ms).saturating_sub(status.started_ms));
     let left = now.left.as_ref().map(|left| left.ms.saturating_sub(layout.later_ms));
     let left = left.map_or_else(String::new, |ms| format!(", about {} left", format_estimate(ms)));
-    let begun = format!("rollout {} by {}: {took}{left}", status.id, status.by);
+    let (id, by) = (&status.id, &status.by);
+    let begun = match status.kind() {
+        RolloutKind::Rollback => format!("rollback {id} by {by}: {took}{left}"),
+        RolloutKind::Upgrade | RolloutKind::Restart | RolloutKind::Turn => {
+            format!("rollout {id} by {by}: {took}{left}")
+        }
+    };
+    let is_halted = now.standing == RolloutHealth::Halted;
+    if let Some(found) = status.ways_out.as_ref().filter(|it| is_halted && it.abort.is_some()) {
+        let times = [Some(begun), describe_elapsed(now, now_ms)].into_iter().flatten();
+        out.paragraph(Tone::Plain, "", &Vec::from_iter(times).join("; "), layout.width);
+        draw_failure(&mut out, now, found, now_ms, layout);
+        return out;
+    }
     out.paragraph(Tone::Plain, "", &begun, layout.width);
     if let Some(lasts) = describe_elapsed(now, now_ms) {
         out.line(Tone::Plain, lasts);
@@ -76,12 +94,11 @@ pub(crate) fn draw_rollout(status: &RolloutStatus, layout: StatusLayout) -> Text
     if layout.hosts_max == usize::MAX {
         draw_comparison(&mut out, now, layout.width);
     }
-    let is_halted = now.standing == RolloutHealth::Halted;
     let mut against = now.waits.clone();
     if is_halted {
         // This output is final. An on-call operator reads its last lines: whether writes continue, what is wrong, and
         // what to do first.
-        draw_actions(&mut out, now, layout);
+        draw_advice(&mut out, now, status.ways_out.as_ref(), layout);
         out.blank_line();
         against.reverse();
     }
@@ -96,13 +113,61 @@ pub(crate) fn draw_rollout(status: &RolloutStatus, layout: StatusLayout) -> Text
     if !is_halted
         && (layout.full || !matches!(now.standing, RolloutHealth::Working | RolloutHealth::Waiting))
     {
-        draw_actions(&mut out, now, layout);
+        draw_advice(&mut out, now, status.ways_out.as_ref(), layout);
     }
     if status.situation.is_none() {
         out.blank_line();
         out.paragraph(Tone::Faint, "", &fallback_note(&status.id), layout.width);
     }
     out
+}
+
+/// Draws the halt of a failed host, which must fit one small terminal. `explain` has the rest.
+fn draw_failure(
+    out: &mut Text,
+    now: &StatusView,
+    found: &WaysOut,
+    now_ms: u64,
+    layout: StatusLayout,
+) {
+    ways_out::draw(out, found, false, layout.width);
+    let mut table = now.clone();
+    table.hosts.iter_mut().for_each(|host| host.leads = false);
+    draw_host_table(out, &table, now_ms, layout);
+    out.paragraph(Tone::Plain, "canary: ", &now.canary, layout.width);
+    out.paragraph(Tone::Plain, "", &found.urgency, layout.width);
+    let mut waits = now.waits.clone();
+    waits.retain(|it| it.who != Responsible::Automatic);
+    // The ways out answer what a failed node asks. What must be done first keeps its remedy.
+    let is_answered = |code: Code| verdict(code).fails_clients() || code == Code::NodeExited;
+    waits.iter_mut().filter(|it| is_answered(it.code)).for_each(|it| it.remedy.clear());
+    for wait in &waits {
+        draw_wait(out, wait, layout);
+    }
+    draw_failed_notifications(out, now, layout.width);
+    let vouches = now.actions.iter().filter(|it| it.command.contains("--override"));
+    for OperatorAction { command, effect } in vouches {
+        out.paragraph(Tone::Plain, "", &format!("{effect}: `{command}`"), layout.width);
+    }
+    if let Some((id, wait)) = found.rollout.as_ref().zip(waits.first()) {
+        let more = format!("`grayfin explain {id}` and `grayfin help {}` say more.", wait.code);
+        out.paragraph(Tone::Faint, "", &more, layout.width);
+    }
+}
+
+/// Draws the ways out, and the commands that they do not name.
+pub(super) fn draw_advice(
+    out: &mut Text,
+    now: &StatusView,
+    found: Option<&WaysOut>,
+    layout: StatusLayout,
+) {
+    let mut now = now.clone();
+    if let Some(found) = found {
+        ways_out::append(out, found, layout.width);
+        now.actions.retain(|it| !found.has_command(&it.command));
+    }
+    draw_actions(out, &now, layout);
 }
 
 fn title_tone(status: &RolloutStatus, now: &StatusView) -> Tone {
@@ -266,13 +331,17 @@ pub(super) fn draw_waits(out: &mut Text, waits: &[Wait], layout: StatusLayout) {
         out.blank_line();
     }
     for wait in waits {
-        let itself = wait.who == Responsible::Automatic;
-        let tone = if itself { Tone::Wait } else { Tone::Bad };
-        out.paragraph(tone, "", &format!("{} ({})", wait.text, wait.code), layout.width);
-        if !wait.remedy.is_empty() && (layout.full || !itself) {
-            let label = format!("  {}: ", responsible_label(wait.who));
-            out.paragraph(Tone::Plain, &label, &wait.remedy, layout.width);
-        }
+        draw_wait(out, wait, layout);
+    }
+}
+
+fn draw_wait(out: &mut Text, wait: &Wait, layout: StatusLayout) {
+    let itself = wait.who == Responsible::Automatic;
+    let tone = if itself { Tone::Wait } else { Tone::Bad };
+    out.paragraph(tone, "", &format!("{} ({})", wait.text, wait.code), layout.width);
+    if !wait.remedy.is_empty() && (layout.full || !itself) {
+        let label = format!("  {}: ", responsible_label(wait.who));
+        out.paragraph(Tone::Plain, &label, &wait.remedy, layout.width);
     }
 }
 
@@ -287,7 +356,7 @@ pub(super) fn draw_failed_notifications(out: &mut Text, now: &StatusView, width:
 }
 
 /// Draws the available actions. The live view omits the `watch` command.
-pub(super) fn draw_actions(out: &mut Text, now: &StatusView, layout: StatusLayout) {
+fn draw_actions(out: &mut Text, now: &StatusView, layout: StatusLayout) {
     let mut rows = vec![TableRow::new(Tone::Title, ["YOU CAN", ""])];
     let watches = |command: &str| !layout.full && command.starts_with("grayfin rollout watch ");
     for action in now.actions.iter().filter(|action| !watches(&action.command)) {

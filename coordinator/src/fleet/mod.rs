@@ -294,10 +294,11 @@ impl Fleet for FleetService {
             })?
         };
         let now_ms = monotonic_ms();
-        let status = self
-            .ctx
-            .view
-            .read(|view| fleet::fleet_rollout_status(&state, view, fleet_rollout, now_ms));
+        let status = self.ctx.view.read(|view| {
+            let mut status = fleet::fleet_rollout_status(&state, view, fleet_rollout, now_ms);
+            grayfin_coordinator_core::ways_out::add_to_fleet(&state, view, &mut status, now_ms);
+            status
+        });
         Ok(Response::new(documents::to_document(&status)))
     }
 

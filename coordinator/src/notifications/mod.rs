@@ -10,7 +10,7 @@ mod outbox;
 use std::{sync::Arc, time::Duration};
 
 use grayfin_coordinator_core::{
-    Cmd, State, notices::WaitTracker, state::commands::NoticeAction, status_view::impact,
+    Cmd, State, notices::WaitTracker, state::commands::NoticeAction, status_view::impact, ways_out,
 };
 use grayfin_proto::{
     clock::wall_ms,
@@ -92,7 +92,11 @@ fn build_message(ctx: &CoordinatorContext, state: &State, notice: &Notice) -> Me
     let path = rollout.map_or_else(|| "fleet".to_owned(), |it| format!("rollout/{}", it.id));
     let page = ctx.config.web.as_ref().map(|web| format!("{}/{path}", web.url));
     let (page, language) = (page.unwrap_or_default(), ctx.config.language);
-    Message { notice: notice.clone(), outlook, page, language, merged: Vec::new() }
+    let cluster = rollout.filter(|it| it.plan.kind().controls_nodes()).map(|it| &it.cluster);
+    let ways_out = cluster.and_then(|it| {
+        ctx.view.read(|view| ways_out::for_cluster(state, view, it, monotonic_ms()))
+    });
+    Message { notice: notice.clone(), outlook, ways_out, page, language, merged: Vec::new() }
 }
 
 /// The `Notices` service of this coordinator.

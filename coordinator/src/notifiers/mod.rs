@@ -19,6 +19,7 @@ use grayfin_proto::{clock::wall_ms, documents};
 use grayfin_types::{
     notices::{Notice, NoticeKind},
     text::{format_duration, millis, quoted},
+    ways_out::WaysOut,
 };
 use rustls::{
     RootCertStore,
@@ -199,6 +200,8 @@ pub(crate) struct Message {
     pub(crate) notice: Notice,
     #[serde(flatten)]
     pub(crate) outlook: ImpactSummary,
+    /// At a halt, and after a failure.
+    pub(crate) ways_out: Option<WaysOut>,
     /// The URL of its page; empty without `[web]`.
     pub(crate) page: String,
     /// The language for chats and mail. The document is in English.
@@ -214,6 +217,7 @@ impl Message {
         Self {
             notice,
             outlook: ImpactSummary::default(),
+            ways_out: None,
             page: String::new(),
             language: Language::English,
             merged: Vec::new(),
@@ -252,7 +256,7 @@ impl Message {
 
     /// The human-readable text: what happened, whether the database is serving, whether it can wait, and what to type.
     fn lines(&self) -> Vec<String> {
-        let Self { notice, outlook, page, language, merged } = self;
+        let Self { notice, outlook, ways_out, page, language, merged } = self;
         let clusters = self.notices().filter_map(|it| Some(it.cluster.as_ref()?.as_str()));
         let hosts = self.notices().filter_map(|it| Some(it.host.as_ref()?.as_str()));
         language.with_language(|| grayfin_language::keep_names(clusters.chain(hosts)));
@@ -273,7 +277,15 @@ impl Message {
             labelled("To do: ", &notice.remedy),
             explain.map(|id| format!("More: `grayfin explain {id}`")).unwrap_or_default(),
         ];
-        let said = lines.map(|line| language.translate(&line).into_owned());
+        let mut said = lines.map(|line| language.translate(&line).into_owned()).to_vec();
+        if let Some(found) = ways_out {
+            let heading = [found.heading()].into_iter().chain(found.abort_note());
+            said.extend(heading.map(|line| language.translate(&line).into_owned()));
+            for (number, way) in (1..).zip(&found.ways) {
+                said.push(format!("{number}. {}", language.translate(&found.describe(way))));
+                said.extend(way.describe_lack().map(|line| language.translate(&line).into_owned()));
+            }
+        }
         [self.subject()]
             .into_iter()
             .chain(said)

@@ -24,8 +24,17 @@ use crate::{
 pub(super) fn fleet_page(page_ctx: &PageContext<'_>, query: &Query) -> Page {
     let shown = fleet::fleet_overview(page_ctx.state, page_ctx.view);
     let newest = page_ctx.state.fleet.newest();
-    let status = newest
-        .map(|it| fleet::fleet_rollout_status(page_ctx.state, page_ctx.view, it, page_ctx.now_ms));
+    let status = newest.map(|it| {
+        let mut status =
+            fleet::fleet_rollout_status(page_ctx.state, page_ctx.view, it, page_ctx.now_ms);
+        grayfin_coordinator_core::ways_out::add_to_fleet(
+            page_ctx.state,
+            page_ctx.view,
+            &mut status,
+            page_ctx.now_ms,
+        );
+        status
+    });
     let waves = status.iter().flat_map(|it| &it.waves);
     let members: BTreeMap<_, _> = waves
         .flat_map(|wave| wave.clusters.iter().map(|it| (&it.cluster, (&*wave.name, it))))
@@ -84,6 +93,7 @@ fn fleet_rollout_section(page_ctx: &PageContext<'_>, status: &FleetRolloutStatus
         h2 { (translate(&format!("Fleet rollout to {}", status.target))) }
         p.lead { (badge(tone, word)) " " (LocalizedText(&status.text)) }
         (remedy_note(render_remedy(status.who, &status.remedy)))
+        @for found in &status.ways_out { (super::page::render_ways_out(found)) }
         p.faint { (translate(&format!("Started by {} on {}{end}.", status.by, page_ctx.format_date(status.started_ms)))) }
         @for wave in &status.waves {
             @let is_done = |it: &&ClusterStatus| matches!(it.state, ClusterState::Succeeded | ClusterState::Soaking);

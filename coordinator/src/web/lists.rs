@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use grayfin_coordinator_core::{
     data_loss, failures, fleet,
     status_view::{self, lists},
+    ways_out,
 };
 use grayfin_language::translate;
 use grayfin_types::{
@@ -211,12 +212,16 @@ pub(super) fn cluster_page(page_ctx: &PageContext<'_>, name: &str, query: &Query
     }
     let nodes = NodeHealth::for_cluster(page_ctx, &cluster);
     let (tone, word) = nodes.tone_and_label();
+    let ways_out = page_ctx
+        .live_view()
+        .and_then(|(view, now_ms)| ways_out::for_cluster(page_ctx.state, view, &cluster, now_ms));
     let sums = html! {
         (loss_alerts(page_ctx, &rollouts))
         p.lead { (badge(tone, word)) " " (nodes.describe()) }
         @if let Some(why) = &nodes.mixed_versions {
             .note.wait { p { (LocalizedText(&why.evidence)) " (" (why.code) ")" } p { (LocalizedText(&why.remedy)) } }
         }
+        @if let Some(found) = &ways_out { (super::page::render_ways_out(found)) }
         @if let Some(line) = &line { p.faint { (LocalizedText(&format!("Maintenance window: {}. ", line.window.text))) (format_labels(line)) } }
     };
     let mut hosts = lists::enrolled_hosts(page_ctx.state, page_ctx.view, page_ctx.now_ms);

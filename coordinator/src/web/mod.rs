@@ -9,6 +9,7 @@ mod fleet;
 mod lists;
 mod login;
 mod page;
+mod repairs;
 mod rollout;
 mod routes;
 mod summary;

@@ -8,6 +8,7 @@ use grayfin_types::{
     rollout::{RolloutState, RolloutStatus},
     status_view::{RolloutHealth, StatusView},
     text::{format_count, format_duration},
+    ways_out::WaysOut,
 };
 use jiff::tz::TimeZone;
 use maud::{DOCTYPE, Markup, PreEscaped, Render, html};
@@ -251,6 +252,23 @@ pub(super) fn health_label(status: &RolloutStatus, now: &StatusView) -> (Tone, S
 pub(super) fn render_remedy(who: Option<Responsible>, remedy: &str) -> Option<Markup> {
     let who = who.filter(|who| *who != Responsible::Automatic && !remedy.is_empty())?;
     Some(html! { b { (translate(&format!("{}: ", who.describe()))) } (LocalizedText(remedy)) })
+}
+
+/// The same list as on the command line.
+pub(super) fn render_ways_out(found: &WaysOut) -> Markup {
+    html! {
+        p { b { (LocalizedText(&found.heading())) } }
+        @if let Some(note) = found.abort_note() { p { (LocalizedText(&note)) } }
+        ol {
+            @for way in &found.ways {
+                li {
+                    (LocalizedText(&found.describe(way)))
+                    @if let Some(lack) = way.describe_lack() { p.faint { (LocalizedText(&lack)) } }
+                }
+            }
+        }
+        @if let Some(note) = found.unchecked_note() { p.faint { (translate(note)) } }
+    }
 }
 
 /// A row of a list. On a phone the middle cell goes below the other two.

@@ -52,6 +52,14 @@ fn render_rollout(page_ctx: &PageContext<'_>, id: &str, is_report: bool) -> Opti
     let rollout = page_ctx.state.rollouts.get(&id.parse::<RolloutId>().ok()?)?;
     let mut status =
         lists::describe(page_ctx.state, rollout, page_ctx.live_view(), page_ctx.wall_ms);
+    if let Some((view, now_ms)) = page_ctx.live_view() {
+        grayfin_coordinator_core::ways_out::add_to_status(
+            page_ctx.state,
+            view,
+            &mut status,
+            now_ms,
+        );
+    }
     let now = status.situation.take()?;
     let from = if is_report { 1 } else { rollout.last_seq.0.saturating_sub(EVENTS_READ).max(1) };
     let read = page_ctx.ctx.store.events_from(&rollout.id, Seq(from), usize::MAX);
@@ -66,13 +74,22 @@ fn render_rollout(page_ctx: &PageContext<'_>, id: &str, is_report: bool) -> Opti
     // Without its events, a summary would claim that nothing has happened.
     let timeline = timeline.as_ref().ok();
     let summary = timeline.filter(|_| is_report || status.state.is_final());
-    let summary = summary.map(|it| Summary::new(rollout, &status, it, page_ctx.wall_ms));
+    let timeline_of = |other: &Rollout| {
+        page_ctx.timelines.get(page_ctx.ctx.store.as_ref(), page_ctx.state, other).ok()
+    };
+    let summary = summary.map(|it| {
+        let repairs = super::repairs::Repairs::find(page_ctx.state, rollout, timeline_of);
+        Summary::new(rollout, &status, it, repairs, page_ctx.wall_ms)
+    });
     let is_over =
         summary.is_some() && status.state.is_final() && status.unacknowledged_loss().is_none();
     let parts = [
         (
             "summary",
-            summary.as_ref().map(|it| it.render(page_ctx, &status, &now)).unwrap_or_default(),
+            summary
+                .as_ref()
+                .map(|it| it.render(page_ctx, &status, &now, is_report))
+                .unwrap_or_default(),
         ),
         (
             "now",
@@ -83,7 +100,7 @@ fn render_rollout(page_ctx: &PageContext<'_>, id: &str, is_report: bool) -> Opti
             },
         ),
         ("waits", waits_section(page_ctx, &status, &now)),
-        ("actions", actions_section(&now)),
+        ("actions", actions_section(&status, &now)),
         ("hosts", hosts_section(page_ctx, &status, &now, timeline)),
         ("comparison", comparison_section(&now)),
         ("writes", canary_section(&status, &now)),
@@ -181,13 +198,15 @@ fn waits_section(page_ctx: &PageContext<'_>, status: &RolloutStatus, now: &Statu
     }
 }
 
-fn actions_section(now: &StatusView) -> Markup {
+fn actions_section(status: &RolloutStatus, now: &StatusView) -> Markup {
+    let found = status.ways_out.as_ref();
     let wanted = !now.actions.is_empty()
         && !matches!(now.standing, RolloutHealth::Working | RolloutHealth::Waiting);
     html! {
-        @if wanted {
+        @if wanted || found.is_some() {
             h2 { (translate("What you can type")) }
-            @for action in &now.actions { p { code { (action.command) } " " span.faint { (LocalizedText(&action.effect)) } } }
+            @if let Some(found) = found { (super::page::render_ways_out(found)) }
+            @for action in now.actions.iter().filter(|it| found.is_none_or(|found| !found.has_command(&it.command))) { p { code { (action.command) } " " span.faint { (LocalizedText(&action.effect)) } } }
         }
     }
 }

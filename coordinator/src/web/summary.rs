@@ -5,9 +5,9 @@ use std::{cmp::Reverse, collections::BTreeMap};
 use grayfin_coordinator_core::{data_loss, state::Rollout};
 use grayfin_language::translate;
 use grayfin_types::{
-    ClusterId, Code, DdbVersion, HostId, RolloutKind,
+    ClusterId, Code, DdbVersion, HostId, RolloutId, RolloutKind,
     host::PendingSetting,
-    plan::CanarySpec,
+    plan::{CanarySpec, FAILED_VERSION},
     proofs::EvidenceKind,
     rollout::{DataLoss, HostStatus, RolloutState, RolloutStatus, UnverifiedRows},
     scheduled_jobs::MissedRuns,
@@ -19,6 +19,7 @@ use serde::Serialize;
 
 use crate::web::{
     page::{LocalizedText, PageContext, badge, health_label, localized_duration},
+    repairs::Repairs,
     timeline::{Halt, Timeline},
 };
 
@@ -52,6 +53,10 @@ pub(super) struct Summary {
     /// What a restart was to change on the hosts that it has finished.
     changed_settings: Vec<PendingSetting>,
     missed_jobs: Vec<MissedRuns>,
+    /// The rollouts whose failed hosts it has taken.
+    repairs: Vec<RolloutId>,
+    /// The rollouts that have taken its failed hosts.
+    repaired_by: Vec<RolloutId>,
 }
 
 #[derive(Debug, Serialize)]
@@ -103,6 +108,9 @@ enum WaiverKind {
     Override,
     Vouch,
     AcceptedLoss,
+    DiskRisk,
+    Kill,
+    Proof,
     FailedHost,
     LostRows,
     UnverifiedRows,
@@ -117,6 +125,9 @@ impl WaiverKind {
             Self::Override => "Ignored check",
             Self::Vouch => "Vouched for",
             Self::AcceptedLoss => "Accepted loss",
+            Self::DiskRisk => "Disk risk accepted",
+            Self::Kill => "SIGKILL allowed",
+            Self::Proof => "Relied on the proof of",
             Self::FailedHost => "Failed host acknowledged",
             Self::LostRows => "Lost rows acknowledged",
             Self::UnverifiedRows => "Unverified rows acknowledged",
@@ -124,7 +135,7 @@ impl WaiverKind {
     }
 }
 
-fn waivers(rollout: &Rollout) -> Vec<Waiver> {
+fn waivers(rollout: &Rollout, timeline: &Timeline) -> Vec<Waiver> {
     let mut all = Vec::new();
     let mut add = |kind, subject: &str, by: &str, reason: &str| {
         let [subject, by, reason] = [subject, by, reason].map(str::to_owned);
@@ -143,6 +154,17 @@ fn waivers(rollout: &Rollout) -> Vec<Waiver> {
         let (by, reason) = it.source.split_once(": ").unwrap_or((&rollout.by, &it.source));
         add(WaiverKind::Compatibility, "", by, reason);
     }
+    if let Some(it) =
+        plan.compatibility.evidence.as_ref().filter(|it| it.kind == EvidenceKind::Site && it.first)
+    {
+        add(WaiverKind::Proof, &it.source, &rollout.by, "");
+    }
+    if plan.requested.as_ref().is_some_and(|it| it.allow_kill) {
+        add(WaiverKind::Kill, "", &rollout.by, "");
+    }
+    for (by, reason) in &timeline.accepted_failures {
+        add(WaiverKind::Override, FAILED_VERSION, by, reason);
+    }
     if let Some(consent) = &plan.rollback {
         add(WaiverKind::RollbackRisk, "", &rollout.by, &consent.reason);
         if let Some(reference) = consent.vendor_confirmation() {
@@ -153,6 +175,9 @@ fn waivers(rollout: &Rollout) -> Vec<Waiver> {
     for run in &rollout.hosts {
         if let Some(it) = &run.acknowledged {
             add(WaiverKind::FailedHost, run.host.as_str(), &it.by, &it.reason);
+        }
+        if let Some(it) = &run.disk_risk {
+            add(WaiverKind::DiskRisk, run.host.as_str(), &it.by, &it.reason);
         }
         for it in &run.vouches {
             let subject = [run.host.as_str(), it.fact.name()].join(", ");
@@ -168,17 +193,26 @@ impl Summary {
         rollout: &Rollout,
         status: &RolloutStatus,
         timeline: &Timeline,
+        repairs: Repairs,
         now_ms: u64,
     ) -> Self {
         let skipped = rollout.skipped_hosts();
         let host = |it: &HostStatus| {
             let lane = timeline.lanes.get(&it.host);
+            let own_ms = lane.and_then(|it| it.downtime_ms(status.ended_ms.unwrap_or(now_ms)));
+            // Somebody may have started a left-down host by hand, so this is an upper bound.
+            let whole = repairs.outages.get(&it.host);
+            let whole_ms = whole.map(|it| it.duration_ms(status.ended_ms.unwrap_or(now_ms)));
             HostSummary {
                 host: it.host.clone(),
                 version: rollout.installed_version(&it.host).cloned(),
-                downtime_ms: lane.and_then(|it| it.downtime_ms(status.ended_ms.unwrap_or(now_ms))),
-                downtime_is_upper_bound: lane.is_some_and(|it| it.is_upper_bound),
-                down: lane.is_some_and(|it| it.is_down()),
+                downtime_ms: own_ms.max(whole_ms),
+                downtime_is_upper_bound: whole.is_some_and(|it| it.until_ms.is_some())
+                    || lane.is_some_and(|it| it.is_upper_bound),
+                down: whole.map_or_else(
+                    || lane.is_some_and(|it| it.is_down()),
+                    |it| it.until_ms.is_none(),
+                ),
                 skipped: skipped.contains(&it.host),
                 units_down: it.units_down.clone(),
                 backup: it.backup.clone().map(|(name, bytes)| Backup { name, bytes }),
@@ -209,7 +243,7 @@ impl Summary {
             data_loss: status.data_loss.clone(),
             unverified_rows: status.unverified_rows.clone(),
             halts: timeline.halts.iter().map(halt).collect(),
-            waivers: waivers(rollout),
+            waivers: waivers(rollout, timeline),
             missed_jobs: status.missed_jobs.clone(),
             changed_settings: rollout
                 .plan
@@ -218,6 +252,8 @@ impl Summary {
                 .filter(|it| rollout.upgraded_nodes().any(|node| node.alias == it.node))
                 .cloned()
                 .collect(),
+            repairs: repairs.earlier,
+            repaired_by: repairs.later,
         }
     }
 
@@ -226,6 +262,7 @@ impl Summary {
         page_ctx: &PageContext<'_>,
         status: &RolloutStatus,
         now: &StatusView,
+        is_report: bool,
     ) -> Markup {
         let (tone, word) = health_label(status, now);
         let date = |ms| page_ctx.format_time(ms, "%Y-%m-%d %H:%M:%S %:z");
@@ -237,6 +274,8 @@ impl Summary {
                 (fact("Version", self.render_versions()))
                 @if self.kind.replaces_software() { (fact("Version of each host", self.render_host_versions())) }
                 @if !self.changed_settings.is_empty() { (fact("Settings, as planned at the start", self.render_settings())) }
+                @if !self.repairs.is_empty() { (fact("Repairs the failure in", render_links(&self.repairs, is_report))) }
+                @if !self.repaired_by.is_empty() { (fact("Its repair", render_links(&self.repaired_by, is_report))) }
                 (fact("Started by", &self.by))
                 @if let Some(change) = &self.change { (fact("Change ticket", change)) }
                 (fact("Start time", date(self.started_ms)))
@@ -366,6 +405,18 @@ pub(super) fn format_downtime(ms: u64, is_upper_bound: bool, is_down: bool) -> S
         (false, false) => "",
     };
     format!("{sign}{}", localized_duration(ms))
+}
+
+/// A report is a file without a server, so it names the command that writes the other one.
+fn render_links(ids: &[RolloutId], is_report: bool) -> Markup {
+    html! {
+        @for id in ids {
+            div {
+                @if is_report { code { "grayfin rollout report " (id) " --output " (id) ".html" } }
+                @else { a href={ "/rollout/" (id) } { (id) } }
+            }
+        }
+    }
 }
 
 fn fact(name: &str, value: impl maud::Render) -> Markup {

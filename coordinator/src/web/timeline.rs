@@ -2,7 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use grayfin_coordinator_core::{State, state::Rollout};
+use grayfin_coordinator_core::{
+    State,
+    state::{Rollout, commands::ControlAction},
+};
 use grayfin_types::{
     HostId, NodeAlias, RolloutId, Seq,
     events::{Event, EventBody},
@@ -194,6 +197,8 @@ pub(super) struct Timeline {
     pub(super) pauses: Vec<Span>,
     /// When which DolphinDB controller became the leader.
     pub(super) elections: Vec<(u64, String)>,
+    /// Who has let it continue with a version that has failed elsewhere, and why.
+    pub(super) accepted_failures: Vec<(String, String)>,
     /// The first reason of the last wait: a halt's reason comes just before it.
     waiting: Option<Reason>,
     last_seq: Seq,
@@ -226,6 +231,9 @@ impl Timeline {
             }
             EventBody::LeaderChanged { from: Some(_), to } => {
                 self.elections.push((at_ms, to.clone()));
+            }
+            EventBody::Operator { action, reason } if action == ControlAction::ACCEPT_FAILURES => {
+                self.accepted_failures.push((event.by.clone(), reason.clone()));
             }
             EventBody::LeaderChanged { from: None, .. }
             | EventBody::Started { .. }

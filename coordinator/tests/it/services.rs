@@ -285,7 +285,11 @@ fn a_host_that_was_declared_dead_is_not_awaited_by_a_new_leader() {
         let running = setup.up().await;
         let store = &running.context().store;
         store.propose(common::enrol("db1")).await.unwrap();
-        let dead = ControlAction::AttestPoweredOff { host: host("db1"), token: Token(0) };
+        let dead = ControlAction::AttestPoweredOff {
+            host: host("db1"),
+            token: Token(0),
+            nodes: std::collections::BTreeMap::new(),
+        };
         let first = common::control("wish", &common::rollout_id("none"), dead);
         store.propose(first).await.unwrap();
         let again = ControlRequest {

@@ -84,6 +84,31 @@ impl Lab {
         Ok(output.into())
     }
 
+    /// Runs the CLI under a pseudo-terminal of 100 columns, at which `answers` are typed.
+    pub async fn cli_at_terminal(
+        &self,
+        arguments: &[&str],
+        answers: &str,
+        limit: Duration,
+    ) -> anyhow::Result<CliOutput> {
+        let direct = self.grayfin(arguments);
+        let direct = direct.as_std();
+        let words = [direct.get_program()].into_iter().chain(direct.get_args());
+        let words: Vec<String> =
+            words.map(|it| grayfin_types::text::shell_quote(&it.to_string_lossy())).collect();
+        let line = format!("stty cols 100 rows 60; {}", words.join(" "));
+        let mut script = tokio::process::Command::new("script");
+        script.args(["--quiet", "--return", "--flush", "--command", &line, "/dev/null"]);
+        script.envs(direct.get_envs().filter_map(|(name, value)| Some((name, value?))));
+        script.envs([("LC_ALL", "C.UTF-8"), ("NO_COLOR", "1")]).kill_on_drop(true);
+        let piped = Stdio::piped;
+        let mut child = script.stdin(piped()).stdout(piped()).stderr(piped()).spawn()?;
+        // It stays open: its end would reach the program as CTRL-D.
+        let mut keyboard = child.stdin.take().context("its input")?;
+        tokio::io::AsyncWriteExt::write_all(&mut keyboard, answers.as_bytes()).await?;
+        Ok(wait::within(&line, limit, child.wait_with_output()).await??.into())
+    }
+
     /// Runs the CLI and reads the one document that it prints.
     pub async fn cli_json<T: DeserializeOwned>(&self, arguments: &[&str]) -> anyhow::Result<T> {
         let done = self.cli(arguments).await?.ensure_answered()?;

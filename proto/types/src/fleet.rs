@@ -376,6 +376,9 @@ pub struct FleetRolloutStatus {
     /// What operators did, oldest first.
     #[serde(default)]
     pub acts: Vec<ActionRecord>,
+    /// The ways out in the first clusters that have halted or failed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ways_out: Vec<crate::ways_out::WaysOut>,
 }
 
 /// One wave of a fleet rollout, as status shows it.

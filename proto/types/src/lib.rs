@@ -33,6 +33,7 @@ pub mod temporary_settings;
 pub mod text;
 pub mod version;
 pub mod vouch;
+pub mod ways_out;
 pub mod windows;
 
 pub use ids::{

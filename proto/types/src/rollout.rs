@@ -15,6 +15,7 @@ use crate::{
     status_view::StatusView,
     step::Step,
     vouch::Vouch,
+    ways_out::WaysOut,
 };
 
 /// The state of a rollout.
@@ -289,6 +290,9 @@ pub struct RolloutStatus {
     /// The human-readable status; `None` from coordinators that do not produce one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub situation: Option<StatusView>,
+    /// The ways out of its halt, or what is left to do in its cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ways_out: Option<WaysOut>,
 }
 
 impl RolloutStatus {
@@ -331,6 +335,9 @@ pub struct HostLine {
     pub lent_to: Option<String>,
     /// What is wrong.
     pub problems: Vec<crate::host::Problem>,
+    /// The ways out in its clusters. Only the first host of a cluster has them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ways_out: Vec<WaysOut>,
 }
 
 /// A join token, without its secret.
@@ -388,6 +395,9 @@ pub struct Explanation {
     /// The human-readable status; `None` from coordinators that do not produce one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub situation: Option<StatusView>,
+    /// As in [`RolloutStatus`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ways_out: Option<WaysOut>,
 }
 
 impl HasReasons for Explanation {

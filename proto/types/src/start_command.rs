@@ -16,6 +16,9 @@ use crate::{
     text::shell_quote,
 };
 
+/// Stands for a version that the operator is to fill in.
+pub const FIXED_VERSION: &str = "FIXED_VERSION";
+
 /// Splits the name of an override into its check, and the rollout that limits it.
 pub fn split_override(name: &str) -> (&str, Option<&str>) {
     name.split_once('@').map_or((name, None), |(check, rollout)| (check, Some(rollout)))
@@ -61,7 +64,7 @@ impl PlanRequest {
     #[must_use]
     pub fn for_fixed_version(self) -> Self {
         Self {
-            target: "FIXED_VERSION".to_owned(),
+            target: FIXED_VERSION.to_owned(),
             restart: None,
             rollback: None,
             accept_compat_risk: None,

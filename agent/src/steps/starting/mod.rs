@@ -228,8 +228,7 @@ async fn start_through_leader(
             let in_vain = ctx.has_first_start() && taken >= attempts && left.is_zero();
             if in_vain || ctx.now() >= deadline {
                 let names = format_aliases(missing.iter().map(|node| &node.spec.alias));
-                let text =
-                    format!("{names} did not start through the leading controller{why}{said}");
+                let text = format!("{names} did not start{why}{said}");
                 return Err(StepError::new(Code::StartFailed, text));
             }
             for node in &missing {
@@ -249,17 +248,23 @@ async fn start_through_leader(
                 match ctx.with_deadline(host.nodes(ctx).request_start(ctx, &wanted)).await? {
                     StartRequestOutcome::Accepted => {
                         taken += 1;
-                        ("; it took the order".to_owned(), apart, apart)
+                        ("; the leading controller accepted the request".to_owned(), apart, apart)
                     }
                     StartRequestOutcome::Rejected(text) => {
                         let pause = (still.begun.elapsed() / NOT_TAKEN_PART).min(ASK_AGAIN);
                         let [again, after_line] =
                             [pause, pause / 4].map(|it| it.max(NOT_TAKEN_AGAIN));
-                        (format!("; it did not take the order: {text}"), again, after_line)
+                        (
+                            format!("; the leading controller refused the request: {text}"),
+                            again,
+                            after_line,
+                        )
                     }
-                    StartRequestOutcome::Unknown(text) => {
-                        (format!("; it is unknown what it did: {text}"), ASK_AGAIN, ASK_AGAIN)
-                    }
+                    StartRequestOutcome::Unknown(text) => (
+                        format!("; the leading controller did not answer the request: {text}"),
+                        ASK_AGAIN,
+                        ASK_AGAIN,
+                    ),
                 };
             asked_at = Some(ctx.now());
             poller.reset();

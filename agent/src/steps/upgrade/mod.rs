@@ -475,7 +475,7 @@ fn load_operations(host: &HostSteps, ctx: &Context) -> Result<Option<OperationLi
     let unusable_error = |why: String| {
         let message = format!(
             "the list of operations {} is not usable: {why}. Without it nobody knows what is replaced already: \
-                 `grayfin help when-it-waits.md`, at its end, says how to put the host in order by hand",
+                 `grayfin help GF0509`, at its end, says how to put the host in order by hand",
             display_path(&path)
         );
         StepError::new(Code::UpgradeFailed, message)

@@ -414,10 +414,19 @@ impl RolloutDecider<'_> {
         // Hosts that an operator skipped are not on the target, and a host that was declared dead never responds.
         let mut excluded = rollout.skipped_hosts();
         excluded.extend(self.state.dead_hosts(&rollout.cluster));
+        // A repair has no target for the other hosts.
+        excluded.extend(
+            rollout
+                .plan
+                .untouched_hosts()
+                .filter(|it| rollout.plan.is_repair() && rollout.plan.keeps_version(it))
+                .cloned(),
+        );
         let hosts = rollout.hosts.iter().map(|run| run.host.clone());
         let mut hosts_to_verify: Vec<HostId> =
             hosts.filter(|host| !excluded.contains(host)).collect();
-        hosts_to_verify.extend(self.newly_joined_hosts());
+        hosts_to_verify
+            .extend(self.newly_joined_hosts().into_iter().filter(|_| !rollout.plan.is_repair()));
         let mut input = self.gate_input(GatePhase::End, None);
         input.hosts = &hosts_to_verify;
         let blockers = gates::failures(&gates::evaluate_all(&input));

@@ -220,12 +220,7 @@ impl<'a> RolloutDecider<'a> {
                 None => {
                     self.idle_canary(None);
                     self.report_failing_nodes();
-                    self.wait(Reason::new(
-                        Code::WrongState,
-                        self.rollout.id.to_string(),
-                        "the rollout is paused",
-                        format!("`grayfin rollout resume {}`", self.rollout.id),
-                    ));
+                    self.wait(self.pause_reason());
                 }
             },
             RolloutState::Halted => self.watch_halt(),
@@ -236,6 +231,18 @@ impl<'a> RolloutDecider<'a> {
             | RolloutState::Aborted
             | RolloutState::Failed => {}
         }
+    }
+
+    fn pause_reason(&self) -> Reason {
+        let id = &self.rollout.id;
+        let remedy = if self.rollout.plan.kind().is_rollback() && self.rollout.has_begun() {
+            format!(
+                "check your data before another host goes back, then `grayfin rollout resume {id}`"
+            )
+        } else {
+            format!("`grayfin rollout resume {id}`")
+        };
+        Reason::new(Code::WrongState, id.to_string(), "the rollout is paused", remedy)
     }
 
     /// While no host is at work, a known duplicate of a host agent is the only reason given.

@@ -89,7 +89,8 @@ impl RolloutDecider<'_> {
             let input = self.gate_input(GatePhase::After, Some(&run.host));
             let findings = gates::evaluate_gates([Gate::Versions], &input);
             let blockers = gates::failures(&findings);
-            if blockers.is_empty() {
+            // A repair has no target for the other hosts. `nodes-up` judges them, and says how to take them too.
+            if blockers.is_empty() || rollout.plan.is_repair() {
                 let reason = if rollout.plan.keeps_version(&run.host) {
                     "it stays up".to_owned()
                 } else {

@@ -24,7 +24,14 @@ impl RolloutDecider<'_> {
             return true;
         }
         let rollout = self.rollout.id.clone();
-        if canary.purpose != purpose || self.is_round_overdue(self.rollout) {
+        // The canary may have moved to a new host since the round began.
+        let is_unasked = |host: &HostId| {
+            !canary.checks.contains_key(host) && self.state.hosts.get(host).is_some()
+        };
+        if canary.purpose != purpose
+            || self.is_round_overdue(self.rollout)
+            || canary.wrote.iter().any(is_unasked)
+        {
             let purpose = purpose.to_owned();
             self.commands.push(Cmd::CanaryCheck { rollout, purpose });
             return false;

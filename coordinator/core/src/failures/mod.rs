@@ -9,7 +9,10 @@ mod recording;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use grayfin_types::{ClusterId, Code, DdbVersion, HostId, reason::Reason, rollout::RolloutState};
+use grayfin_types::{
+    ClusterId, Code, DdbVersion, HostId, reason::Reason, rollout::RolloutState,
+    ways_out::repair_command,
+};
 
 pub(crate) use self::recording::{is_failed_start, spares_version};
 use crate::{
@@ -22,41 +25,38 @@ use crate::{
 /// Describes a failed host, and the ways to clear it.
 pub fn host_reason(state: &State, cluster: &ClusterId, failure: &Failure) -> Reason {
     let (host, id) = (&failure.host, &failure.rollout);
-    let mend = match state.rollouts.get(id) {
+    let remedy = match state.rollouts.get(id) {
         Some(rollout) if !rollout.state.is_final() => {
-            let remedy = format!("`grayfin explain {id}` says what it waits for");
-            return Reason::new(Code::HostFailed, host.as_str(), failure.describe(), remedy);
+            format!("`grayfin explain {id}` says what it waits for")
         }
         _ if state.is_left_down(cluster, host) => return left_down_reason(state, cluster, failure),
-        Some(rollout) if rollout.plan.kind().is_rollback() => "upgrade to a version with the fix",
-        _ if state.failed_version(cluster, &failure.version).is_some() => {
-            "upgrade to a version with the fix"
-        }
-        _ => "repair it, and let a rollout check it",
+        _ => repair_remedy(state, cluster, host),
     };
-    let remedy = format!(
-        "{mend}. Only if it is healthy: `grayfin host acknowledge {host} --reason REASON`",
-        host = acknowledge_target(state, cluster, host)
-    );
     Reason::new(Code::HostFailed, host.as_str(), failure.describe(), remedy)
+}
+
+pub(crate) fn repair_remedy(state: &State, cluster: &ClusterId, host: &HostId) -> String {
+    let (repair, place) = (repair_command(cluster), acknowledge_target(state, cluster, host));
+    format!("`{repair}`. Only if it is healthy: `grayfin host acknowledge {place} --reason REASON`")
 }
 
 pub(crate) fn left_down_reason(state: &State, cluster: &ClusterId, failure: &Failure) -> Reason {
     let host = &failure.host;
     let evidence = format!("it is left down, so no other host is stopped; {}", failure.describe());
+    let (repair, place) = (repair_command(cluster), acknowledge_target(state, cluster, host));
     let remedy = format!(
-        "upgrade {cluster} to a version with the fix; or repair the host, then `grayfin rollout restart {cluster} --host {host}`. Only if another host must go first: `grayfin host acknowledge {place} --reason REASON`",
-        place = acknowledge_target(state, cluster, host)
+        "`{repair}`. Only if another host must go first: `grayfin host acknowledge {place} --reason REASON`"
     );
     Reason::new(Code::HostLeftDown, host.as_str(), evidence, remedy)
 }
 
 /// How `host acknowledge` names a host, so that it clears nothing in the other clusters of its machine.
 pub(crate) fn acknowledge_target(state: &State, cluster: &ClusterId, host: &HostId) -> String {
-    match state.hosts.get(host).is_some_and(|it| it.clusters.len() > 1) {
-        true => format!("{cluster}/{host}"),
-        false => host.to_string(),
-    }
+    if shares_machine(state, host) { format!("{cluster}/{host}") } else { host.to_string() }
+}
+
+pub(crate) fn shares_machine(state: &State, host: &HostId) -> bool {
+    state.hosts.get(host).is_some_and(|it| it.clusters.len() > 1)
 }
 
 /// The hosts that have failed in a rollout, and are not cleared yet.
@@ -99,6 +99,9 @@ pub(crate) fn finish_upgrade_remedy(
     cluster: &ClusterId,
     newest: &DdbVersion,
 ) -> String {
+    if state.has_failed_hosts(cluster) {
+        return format!("repair the failed host first: `{}`", repair_command(cluster));
+    }
     let last = state
         .rollouts
         .values()

@@ -87,7 +87,7 @@ impl<'a> FleetRolloutView<'a> {
         let busy = state.unfinished_rollouts().map(|rollout| &rollout.cluster).collect();
         let missing = disconnected_clusters(state, view, now_ms);
         let against_all =
-            fleet_hold_reason(fleet_rollout).or_else(|| wave_failure_reason(fleet_rollout));
+            fleet_hold_reason(state, fleet_rollout).or_else(|| wave_failure_reason(fleet_rollout));
         Self { state, view, fleet_rollout, now_ms, busy, missing, against_all }
     }
 

@@ -13,7 +13,7 @@ use grayfin_types::{
 
 use crate::{
     fleet::eligibility::{FleetRolloutView, Reachability, ScheduleForecast},
-    state::{FleetRollout, FleetRolloutMember, FleetRolloutStage, State},
+    state::{FleetRollout, FleetRolloutMember, FleetRolloutStage, HostRun, State},
     view::View,
     windows::{self, closed_reason, wave_name},
 };
@@ -82,6 +82,7 @@ pub fn fleet_rollout_status(
         ends_ms: look.predicted_end_ms(),
         waves,
         acts: fleet_rollout.acts.clone(),
+        ways_out: Vec::new(),
     }
 }
 
@@ -207,8 +208,18 @@ impl FleetRolloutView<'_> {
         let rollout = member.rollout.as_ref().and_then(|id| self.state.rollouts.get(id));
         match rollout {
             Some(rollout) => {
-                let done =
-                    rollout.hosts.iter().filter(|run| run.phase() == HostPhase::Done).count();
+                // A later rollout may have replaced the target.
+                let last = crate::rollback::successor(self.state, rollout);
+                let has_target = |run: &&HostRun| {
+                    last.map_or_else(
+                        || run.phase() == HostPhase::Done,
+                        |last| {
+                            run.phase() != HostPhase::Skipped
+                                && last.installed_version(&run.host) == Some(&rollout.plan.target)
+                        },
+                    )
+                };
+                let done = rollout.hosts.iter().filter(has_target).count();
                 (done, rollout.hosts.iter().filter(|run| run.phase() != HostPhase::Skipped).count())
             }
             // It has no rollout, or that has been evicted.
@@ -274,7 +285,9 @@ impl FleetRolloutView<'_> {
         // An abort leaves no other reason.
         let aborted = || {
             let text = format!("its rollout was aborted; {}", progress());
-            let remedy = if self.fleet_rollout.ended_ms.is_some() {
+            let remedy = if self.state.has_failed_hosts(cluster) {
+                format!("`{}`", grayfin_types::ways_out::repair_command(cluster))
+            } else if self.fleet_rollout.ended_ms.is_some() {
                 let planned = || self.fleet_rollout.terms.plan_request(cluster, target, "");
                 let request = rollout.map_or_else(planned, |it| {
                     crate::operator_actions::next_request(self.state, it)

@@ -59,6 +59,8 @@ pub(super) fn controller_quorum(input: &GateInput<'_>) -> GateResult {
             controllers.iter().filter(|c| !host_nodes.contains(*c)).count() < needed;
         let remedy = if is_structural {
             "a rolling upgrade needs DolphinDB controllers on at least three hosts: add some, or plan an outage"
+        } else if !input.state.dead_nodes(input.cluster).is_disjoint(&controllers) {
+            crate::dead_hosts::REPLACE_REMEDY
         } else {
             "start the DolphinDB controllers that do not answer; this has no override"
         };

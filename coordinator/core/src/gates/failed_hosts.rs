@@ -5,9 +5,8 @@ use std::collections::BTreeSet;
 use grayfin_types::{Code, HostId, NodeAlias, ids::NodeRole, reason::Reason};
 
 use crate::{
-    failures::acknowledge_target,
+    failures::{acknowledge_target, repair_remedy},
     gates::{self, Gate, GateInput, GateResult, GateVerdict, failures::clearing_checks},
-    operator_actions::upgrade_request,
     state::{FailedHost, Failure},
     verdicts::verdict,
 };
@@ -99,15 +98,7 @@ fn last_serving_reason(input: &GateInput<'_>, host: &HostId) -> Option<Reason> {
 
 fn repair_reason(input: &GateInput<'_>, failure: &Failure) -> Reason {
     let (state, cluster, host) = (input.state, input.cluster, &failure.host);
-    let place = acknowledge_target(state, cluster, host);
-    let mut remedy = format!(
-        "repair the host, then `grayfin rollout restart {cluster} --host {host}`. Only if it is healthy: `grayfin host acknowledge {place} --reason REASON`"
-    );
-    if state.failed_version(cluster, &failure.version).is_some() {
-        let fix =
-            upgrade_request(state, cluster, &failure.version).for_fixed_version().start_command();
-        remedy = format!("upgrade to a version with the fix: `{fix}`; or {remedy}");
-    }
+    let mut remedy = repair_remedy(state, cluster, host);
     if let Some(rollout) = input.rollout.filter(|it| it.cluster == *cluster) {
         remedy = format!("`grayfin rollout abort {}`; {}", rollout.id, remedy);
     }

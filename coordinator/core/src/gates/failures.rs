@@ -59,8 +59,11 @@ fn is_accepted(rollout: &Rollout, failure: &Failure) -> bool {
 
 fn start_remedy(input: &GateInput<'_>) -> String {
     let request = input.repeat_request();
-    if request.for_fleet {
+    if request.for_fleet && input.state.fleet.active().is_some() {
         return fleet_remedy(input.cluster);
+    }
+    if request.for_fleet {
+        return "upgrade to a version with the fix. Only if this version was not at fault, add `--override failed-version=REASON`".to_owned();
     }
     format!(
         "upgrade to a version with the fix: `{}`. Only if this version was not at fault, add `--override failed-version=REASON`",

@@ -7,7 +7,7 @@ use grayfin_types::{
     host::{Problem, ProcessState},
     ids::NodeRole,
     packages::parse_name,
-    plan::{C_LIBRARY, HOST_CHECKS},
+    plan::{C_LIBRARY, HOST_CHECKS, PlanRequest},
     reason::{Observed, Reason},
     rollout::HostPhase,
     rule::mutant_active,
@@ -15,6 +15,7 @@ use grayfin_types::{
 };
 
 use crate::{
+    dead_hosts::removed_host_remedy,
     gates::{
         Gate, GateInput, GatePhase, GateResult, GateVerdict, has_unavailable_chunks,
         last_copy_warning,
@@ -243,7 +244,13 @@ pub(super) fn nodes_claimed(input: &GateInput<'_>) -> GateResult {
         input.host_facts(unreported_host)?;
     }
     let mut verdict = GateVerdict::default();
-    for why in unclaimed {
+    for mut why in unclaimed {
+        let down = topology.configured.keys().find(|it| why.is_about(it) && !live.contains(*it));
+        if let Some(way) =
+            down.and_then(|node| removed_host_remedy(input.state, input.view, input.cluster, node))
+        {
+            why.remedy = format!("{}; {way}", why.remedy);
+        }
         verdict.block_at_start(input, why);
     }
     Ok(verdict)
@@ -397,6 +404,12 @@ pub(super) fn other_tools(input: &GateInput<'_>) -> GateResult {
 fn upgrade_next_hint(input: &GateInput<'_>, host: &HostId) -> Option<String> {
     if input.kind.is_turn() {
         return None;
+    }
+    if !input.repair.is_empty() && !input.repair.contains(host) {
+        // Only a rollout of the whole cluster reaches a host that has no failure on record.
+        let whole = PlanRequest { repair: Vec::new(), ..input.repeat_request() };
+        let commands = input.start_commands(&whole.with_override(Gate::NodesUp.name()));
+        return Some(format!("if `{host}` has the same fault, take every host: {commands}"));
     }
     let is_pending_run = |run: &HostRun| {
         matches!(run.phase(), HostPhase::Waiting | HostPhase::Staged | HostPhase::Granting)

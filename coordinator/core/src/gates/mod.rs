@@ -151,12 +151,13 @@ pub fn evaluate_gates(
 pub fn evaluate_all(input: &GateInput<'_>) -> Vec<Finding> {
     let mut findings =
         evaluate_gates(Gate::for_phase(input.phase).filter(|it| it.applies(input)), input);
-    // That a window is open would not be true: before the start it only matters whether one will be.
+    // Before the start these two can only tell that they will not pass.
     findings.retain(|it| {
+        let is_window = it.gate == Gate::Window.name();
         input.phase != Start
-            || it.gate != Gate::Window.name()
+            || !is_window && it.gate != Gate::ServingElsewhere.name()
             || !it.decision.is_pass()
-            || it.note.is_some()
+            || is_window && it.note.is_some()
     });
     for cluster in input.state.colocated_clusters(input.cluster, input.turn) {
         findings.extend(colocated_cluster_findings(cluster, input));
@@ -554,7 +555,7 @@ gates! {
         => row("site-check", "S7", &[Grant, After], site_check::site_check).overridable().only(GateScope::SiteCheck),
     /// A data node that answers queries stays up.
     ServingElsewhere: "a data node that answers queries stays up"
-        => row("serving-elsewhere", "S4", &[Grant, FirstPermit], serving::serving_elsewhere).for_rollouts(),
+        => row("serving-elsewhere", "S4", &[Start, Grant, FirstPermit], serving::serving_elsewhere).for_rollouts(),
     /// A majority of the configured DolphinDB controllers names the same leader.
     LeaderClear: "the DolphinDB controllers agree on a leader"
         => row("leader-clear", "S4", &[Start, Grant, FirstPermit, Permit, After], availability::leader_clear).needs_every_node(),

@@ -74,7 +74,7 @@ pub(crate) fn newer_hosts_note(input: &GateInput<'_>, record: &UpgradeRecord) ->
     Some(format!("`{names}` keep {version}, and damage could spread to them from `{named}`"))
 }
 
-fn version_problem(record: &UpgradeRecord, from: &DdbVersion) -> Option<String> {
+pub(crate) fn version_problem(record: &UpgradeRecord, from: &DdbVersion) -> Option<String> {
     let previous = &record.previous;
     if !is_same_release(from, previous) {
         return Some(format!(

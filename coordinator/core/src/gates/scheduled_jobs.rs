@@ -66,15 +66,23 @@ fn awaited_jobs(jobs: &[ScheduledJob], from_ms: u64, downtime_ms: u64) -> Vec<&S
 }
 
 fn unjudged_note(input: &GateInput<'_>, hosts: &[HostId]) -> Option<String> {
-    let mut names = Vec::new();
+    let (mut names, mut is_old) = (Vec::new(), false);
     for facts in hosts.iter().filter_map(|host| input.host_facts(host).ok()) {
         match &facts.workload {
             Some(workload) => names.extend(workload.unread_jobs.iter().map(NodeAlias::as_str)),
-            None => names.push(facts.host.as_str()),
+            None => {
+                is_old = true;
+                names.push(facts.host.as_str());
+            }
         }
     }
     let names = names.join(", ");
-    (!names.is_empty()).then(|| format!("the scheduled jobs of `{names}` are not judged: their times cannot be read, or the host agent is too old"))
+    if is_old {
+        return Some(format!(
+            "the scheduled jobs of `{names}` are not judged: their times cannot be read, or the host agent is too old"
+        ));
+    }
+    (!names.is_empty()).then(|| format!("the scheduled jobs of `{names}` are not judged: the node is down, or their times cannot be read"))
 }
 
 pub(super) fn jobs_due(input: &GateInput<'_>) -> GateResult {

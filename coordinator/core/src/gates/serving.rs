@@ -235,9 +235,8 @@ pub(super) fn serving_elsewhere(input: &GateInput<'_>) -> GateResult {
         Ok(nodes) => nodes,
         Err(why) => return why.into(),
     };
-    let (Some(host), Some(rollout)) = (input.host(), input.rollout) else {
-        return Ok(GateVerdict::default());
-    };
+    // Of several hosts another one goes first, and may serve afterwards.
+    let [host] = input.hosts else { return Ok(GateVerdict::default()) };
     let host_nodes = input.nodes_of(host)?;
     let data_nodes = nodes.iter().filter(|node| node.role == NodeRole::DataNode);
     let (on_host, others): (Vec<&ProbedNode<'_>>, Vec<_>) =
@@ -247,19 +246,25 @@ pub(super) fn serving_elsewhere(input: &GateInput<'_>) -> GateResult {
         return Ok(GateVerdict::default());
     };
     if last.now.is_empty() || others.iter().any(|node| node.now.is_empty()) {
-        return Err(
-            input.unknown_fact("which data nodes answer queries", "no node was queried yet")
-        );
+        let unknown =
+            input.unknown_fact("which data nodes answer queries", "no node was queried yet");
+        return input.rollout.map_or_else(|| Ok(GateVerdict::default()), |_| Err(unknown));
     }
-    Err(Reason::new(
-        Code::LastServing,
-        last.alias.as_str(),
-        format!("no data node of another host answers queries, so {host} is not stopped"),
-        format!(
+    let remedy = match input.rollout {
+        Some(rollout) => format!(
             "repair another data node, and it continues automatically; or `grayfin rollout abort {}`, and fix the cause",
             rollout.id
         ),
-    ))
+        None => "repair another data node first. If mixed versions are the cause, acknowledge this host, and finish the upgrade".to_owned(),
+    };
+    let evidence =
+        format!("no data node of another host answers queries, so {host} is not stopped");
+    let mut verdict = GateVerdict::default();
+    verdict.block_at_start(
+        input,
+        Reason::new(Code::LastServing, last.alias.as_str(), evidence, remedy),
+    );
+    Ok(verdict)
 }
 
 /// The nodes that fail queries while another node answers.

@@ -1,13 +1,14 @@
 //! The check of maintenance windows and freezes, and the consent that lets a repair go outside them.
 
 use grayfin_types::{
-    Code, HostId, host::ProcessState, ids::NodeRole, plan::REPAIR_WINDOW, reason::Reason,
-    text::join_names,
+    ClusterId, Code, HostId, host::ProcessState, ids::NodeRole, plan::REPAIR_WINDOW,
+    reason::Reason, text::join_names,
 };
 
 use crate::{
     forecast::Forecast,
     gates::{Gate, GateInput, GatePhase, GateResult, GateVerdict},
+    view::View,
     windows::closed_reason,
 };
 
@@ -34,11 +35,11 @@ pub(super) fn window(input: &GateInput<'_>) -> GateResult {
         verdict.waits.extend(applies.then_some(why));
     } else if input.is_overridden(REPAIR_WINDOW) {
         let has_healthy_hosts = input.hosts.iter().any(|host| !failed.contains(&host));
-        verdict.note = is_start.then(|| describe_consent(input, &failed));
+        verdict.note = is_start.then(|| describe_consent(input.view, input.cluster, failed));
         verdict.waits.extend((applies && has_healthy_hosts).then_some(why));
     } else {
         let commands = input.start_commands(&input.repeat_request().with_override(REPAIR_WINDOW));
-        let remedy = format!("{}: {commands}", describe_consent(input, &failed));
+        let remedy = format!("{}: {commands}", describe_consent(input.view, input.cluster, failed));
         verdict.wait(Reason { remedy, ..why });
     }
     Ok(verdict)
@@ -58,16 +59,21 @@ fn next_repairs<'a>(input: &GateInput<'a>) -> Vec<&'a HostId> {
 }
 
 /// Says what the consent means for these failed hosts.
-pub(crate) fn describe_consent(input: &GateInput<'_>, failed: &[&HostId]) -> String {
+pub(crate) fn describe_consent<'a>(
+    view: &View,
+    cluster: &ClusterId,
+    failed: impl IntoIterator<Item = &'a HostId>,
+) -> String {
+    let failed: Vec<&HostId> = failed.into_iter().collect();
     let may_serve = |host: &&HostId| {
-        input.host_facts(host).map_or(true, |facts| {
-            facts.nodes.iter().any(|node| {
+        view.facts(host, cluster).is_none_or(|facts| {
+            facts.value.nodes.iter().any(|node| {
                 matches!(node.spec.role, NodeRole::DataNode | NodeRole::ComputeNode)
                     && node.process != ProcessState::Absent
             })
         })
     };
-    let hosts = join_names(failed);
+    let hosts = join_names(&failed);
     if failed.iter().any(may_serve) {
         format!(
             "with `repair-window`, `{hosts}` goes outside the window, although it may still serve clients. Healthy hosts wait"

@@ -22,6 +22,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     FORM,
+    state::NodesByCluster,
     state::{
         HaltCause, StagingWatch, WatchedProcesses,
         fleet::FleetCmd,
@@ -379,6 +380,8 @@ pub enum ControlAction {
     Abort,
     /// End the rollout; the failed host stays as it is.
     LeaveDown,
+    /// The same, although recovery could fill the disks of the other hosts.
+    LeaveDownAtRisk,
     /// Retry what failed.
     Retry,
     /// Skip a host that was not disturbed; by default the one that is locked or failed.
@@ -427,6 +430,9 @@ pub enum ControlAction {
         host: HostId,
         /// The token that the operator saw (`lock show`).
         token: Token,
+        /// Its nodes, as far as the leader knows them.
+        #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+        nodes: NodesByCluster,
     },
     /// The host's state is proven: its agent resumes with this ledger (S8).
     Readmit {
@@ -442,6 +448,9 @@ pub enum ControlAction {
 }
 
 impl ControlAction {
+    /// The label of [`Self::AcceptFailures`].
+    pub const ACCEPT_FAILURES: &str = "override failed-version";
+
     /// Acknowledges a host in all its clusters, and leaves its versions failed.
     pub const fn acknowledge(host: HostId) -> Self {
         Self::AcknowledgeHost { host, cluster: None, clears_version: false }
@@ -456,9 +465,10 @@ impl ControlAction {
             Self::Retry => "retry",
             Self::Skip { .. } => "skip",
             Self::LeaveDown => "abort --leave-down",
+            Self::LeaveDownAtRisk => "abort --leave-down --accept-disk-risk",
             Self::RollbackHost => "rollback-host",
             Self::Vouch { .. } => "override",
-            Self::AcceptFailures { .. } => "override failed-version",
+            Self::AcceptFailures { .. } => Self::ACCEPT_FAILURES,
             Self::AcknowledgeLoss => "acknowledge-loss",
             Self::AcknowledgeHost { .. } => "acknowledge",
             Self::GiveBack => "give back",

@@ -151,6 +151,9 @@ pub struct HostRun {
     /// Who has acknowledged that it failed in this rollout.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub acknowledged: Option<LossAcknowledgement>,
+    /// Who has left it down, although recovery could fill the other hosts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub disk_risk: Option<LossAcknowledgement>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub leave_down: Option<LeaveDownStatus>,
     /// Its processes since its upgrade. Dropped when the rollout ends.
@@ -208,6 +211,7 @@ impl HostRun {
             check_failed: false,
             soaked: false,
             acknowledged: None,
+            disk_risk: None,
             leave_down: None,
             watched: None,
             exits: 0,

@@ -77,7 +77,12 @@ pub struct JoinRecord {
     /// The host has left: its certificates are no longer valid.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub left: bool,
+    /// The nodes that it had when it was declared dead.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub dead_nodes: NodesByCluster,
 }
+
+pub type NodesByCluster = BTreeMap<grayfin_types::ClusterId, BTreeSet<grayfin_types::NodeAlias>>;
 
 /// The prefix of a coordinator's name. No host has a space in its name.
 const COORDINATOR: &str = "coordinator ";

@@ -42,8 +42,8 @@ pub use host_run::{
     WatchedProcesses,
 };
 pub use joining::{
-    GroupAction, GroupChangeRecord, GroupHistory, JoinRecord, JoinToken, Joining, TOKEN_SHOWN_MS,
-    TOKENS_KEPT, TokenScope, TokenUse,
+    GroupAction, GroupChangeRecord, GroupHistory, JoinRecord, JoinToken, Joining, NodesByCluster,
+    TOKEN_SHOWN_MS, TOKENS_KEPT, TokenScope, TokenUse,
 };
 pub use proofs::{PROVEN_MAX, ProofRecord, Proofs, Trial, TrialStage, VersionPair};
 pub use rollout::{
@@ -259,7 +259,8 @@ impl State {
         gone.map(|e| e.host.clone()).collect()
     }
 
-    /// Returns the nodes of the [`Self::dead_hosts`] hosts, each host's taken from the newest plan that names it.
+    /// Returns the nodes of the [`Self::dead_hosts`] hosts, and of those that were declared dead after their removal.
+    /// A node that the newest plan gives to a replacement machine is not dead.
     pub fn dead_nodes(&self, cluster: &ClusterId) -> BTreeSet<NodeAlias> {
         let mut rollouts: Vec<&Rollout> =
             self.rollouts.values().filter(|r| &r.cluster == cluster).collect();
@@ -267,7 +268,21 @@ impl State {
         let gone = self.dead_hosts(cluster);
         let planned =
             gone.iter().filter_map(|host| rollouts.iter().rev().find_map(|r| r.plan.host(host)));
-        planned.flat_map(|host| host.nodes.iter().map(|n| n.alias.clone())).collect()
+        let mut dead: BTreeSet<NodeAlias> =
+            planned.flat_map(|host| host.nodes.iter().map(|n| n.alias.clone())).collect();
+        for (host, record) in self.joining.hosts.iter().filter(|(_, it)| !it.dead_nodes.is_empty())
+        {
+            if self.hosts.get(host).is_none_or(|it| it.gone.is_some()) {
+                dead.extend(record.dead_nodes.get(cluster).into_iter().flatten().cloned());
+            }
+        }
+        let is_alive = |host: &HostId| self.hosts.get(host).is_some_and(|it| it.gone.is_none());
+        let newest =
+            rollouts.last().filter(|_| !dead.is_empty()).into_iter().flat_map(|it| &it.plan.hosts);
+        for node in newest.filter(|it| is_alive(&it.host)).flat_map(|it| &it.nodes) {
+            dead.remove(&node.alias);
+        }
+        dead
     }
 
     /// Returns every cluster that some host claims, or that has a rollout.

@@ -4,7 +4,7 @@ use grayfin_types::{
     Code, HostId, NodeAlias, RolloutId, RolloutKind,
     host::ProcessState,
     host_sequence::{ReportKind, SequenceState},
-    reason::{Finding, Reason},
+    reason::{Finding, HasReasons, Reason},
     rollout::{Explanation, HostPhase, HostStatus, RolloutState, RolloutStatus},
     status_view::{HostGroup, HostSummary, Progress},
     step::{Precondition, Step},
@@ -345,6 +345,7 @@ pub fn explain(state: &State, view: &View, id: &RolloutId, now_ms: u64) -> Optio
     } else {
         decide(state, view, now_ms).waiting.remove(id).unwrap_or_default()
     };
+    crate::dead_hosts::update_reasons(state, rollout, &mut waiting);
     add_obstacles(state, view, rollout, &mut waiting, now_ms);
     // The node states of a host whose agent is silent are unknown.
     let is_down = |host: &HostId, alias: &NodeAlias| {
@@ -374,6 +375,7 @@ pub fn explain(state: &State, view: &View, id: &RolloutId, now_ms: u64) -> Optio
             .chain(operator_actions::suggested_commands(state, rollout, view.fleet.wall_ms))
             .collect(),
         situation: None,
+        ways_out: None,
     })
 }
 
@@ -410,7 +412,6 @@ pub(crate) fn add_obstacles(
         waiting.extend(rollout.exits.values().filter(|exit| !is_named(rollout, exit)).cloned());
     }
     waiting.extend(stop_advice::for_halt(state, view, rollout, now_ms));
-    waiting.extend(rollback::for_halt(state, rollout));
     if rollout.state.is_final() {
         waiting.extend(broken_lock_obstacles(state, rollout));
         waiting.extend(failures::open_failures(state, rollout));
@@ -491,7 +492,19 @@ fn current_findings(
     } else {
         GatePhase::Grant
     };
-    gates::evaluate_all(&GateInput::for_rollout(state, view, rollout, moment, Some(host), now_ms))
+    let mut findings = gates::evaluate_all(&GateInput::for_rollout(
+        state,
+        view,
+        rollout,
+        moment,
+        Some(host),
+        now_ms,
+    ));
+    if rollout.state == RolloutState::Halted {
+        // Their advice is for a rollout that waits. It would compete with the ways out.
+        findings.reasons_mut().into_iter().for_each(|why| why.remedy.clear());
+    }
+    findings
 }
 
 fn describe_rollback(state: &State, rollout: &Rollout, in_turn: Option<&HostRun>) -> String {
@@ -502,8 +515,10 @@ fn describe_rollback(state: &State, rollout: &Rollout, in_turn: Option<&HostRun>
         return "not needed: a restart replaces no software".to_owned();
     }
     if rollout.plan.kind().is_rollback() {
-        return "this rollout is one. If it fails, end it, and upgrade to a version with the fix"
-            .to_owned();
+        return "this rollout is one".to_owned();
+    }
+    if let Some(Rollout { id, .. }) = crate::rollback::successor(state, rollout) {
+        return format!("rollout {id} has replaced software since: `grayfin explain {id}`");
     }
     if let Some(offer) = rollback::describe_offer(state, rollout) {
         return match in_turn.filter(|run| {

@@ -1,6 +1,11 @@
 //! The impact of a halt, for whoever is on call: is the database available, and can it wait until morning?
 
-use grayfin_types::{Code, host::ProcessState, rollout::RolloutState, text::format_count};
+use grayfin_types::{
+    Code,
+    host::{NodeFacts, ProcessState},
+    rollout::RolloutState,
+    text::format_count,
+};
 use serde::Serialize;
 
 use crate::{
@@ -131,7 +136,11 @@ fn availability_from_hosts(input: &GateInput<'_>) -> Availability {
         let facts = input.host_facts(&enrolment.host).map_err(|why| {
             format!("Whether all nodes run is not known: {}: {}.", why.subject, why.evidence)
         })?;
-        let ended = facts.nodes.iter().filter(|it| !matches!(it.process, ProcessState::Running(_)));
+        let is_silent = |it: &NodeFacts| it.version.known().is_none() && it.ready.known().is_none();
+        let ended = facts
+            .nodes
+            .iter()
+            .filter(|it| !matches!(it.process, ProcessState::Running(_)) || is_silent(it));
         down.extend(ended.map(|node| node.spec.alias.as_str()));
     }
     if down.is_empty() {

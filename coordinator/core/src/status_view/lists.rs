@@ -3,17 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
-    Code, RolloutId,
+    ClusterId, Code, RolloutId,
     host::{NodeFacts, Problem, ProcessState},
     plan::{HostPlan, PlanResponse},
     reason::{Decision, Finding, Observed, Reason, Responsible},
     rollout::{Explanation, HostLine, HostPhase, HostStatus, LockStatus, RolloutStatus},
     status_view::{Check, CheckResult, HostTime, Preflight, PreflightOutcome},
-    text::{pluralize, quoted},
+    text::pluralize,
 };
 
 use crate::{
-    State, View, data_loss,
+    State, View, data_loss, dead_hosts,
     decide::{are_same_reasons, decide},
     failures,
     forecast::Forecast,
@@ -32,7 +32,7 @@ pub fn rollout_status(
     rollout: &Rollout,
     live: Option<(&View, u64)>,
 ) -> RolloutStatus {
-    build_status(rollout, live.map(|(view, _)| view), &live_waits(state, live))
+    build_status(state, rollout, live.map(|(view, _)| view), &live_waits(state, live))
 }
 
 /// All rollouts, newest first; `live` as in [`rollout_status`].
@@ -40,7 +40,7 @@ pub fn list(state: &State, live: Option<(&View, u64)>) -> Vec<RolloutStatus> {
     let now = live_waits(state, live);
     let mut all: Vec<&Rollout> = state.rollouts.values().collect();
     all.sort_by(|a, b| (b.started_ms, &b.id).cmp(&(a.started_ms, &a.id)));
-    all.into_iter().map(|r| build_status(r, live.map(|(view, _)| view), &now)).collect()
+    all.into_iter().map(|r| build_status(state, r, live.map(|(view, _)| view), &now)).collect()
 }
 
 /// A rollout's status with its status view. `wall_ms` is the current wall-clock time.
@@ -102,12 +102,15 @@ fn live_waits(state: &State, live: Option<(&View, u64)>) -> BTreeMap<RolloutId, 
 }
 
 fn build_status(
+    state: &State,
     rollout: &Rollout,
     view: Option<&View>,
     now: &BTreeMap<RolloutId, Vec<Reason>>,
 ) -> RolloutStatus {
     let upgraded = rollout.plan.hosts.iter().filter(|host| !host.already_done);
     let from: BTreeSet<_> = upgraded.filter_map(|host| host.from.clone()).collect();
+    let mut waiting = wait_reasons(rollout, now);
+    dead_hosts::update_reasons(state, rollout, &mut waiting);
     RolloutStatus {
         id: rollout.id.clone(),
         cluster: rollout.cluster.clone(),
@@ -130,7 +133,7 @@ fn build_status(
                 leave_down: run.leave_down.clone(),
             })
             .collect(),
-        waiting: wait_reasons(rollout, now),
+        waiting,
         waiting_since_ms: rollout.waiting_since_ms,
         canary: live_canary_status(rollout, view),
         data_loss: rollout.data_loss(),
@@ -151,6 +154,7 @@ fn build_status(
         stale: view.is_none(),
         silent_ms: None,
         situation: None,
+        ways_out: None,
     }
 }
 
@@ -181,7 +185,9 @@ pub fn hosts(state: &State, view: &View, now_ms: u64) -> Vec<HostLine> {
         {
             first.problems.push(to_problem(why));
         }
-        let topology = Topology::from_view(state, view, &cluster);
+        let (mut topology, dead) =
+            (Topology::from_view(state, view, &cluster), state.dead_nodes(&cluster));
+        topology.configured.retain(|alias, _| !dead.contains(alias));
         let without = topology.agentless_addresses();
         let first =
             lines.iter_mut().find(|line| line.connected && line.clusters.contains(&cluster));
@@ -202,6 +208,18 @@ pub fn hosts(state: &State, view: &View, now_ms: u64) -> Vec<HostLine> {
         }
     }
     lines
+}
+
+/// Removes what has failed in the other clusters of a cluster's machines.
+pub fn keep_failures_of(state: &State, cluster: &ClusterId, lines: &mut [HostLine]) {
+    for line in lines {
+        for other in line.clusters.iter().filter(|it| *it != cluster) {
+            let record = state.failed_host(other, &line.host);
+            let failure =
+                record.map(|it| to_problem(failures::host_reason(state, other, &it.failure)));
+            line.problems.retain(|it| Some(it) != failure.as_ref() && it.subject != other.as_str());
+        }
+    }
 }
 
 fn to_problem(Reason { code, subject, evidence, remedy, .. }: Reason) -> Problem {
@@ -230,10 +248,14 @@ pub fn enrolled_hosts(state: &State, view: &View, now_ms: u64) -> Vec<HostLine> 
             if let Some(why) = &enrolment.stale_ledger {
                 problems.push(own(Code::StaleLedger, why.clone()));
             }
-            if let Some(gone) = &enrolment.gone {
-                let why = format!("`{}` declared it dead: {}", gone.by, quoted(&gone.reason));
-                problems.push(own(Code::PoweredOff, why));
-            }
+            let mut clusters = Vec::from_iter(&enrolment.clusters);
+            clusters.sort_by_key(|it| {
+                enrolment.gone.is_none() || !dead_hosts::blocks_rollouts(state, it)
+            });
+            let dead = clusters
+                .first()
+                .and_then(|it| dead_hosts::dead_host_reason(state, it, &enrolment.host));
+            problems.extend(dead.map(to_problem));
             for cluster in &enrolment.clusters {
                 let record = state.failed_host(cluster, &enrolment.host);
                 problems.extend(
@@ -254,6 +276,7 @@ pub fn enrolled_hosts(state: &State, view: &View, now_ms: u64) -> Vec<HostLine> 
                     .find_map(|cluster| view.open_lock(&enrolment.host, cluster)),
                 lent_to: facts.iter().find_map(|it| it.value.standing.lent_to.clone()),
                 problems,
+                ways_out: Vec::new(),
             }
         })
         .collect()

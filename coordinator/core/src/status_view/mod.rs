@@ -634,7 +634,9 @@ fn available_actions(state: &State, rollout: &Rollout, wall_ms: u64) -> Vec<Oper
     }
     let lent = rollout.hosts.iter().any(HostRun::is_lent);
     let is_over = rollout.plan.kind().is_turn() && verbs.is_empty() && !lent;
-    if rollout.state == RolloutState::Succeeded || is_over {
+    let is_blocked =
+        verbs.is_empty() && crate::dead_hosts::blocks_rollouts(state, &rollout.cluster);
+    if rollout.state == RolloutState::Succeeded || is_over || is_blocked {
         return Vec::new();
     }
     let forgotten = state.lock_of(&rollout.id).is_some_and(|held| held.forgotten);
@@ -644,6 +646,8 @@ fn available_actions(state: &State, rollout: &Rollout, wall_ms: u64) -> Vec<Oper
             "break the lock: the new agent of its host does not know it"
         } else if lent {
             "only if the tool is gone: wait for the nodes, and end the turn"
+        } else if state.has_failed_hosts(&rollout.cluster) {
+            "repair the failed host"
         } else if operator_actions::has_failed_target(state, rollout)
             || crate::rollback::has_failed(state, rollout)
         {
@@ -651,12 +655,8 @@ fn available_actions(state: &State, rollout: &Rollout, wall_ms: u64) -> Vec<Oper
         } else {
             "start again; finished hosts are skipped"
         };
-        let effects = [effect, "attempt a rollback, at a risk to your data"].map(str::to_owned);
-        return commands
-            .into_iter()
-            .zip(effects)
-            .map(|(command, effect)| OperatorAction { command, effect })
-            .collect();
+        let action = |command| OperatorAction { command, effect: effect.to_owned() };
+        return commands.into_iter().map(action).collect();
     }
     let effects = verbs.into_iter().map(|verb| {
         rollback::describe_effect(verb, rollout)

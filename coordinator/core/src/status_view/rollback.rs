@@ -1,60 +1,29 @@
 //! What the status says of a rollback: that one can be attempted, and what the commands do during one.
 
-use grayfin_types::{
-    Code,
-    host_sequence::SequenceState,
-    reason::Reason,
-    rollout::{HostPhase, RolloutState},
-};
+use grayfin_types::rollout::HostPhase;
 
 use crate::{
-    operator_actions::{self, RolloutAction, has_failed_target, may_have_started_new},
-    rollback::{RollbackOffer, offer},
+    operator_actions::{RolloutAction, may_have_started_new},
+    rollback::{RollbackOffer, has_ever_failed, offer},
     state::{Rollout, State},
-    verdicts::verdict,
 };
 
-/// Offers it where the new version holds a rollout back.
-pub(super) fn for_halt(state: &State, rollout: &Rollout) -> Option<Reason> {
-    let is_suspect = rollout.waiting.iter().any(|why| verdict(why.code).offers_rollback)
-        || rollout.state == RolloutState::Halted && has_failed_target(state, rollout);
-    if !is_suspect
-        || rollout.state.is_final()
-        || rollout.current_host().is_some_and(operator_actions::is_busy)
-    {
-        return None;
-    }
-    let offer = offer(state, rollout)?;
-    let (previous, commands) = (&offer.previous, commands(state, rollout, &offer)?);
-    Some(Reason::new(
-        Code::RollbackOffered,
-        rollout.cluster.as_str(),
-        format!("a rollback to {previous} can be attempted, at a risk to your data"),
-        format!("if no fix is at hand, read `grayfin help rollback`. To attempt it: {commands}"),
-    ))
-}
-
-/// The answer of `explain` to whether the upgraded hosts can go back.
+/// The answer of `explain` to whether the upgraded hosts can go back. After a failure, the ways out have the commands.
 pub(super) fn describe_offer(state: &State, rollout: &Rollout) -> Option<String> {
-    let offer = offer(state, rollout)?;
-    let (previous, commands) = (&offer.previous, commands(state, rollout, &offer)?);
-    Some(format!(
-        "possible to {previous}, at the risk that `grayfin help rollback` names: {commands}"
-    ))
-}
-
-/// `None` while no abort could end the rollout.
-fn commands(state: &State, rollout: &Rollout, offer: &RollbackOffer) -> Option<String> {
-    let start = format!("`{}`", offer.request.start_command());
-    let actions = operator_actions::possible_actions(state, rollout);
-    let abort = match rollout.current_host().and_then(|run| run.sequence()) {
-        _ if actions.is_empty() || rollout.state == RolloutState::Aborting => return Some(start),
-        Some(SequenceState::Failed { first_start: true, .. }) => RolloutAction::LeaveDown,
-        _ => RolloutAction::Abort,
+    let RollbackOffer { previous, request } = offer(state, rollout)?;
+    let mut text = if has_ever_failed(state, &rollout.cluster, &previous) {
+        format!(
+            "a rollback to {previous} has failed before; `grayfin help rollback` names the risk"
+        )
+    } else {
+        format!("possible to {previous}, at the risk that `grayfin help rollback` names")
     };
-    let is_forgotten = state.lock_of(&rollout.id).is_some_and(|lock| lock.forgotten);
-    let abort = (actions.contains(&abort) && !is_forgotten).then(|| abort.command(&rollout.id))?;
-    Some(format!("`{abort}`, and when it has ended {start}"))
+    if crate::dead_hosts::blocks_rollouts(state, &rollout.cluster) {
+        text = "not before the dead machine is replaced".to_owned();
+    } else if rollout.state.is_final() && !state.has_failed_hosts(&rollout.cluster) {
+        text = format!("{text}: `{} --watch`", request.start_command());
+    }
+    Some(text)
 }
 
 /// The effects that would speak of an upgrade or of the old version.

@@ -134,7 +134,9 @@ fn strip_markup(text: &str) -> String {
             Some((page, _)) => {
                 let suffix = if page.starts_with("GF") { "" } else { ".md" };
                 let command = format!("`grayfin help {page}{suffix}`");
-                let is_file_name = name.strip_suffix(".md").unwrap_or(name) == page;
+                // A word of the sentence stays, even if the page has its name.
+                let is_file_name =
+                    name.strip_suffix(".md") == Some(page) || name == page && suffix.is_empty();
                 out.push_str(&if is_file_name { command } else { format!("{name} ({command})") });
             }
             None => out.push_str(name),

@@ -157,6 +157,7 @@ fn locks_and_explanations() {
     }];
     assert_screen("events-locks_and_explanations", &show::draw_locks(&locks, 80).render(false));
     let mut explained = Explanation {
+        ways_out: None,
         rollout: RolloutId::new("4f1c").unwrap(),
         state: RolloutState::Paused,
         waiting: Vec::new(),
@@ -190,6 +191,7 @@ fn hosts_fit_in_chinese() {
         let (code, subject) = (Code::AgentMissing, name.to_owned());
         let problem = Problem { code, subject, detail: detail.to_owned() };
         HostLine {
+            ways_out: Vec::new(),
             host: name.parse().unwrap(),
             clusters: vec!["trade".parse().unwrap()],
             connected,

@@ -130,6 +130,7 @@ pub(crate) fn status() -> RolloutStatus {
         restart: false,
         rollback: false,
         repair: Vec::new(),
+        ways_out: None,
         unapplied_settings: Vec::new(),
         missed_jobs: Vec::new(),
         untouched_hosts: Vec::new(),

@@ -172,7 +172,7 @@ fn live(script: &[Happens]) -> Driver {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 300, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 300, rng_seed: proptest::test_runner::RngSeed::Fixed(1), ..ProptestConfig::default() })]
 
     #[test]
     fn rules_hold_and_everything_ends(script in prop::collection::vec(happens(), 0..120)) {

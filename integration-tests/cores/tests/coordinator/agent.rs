@@ -170,11 +170,12 @@ impl FakeHostAgent {
         self.permit = None;
     }
 
-    pub(crate) fn promise(&mut self, token: Token) {
+    /// One ledger stands for all clusters of its machine.
+    pub(crate) fn promise(&mut self, served: &grayfin_types::ClusterId, token: Token) {
         let refusal = self.core.promise(&cluster(), token).err();
         self.out.push(Said::Promise(PromiseAnswered {
             host: self.host.clone(),
-            cluster: cluster(),
+            cluster: served.clone(),
             token,
             promised: refusal.is_none(),
             code: refusal.as_ref().map(|it| it.code),

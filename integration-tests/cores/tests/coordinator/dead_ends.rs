@@ -2,21 +2,26 @@
 
 use std::collections::BTreeSet;
 
-use grayfin_coordinator_core::{Response, gates::failures, state::commands::ControlAction};
+use grayfin_coordinator_core::{
+    state::commands::ControlAction,
+    verdicts::{Recording, verdict},
+};
 use grayfin_types::{
     Code, NodeAlias,
     ids::NodeRole,
-    plan::PlanRequest,
+    reason::Reason,
     rollout::{HostPhase, RolloutState},
+    ways_out::WayKind,
 };
 
 use crate::{
-    failures::{FIX, problems},
-    model::{Model, NEW, OLD, alias, host, version},
-    printed_commands::overriding,
+    failures::{FIX, problems, records},
+    halts::fail_join,
+    model::{Model, NEW, OLD, alias, cluster, host, version},
     probes::{FAST, ReadProber, WriteProber},
-    rollback::rollback,
-    serving::{CANARY, behave},
+    serving::{CANARY, behave, started},
+    typing::{SECOND_FIX, type_command},
+    windows::{freeze, tell},
     world::{Dice, World, request},
 };
 
@@ -30,9 +35,6 @@ enum Defect {
     RefusesWrites,
 }
 
-/// The good version, if the first fix has the defect too.
-const SECOND_FIX: &str = "2.00.8.14";
-
 struct Scenario {
     world: World,
     dice: Dice,
@@ -43,7 +45,6 @@ struct Scenario {
     fixes: Vec<&'static str>,
     has_begun: bool,
     prefers_rollback: bool,
-    request: PlanRequest,
 }
 
 /// Whether a majority of the controllers runs, and the chunks that have a running replica.
@@ -57,18 +58,16 @@ fn availability(model: &Model) -> (bool, BTreeSet<String>) {
 }
 
 impl Scenario {
-    fn new(defect: Defect, role: &str, count: usize, seed: u64, prefers_rollback: bool) -> Self {
+    /// The hosts go in the order 2, 3, …, 1.
+    fn new(defect: Defect, role: &str, numbers: &[u64], seed: u64, prefers_rollback: bool) -> Self {
         let mut dice = Dice(seed);
         // Two of three hosts would be a lost majority.
-        let mut world = World::new(if count == 2 { 5 } else { 3 });
+        let mut world = World::new(if numbers.len() == 2 { 5 } else { 3 });
         (world.reads, world.writes) =
             (Some(ReadProber::new(|_| FAST)), Some(WriteProber::default()));
         world.twice = dice.roll(2) * 20;
-        let nodes: Vec<NodeAlias> = [2, 3 + dice.roll(2)]
-            .iter()
-            .take(count)
-            .map(|it| alias(&format!("{role}{it}")))
-            .collect();
+        let nodes: Vec<NodeAlias> =
+            numbers.iter().map(|it| alias(&format!("{role}{it}"))).collect();
         let (bad_versions, fixes) = if seed.is_multiple_of(2) {
             (vec![NEW], vec![FIX])
         } else if prefers_rollback {
@@ -76,19 +75,8 @@ impl Scenario {
         } else {
             (vec![NEW, FIX], vec![FIX, SECOND_FIX])
         };
-        let request = request(CANARY);
-        assert!(world.start(&request).ready);
-        Self {
-            world,
-            dice,
-            defect,
-            nodes,
-            bad_versions,
-            fixes,
-            has_begun: false,
-            prefers_rollback,
-            request,
-        }
+        assert!(world.start(&request(CANARY)).ready);
+        Self { world, dice, defect, nodes, bad_versions, fixes, has_begun: false, prefers_rollback }
     }
 
     fn step(&mut self) {
@@ -142,35 +130,98 @@ impl Scenario {
         }
     }
 
-    /// Looks at the screen, and does what it offers.
+    /// Looks at the screen, and types what it offers.
     fn operate(&mut self) {
-        let screen = self.world.screen();
-        let offers = |text: &str| screen.actions.iter().any(|it| it.command.contains(text));
-        if offers("rollout rollback ") && self.prefers_rollback {
-            self.world.model.target = OLD;
-            return self.start(rollback(offers("--vendor-confirmed").then_some("T-1")));
-        }
-        if offers("rollout start") || offers("rollout rollback ") {
-            return self.start_fix();
-        }
+        let status = self.world.status();
+        let screen = status.situation.unwrap();
         let hung = screen.waits.iter().find(|it| it.code == Code::NodeHung);
         if let Some(wait) = hung.filter(|_| self.dice.roll(2) == 0) {
             return self.end_processes(&wait.remedy);
         }
-        let needs_consent =
-            screen.waits.iter().any(|it| it.remedy.contains("--override nodes-up="));
-        let action = if self.world.rollout_state() == Some(RolloutState::Paused)
-            && screen.waits.len() == 1
-        {
-            ControlAction::Resume
-        } else if offers("--leave-down") && self.dice.roll(3) > 0 {
-            ControlAction::LeaveDown
-        } else if offers("abort") && (!offers("watch") || hung.is_some() || needs_consent) {
-            ControlAction::Abort
-        } else {
+        let Some(found) = status.ways_out else {
+            let offer = |verb: &str| screen.actions.iter().find(|it| it.command.contains(verb));
+            let is_stuck = hung.is_some()
+                || screen.waits.iter().any(|it| it.remedy.contains("--override nodes-up="));
+            let whole = screen
+                .waits
+                .iter()
+                .flat_map(|it| it.remedy.split('`'))
+                .find(|it| it.contains("--override nodes-up="));
+            if let Some(start) =
+                whole.filter(|_| !self.world.state.rollouts[&self.world.id].plan.repair.is_empty())
+            {
+                let commands = [offer("rollout abort").unwrap().command.clone(), start.to_owned()];
+                return self.type_all(&commands);
+            }
+            let next = offer("rollout resume").filter(|_| screen.waits.len() == 1);
+            let next = next.or_else(|| {
+                offer("rollout abort").filter(|_| is_stuck || offer("rollout watch").is_none())
+            });
+            next.inspect(|it| drop(type_command(&mut self.world, &it.command, "")));
             return;
         };
-        assert_eq!(self.world.control(action), Response::Done);
+        found
+            .ways
+            .iter()
+            .flat_map(|way| &way.lacks)
+            .for_each(|why| self.end_processes(&why.remedy));
+        let open = |kind| found.ways.iter().find(|way| way.kind == kind && way.lacks.is_empty());
+        let rollback = open(WayKind::Rollback)
+            .filter(|way| self.prefers_rollback && !way.title.contains("failed before"));
+        let way = rollback.or_else(|| {
+            [WayKind::Forward, WayKind::Fix, WayKind::Finish].into_iter().find_map(open)
+        });
+        match way {
+            Some(way) => self.type_all(&way.commands),
+            // A node that began to fail after the abort is not recorded, and last copies are never excused.
+            None => self.follow_lacks(
+                &found.ways.iter().flat_map(|way| way.lacks.clone()).collect::<Vec<_>>(),
+                found.abort,
+            ),
+        }
+    }
+
+    fn fix(&self) -> &'static str {
+        let has_failed =
+            |it: &&&str| self.world.state.failed_version(&cluster(), &version(it)).is_some();
+        self.fixes.iter().find(|it| !has_failed(it)).copied().unwrap_or(SECOND_FIX)
+    }
+
+    fn type_all(&mut self, commands: &[String]) {
+        for command in commands {
+            let fix = self.fix();
+            let refusals = type_command(&mut self.world, command, fix);
+            // Nobody can foresee when a node in a crash loop is down, or when a second one fails.
+            let is_luck = self.defect == Defect::CrashLoop || self.nodes.len() == 2;
+            assert!(
+                refusals.is_empty() || is_luck,
+                "{:?} {:?}: {command}: {refusals:?}",
+                self.defect,
+                self.nodes
+            );
+            self.follow_lacks(&refusals, None);
+            for _ in 0..600 {
+                if self.world.rollout_state() == Some(RolloutState::Aborting) {
+                    self.step();
+                }
+            }
+            if !command.contains("package add")
+                && self.world.state.active_rollout(&cluster()).is_some()
+            {
+                return;
+            }
+        }
+    }
+
+    fn follow_lacks(&mut self, lacks: &[Reason], abort: Option<String>) {
+        let Some(why) = lacks.iter().find(|it| it.remedy.contains("--override nodes-up=")) else {
+            return;
+        };
+        self.end_processes(&why.remedy);
+        let start =
+            why.remedy.split('`').find(|it| it.contains("--override nodes-up=")).map(str::to_owned);
+        let fix = self.fix();
+        type_command(&mut self.world, &abort.or(start).unwrap(), fix);
     }
 
     fn end_processes(&mut self, remedy: &str) {
@@ -182,33 +233,6 @@ impl Scenario {
         }
     }
 
-    fn start_fix(&mut self) {
-        let has_failed = |it: &&&str| {
-            self.world.state.failed_version(&self.request.cluster, &version(it)).is_some()
-        };
-        let fix = *self.fixes.iter().find(|it| !has_failed(it)).expect("a good version is blamed");
-        self.world.model.target = fix;
-        self.start(PlanRequest { target: fix.to_owned(), ..request(CANARY) });
-    }
-
-    fn start(&mut self, next: PlanRequest) {
-        self.request = PlanRequest { overrides: self.request.overrides.clone(), ..next };
-        let response = self.world.start_next(&self.request);
-        // Only an upgrade may touch a last copy.
-        self.prefers_rollback &=
-            failures(&response.findings).iter().all(|it| it.code != Code::ReplicaAtRisk);
-        response.preflight.unwrap().notes.iter().for_each(|note| self.end_processes(note));
-        // A node that began to fail after the abort is not recorded, and last copies are never excused.
-        for why in failures(&response.findings)
-            .iter()
-            .filter(|it| it.remedy.contains("--override nodes-up="))
-        {
-            assert_eq!(self.nodes.len(), 2, "{why:?}");
-            self.end_processes(&why.remedy);
-            self.request = overriding("nodes-up", request(CANARY));
-        }
-    }
-
     fn reaches_health(&mut self) -> bool {
         (0..150).any(|_| {
             (0..5 + self.dice.roll(20)).for_each(|_| self.step());
@@ -217,6 +241,7 @@ impl Scenario {
                 self.world.restart_coordinator();
             }
             self.world.rollout_state() == Some(RolloutState::Succeeded)
+                && self.world.status().ways_out.is_none()
         })
     }
 }
@@ -238,34 +263,80 @@ fn play_every_defect(prefers_rollback: bool) -> usize {
     let of_processes = [Defect::NeverStarts, Defect::Crashes, Defect::CrashLoop, Defect::Hangs];
     let cases = of_processes.into_iter().flat_map(|it| [(it, "ctl"), (it, "node")]);
     let cases = cases.chain([(Defect::FailsQueries, "node"), (Defect::RefusesWrites, "node")]);
-    let runs = cases.flat_map(|case| [1, 1, 2, 2].map(|count| (case, count)));
-    for (seed, ((defect, role), count)) in (0..).zip(runs) {
-        let mut scenario = Scenario::new(defect, role, count, seed, prefers_rollback);
+    let hosts: [&[u64]; 5] = [&[2], &[3], &[1], &[2, 3], &[2, 4]];
+    let runs = cases.flat_map(|case| hosts.map(|numbers| (case, numbers)));
+    for (seed, ((defect, role), numbers)) in (0..).zip(runs) {
+        let mut scenario = Scenario::new(defect, role, numbers, seed, prefers_rollback);
         let is_healthy = scenario.reaches_health();
-        let Scenario { world, bad_versions, request, .. } = scenario;
-        let case = format!("seed {seed}: {defect:?} of {count} {role}");
-        assert!(
-            is_healthy,
-            "{case}: {:?} {:?}",
-            world.screen().waits,
-            failures(&world.plan(&request).findings)
-        );
-        assert!(
-            world
-                .model
-                .nodes
-                .iter()
-                .all(|it| it.answers && it.version == version(world.model.target)),
-            "{case}"
-        );
-        let is_rolled_back = world.model.target == OLD;
+        let Scenario { world, bad_versions, .. } = scenario;
+        let case = format!("seed {seed}: {defect:?} of {role} {numbers:?}");
+        assert!(is_healthy, "{case}: {:?} {:?}", world.screen().waits, world.status().ways_out);
+        assert_healthy(&world, &case);
         assert!(!bad_versions.contains(&world.model.target), "{case}");
-        assert_eq!(
-            (problems(&world), world.agents[&host(1)].runs),
-            (vec![], u32::from(!is_rolled_back)),
-            "{case}"
-        );
-        rollbacks += usize::from(is_rolled_back);
+        rollbacks += usize::from(world.model.target == OLD);
     }
     rollbacks
+}
+
+fn assert_healthy(world: &World, case: &str) {
+    let is_well =
+        world.model.nodes.iter().all(|it| it.answers && it.version == version(world.model.target));
+    assert!(is_well && problems(world).is_empty(), "{case}: {:?}", problems(world));
+}
+
+/// The host fails once, with each code that fails a host. The circumstances and the chosen way go round.
+#[test]
+fn the_printed_commands_lead_out_of_every_row_of_the_table() {
+    let of_steps = |code: &&Code| {
+        verdict(**code).failure.is_some_and(|it| {
+            ![Recording::AtOnce, Recording::AtHalt, Recording::AfterReadBack]
+                .contains(&it.recording)
+        })
+    };
+    let cases =
+        Code::ALL.iter().filter(of_steps).flat_map(|code| [2, 3, 1].map(|number| (*code, number)));
+    for (round, (code, number)) in cases.enumerate() {
+        let (kind, is_closed, is_shared) =
+            ([WayKind::Fix, WayKind::Rollback][round % 2], round % 5 < 2, round % 7 < 2);
+        let case =
+            format!("{code:?} on db{number}, {kind:?}, closed {is_closed}, shared {is_shared}");
+        let mut world = started(&request(CANARY), |_| FAST);
+        fail_join(&mut world, number, code);
+        world.agents.get_mut(&host(number)).unwrap().fault = None;
+        if is_closed {
+            freeze(&mut world);
+            tell(&mut world, Vec::new());
+        }
+        if is_shared {
+            for number in 1..=3 {
+                world
+                    .state
+                    .hosts
+                    .get_mut(&host(number))
+                    .unwrap()
+                    .clusters
+                    .insert("test".parse().unwrap());
+            }
+        }
+        for _ in 0..4 {
+            let Some(found) = world.status().ways_out else { break };
+            let way = found.ways.iter().find(|it| [kind, WayKind::Finish].contains(&it.kind));
+            let commands = &way.unwrap_or_else(|| panic!("{case}: {found:?}")).commands;
+            for command in commands.iter().filter(|it| !it.contains("package add")) {
+                assert_eq!(type_command(&mut world, command, FIX), [], "{case}: {command}");
+                world.until(&case, |it| {
+                    it.rollout_state().is_some_and(|it| it.is_final() || it == RolloutState::Paused)
+                });
+            }
+            if world.rollout_state() == Some(RolloutState::Paused) {
+                world.control(ControlAction::Resume);
+                world.finish(RolloutState::Succeeded);
+            }
+            // The repair has not waited for the window. The healthy hosts do.
+            assert_eq!(records(&world).0, [], "{case}");
+            world.state.fleet.freezes.clear();
+            world.steps(10);
+        }
+        assert_healthy(&world, &case);
+    }
 }

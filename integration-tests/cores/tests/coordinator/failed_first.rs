@@ -31,7 +31,7 @@ fn no_healthy_host_is_restarted_or_lent_until_the_failed_one_is_cleared() {
         let response = world.start_next(&healthy);
         assert_eq!(refusals(&response), [Code::HostFailed]);
         let remedy = &failures(&response.findings)[0].remedy;
-        for command in ["--to FIXED_VERSION", "restart trade --host db2`", "acknowledge db2 "] {
+        for command in ["`grayfin rollout repair trade`", "acknowledge db2 "] {
             assert!(remedy.contains(command), "{remedy}");
         }
         assert!(world.plan(&turn(2)).ready);

@@ -114,9 +114,14 @@ fn after_any_failure_the_same_version_is_refused_and_a_fix_takes_the_failed_host
             (false, Code::VersionFailed),
             "{kind}"
         );
-        let fix = "grayfin rollout start trade --to FIXED_VERSION --pause-after first";
+        let fix =
+            "grayfin rollout start trade --to FIXED_VERSION --host db2 --pause-after first --watch";
         assert_eq!(world.screen().actions[0].command, fix);
-        assert!(failures(&world.plan(&restart()).findings)[0].remedy.contains(fix));
+        assert!(
+            failures(&world.plan(&restart()).findings)[0]
+                .remedy
+                .contains("`grayfin rollout repair trade`")
+        );
 
         // As the leader it would be the last.
         (world.model.target, world.model.leader) = (FIX, Some(alias("ctl2")));
@@ -194,7 +199,7 @@ fn a_healthy_abort_needs_no_consent_and_only_an_unfinished_soak_is_repeated() {
         world.until_phase(2, phase);
         world.abort();
         assert_eq!(problems(&world), [Code::UpgradeUnfinished]);
-        assert_eq!(world.screen().actions[0].command, request.start_command());
+        assert_eq!(world.screen().actions[0].command, request.start_command() + " --watch");
         assert!(world.start_next(&request).ready);
         assert_eq!(problems(&world), []);
         let started_ms = world.now_ms;
@@ -270,8 +275,11 @@ fn an_operator_clears_the_host_but_not_the_version() {
         assert_eq!(versions, [OLD, NEW]);
         assert_eq!(world.screen().waits[0].code, Code::HostFailed);
         let acknowledge = ControlAction::acknowledge(host(2));
-        let declare_dead =
-            ControlAction::AttestPoweredOff { host: host(2), token: world.state.last_token };
+        let declare_dead = ControlAction::AttestPoweredOff {
+            host: host(2),
+            token: world.state.last_token,
+            nodes: std::collections::BTreeMap::new(),
+        };
         assert_eq!(
             world.control(if is_dead { declare_dead } else { acknowledge.clone() }),
             Response::Done
@@ -307,7 +315,7 @@ fn a_failed_restart_blames_its_host_alone_and_the_next_one_begins_there() {
     assert_eq!(records(&world), (vec![host(2)], false));
     assert_eq!(
         world.screen().actions[0].command,
-        "grayfin rollout restart trade --pause-after first"
+        "grayfin rollout restart trade --host db2 --pause-after first --watch"
     );
     let schedule = Schedule { first: Some(host(3)), ..Schedule::default() };
     assert_eq!(
@@ -359,7 +367,7 @@ fn a_printed_consent_cannot_be_pasted_again_after_the_next_failure() {
     world.until_halted();
     world.abort();
     let pasted = overriding("failed-version@r1", overriding("serves", request(CANARY)));
-    assert_eq!(refusals(&world.start_next(&pasted)), [Code::BadRequest]);
+    assert_eq!(refusals(&world.start_next(&pasted)), [Code::LastServing, Code::BadRequest]);
 }
 
 #[test]

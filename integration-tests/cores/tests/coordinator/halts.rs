@@ -39,7 +39,7 @@ pub(crate) fn halted_in_join(code: Code) -> World {
     world
 }
 
-fn fail_join(world: &mut World, number: usize, code: Code) {
+pub(crate) fn fail_join(world: &mut World, number: usize, code: Code) {
     let agent = world.agents.get_mut(&host(number)).unwrap();
     (agent.fault, agent.failure_code) = (Some(Fault::Fail(Step::Join)), code);
     assert_eq!(world.until_halted().code, code);

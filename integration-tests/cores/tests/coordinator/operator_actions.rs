@@ -304,7 +304,8 @@ fn a_lock_can_be_broken_in_every_trouble() {
         if told.commands[0] == "grayfin rollout abort r1" {
             assert_eq!(world.control(ControlAction::Abort), Response::Done, "{trouble:?}");
         } else {
-            assert!(told.commands[0].starts_with("grayfin rollout start "), "{told:#?}");
+            let leads_on = |verb| told.commands[0].starts_with(&format!("grayfin rollout {verb} "));
+            assert!(leads_on("start") || leads_on("repair"), "{told:#?}");
         }
         world.until_closed();
         assert!(world.model.of_host(&held).all(|n| n.up), "{trouble:?}: closed while it is down");

@@ -21,7 +21,11 @@ use crate::{
 };
 
 fn attest(world: &mut World, host: &HostId, token: Token) -> Response {
-    world.control(ControlAction::AttestPoweredOff { host: host.clone(), token })
+    world.control(ControlAction::AttestPoweredOff {
+        host: host.clone(),
+        token,
+        nodes: std::collections::BTreeMap::new(),
+    })
 }
 
 /// The machine loses its power: no agent, no node.
@@ -55,7 +59,11 @@ fn an_attestation_needs_a_known_host_that_is_not_held_its_token_and_a_reason() {
     let silent = Cmd::Control(Control {
         request_id: "silent".to_owned(),
         rollout: world.id.clone(),
-        action: ControlAction::AttestPoweredOff { host: host(5), token },
+        action: ControlAction::AttestPoweredOff {
+            host: host(5),
+            token,
+            nodes: std::collections::BTreeMap::new(),
+        },
         reason: "  ".to_owned(),
         by: "ann".to_owned(),
     });

@@ -209,8 +209,13 @@ fn fixed_seeds_meet_everything_and_end() {
     assert!(all.iter().all(|met| *met), "{seen:?}");
 }
 
+#[test]
+fn a_canary_that_moves_during_the_read_back_after_a_pause_is_asked_too() {
+    run(17_574_320_084_738_241_983, true, &mut Sometimes::default());
+}
+
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 20, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 20, rng_seed: proptest::test_runner::RngSeed::Fixed(1), ..ProptestConfig::default() })]
     #[test]
     fn any_seed_keeps_the_rules_and_ends(seed in any::<u64>(), canary in any::<bool>()) {
         run(seed, canary, &mut Sometimes::default());

@@ -76,11 +76,9 @@ fn a_plain_abort_names_the_option_and_the_fix_needs_no_override() {
     let mut world = halt(World::new(3));
     assert_eq!(world.control(ControlAction::Abort), Response::Done);
     assert_eq!(code(&world.control(ControlAction::LeaveDown)), Some(Code::WrongState));
+    assert!(world.until_halted().remedy.starts_with("`grayfin rollout repair trade`"));
     assert!(
-        world
-            .until_halted()
-            .remedy
-            .contains("`grayfin rollout abort r1 --leave-down --reason REASON`")
+        world.status().ways_out.unwrap().abort.unwrap().ends_with("--leave-down --reason REASON")
     );
     world.control(ControlAction::LeaveDown);
     world.finish(RolloutState::Aborted);
@@ -133,7 +131,7 @@ fn coordinators_without_the_record_get_no_promise_and_learn_it_from_the_hello() 
     world.state.failures.clear();
     world.state.rollouts.remove(&world.id);
     let agent = world.agents.get_mut(&host(2)).unwrap();
-    agent.promise(agent.floor);
+    agent.promise(&cluster(), agent.floor);
     assert!(
         matches!(agent.out.pop(), Some(Said::Promise(answer)) if answer.code == Some(Code::HostLeftDown))
     );

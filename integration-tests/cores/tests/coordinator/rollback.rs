@@ -76,7 +76,9 @@ fn it_takes_only_the_failed_host_and_the_version_stays_failed() {
         .map(aborted_after)
         .map(with_old_package);
     for mut world in aborted.into_iter().chain([left_down()]) {
-        assert!(world.screen().actions[1].command.ends_with("--accept-rollback-risk REASON"));
+        assert!(
+            world.screen().actions[1].command.ends_with("--accept-rollback-risk REASON --watch")
+        );
         succeed(&mut world, &PlanRequest { mode: UpgradeMode::Script, ..rollback(None) });
         assert_eq!(versions(&mut world), [OLD; 3]);
         assert_eq!(
@@ -98,13 +100,12 @@ fn it_takes_only_the_failed_host_and_the_version_stays_failed() {
 
 #[test]
 fn a_halt_offers_it_only_for_a_patch() {
-    let offer = |world: &World| {
-        world.screen().waits.into_iter().find(|it| it.code == Code::RollbackOffered)
-    };
-    let remedy = offer(&halt(World::new(3))).unwrap().remedy;
+    let offer =
+        |world: &World| crate::ways_out::way(world, grayfin_types::ways_out::WayKind::Rollback);
+    let commands = offer(&halt(World::new(3))).unwrap().commands.join("; ");
     assert!(
-        remedy.contains("--leave-down") && remedy.ends_with("--accept-rollback-risk REASON`"),
-        "{remedy}"
+        commands.contains("--leave-down") && commands.contains("--accept-rollback-risk REASON"),
+        "{commands}"
     );
     let mut world = World::new(3);
     world.model.nodes.iter_mut().for_each(|node| node.version = version("2.00.7.4"));
@@ -134,7 +135,7 @@ fn a_second_host_needs_the_vendor_also_in_a_later_rollout_and_comes_after_a_paus
         assert!(
             world.screen().actions[0]
                 .command
-                .ends_with("--accept-rollback-risk REASON --vendor-confirmed REFERENCE")
+                .ends_with("--accept-rollback-risk REASON --vendor-confirmed REFERENCE --watch")
         );
         assert_eq!(refusals(&world.start_next(&rollback(None))), [Code::RollbackUnconfirmed]);
     }

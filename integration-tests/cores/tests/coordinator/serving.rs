@@ -15,6 +15,7 @@ use grayfin_types::{
 
 use crate::{
     model::{NEW, Node, host, version},
+    printed_commands::overriding,
     probes::{FAST, ReadProber},
     world::{World, request},
 };
@@ -94,19 +95,17 @@ fn starting_again_is_refused_and_no_override_stops_the_last_data_node_that_serve
     world.follow_override(&why);
     let why = world.until_halted();
     assert_eq!((why.subject.as_str(), world.granted()), ("node3", vec![host(3)]));
-    world.follow_override(&why);
-    let last = world.until_waiting(Code::LastServing);
-    world.steps(300);
-    assert_eq!((last.subject.as_str(), world.granted()), ("node1", vec![]));
-    world.follow_remedy(&last, ControlAction::Abort);
-    world.finish(RolloutState::Aborted);
+    world.abort();
+    let overridden = overriding("failed-version", overriding("serves", request(CANARY)));
+    let refused = failures(&world.start_next(&overridden).findings).remove(0);
+    assert_eq!((refused.code, refused.subject.as_str()), (Code::LastServing, "node1"));
 
     world.id = RolloutId::new("again").unwrap();
     let answer = world.start(&request(CANARY));
     let codes: Vec<Code> = failures(&answer.findings).iter().map(|why| why.code).collect();
     assert_eq!(
         (answer.ready, codes),
-        (false, vec![Code::VersionFailed, Code::NotServing, Code::NotServing])
+        (false, vec![Code::VersionFailed, Code::NotServing, Code::NotServing, Code::LastServing])
     );
 }
 

@@ -303,7 +303,11 @@ fn a_dead_agents_controller_is_waited_for_until_its_host_is_declared_dead() {
         "{why:?}"
     );
     let token = world.state.last_token;
-    let attested = world.control(ControlAction::AttestPoweredOff { host: host(3), token });
+    let attested = world.control(ControlAction::AttestPoweredOff {
+        host: host(3),
+        token,
+        nodes: std::collections::BTreeMap::new(),
+    });
     assert_eq!(attested, Response::Done);
     world.finish(RolloutState::Aborted);
 }

@@ -192,7 +192,11 @@ fn ending_the_turn_of_a_dead_host_orders_nothing() {
     let token = world.token();
     assert_eq!(world.control(ControlAction::BreakLock { token }), Response::Done);
     assert_eq!(
-        world.control(ControlAction::AttestPoweredOff { host: host(1), token }),
+        world.control(ControlAction::AttestPoweredOff {
+            host: host(1),
+            token,
+            nodes: std::collections::BTreeMap::new()
+        }),
         Response::Done
     );
     assert_eq!(world.control(ControlAction::GiveBack), Response::Done);

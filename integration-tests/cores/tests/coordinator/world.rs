@@ -11,13 +11,14 @@ use grayfin_coordinator_core::{
     },
     status_view::lists::describe,
     view::{AgentConnection, Fence},
+    ways_out,
 };
 use grayfin_types::{
     Code, Generation, HostId, LedgerId, OrderNumber, RolloutId, Term, Token,
     events::{Event, EventBody},
     plan::{CanarySpec, PlanRequest, PlanResponse, Policy},
     reason::Reason,
-    rollout::{HostPhase, RolloutState},
+    rollout::{HostPhase, RolloutState, RolloutStatus},
     status_view::StatusView,
     step::Step,
 };
@@ -404,7 +405,7 @@ impl World {
             let mut decision = decide(&self.state, &self.view, self.now_ms);
             assert_eq!(decision, decide(&self.state, &self.view, self.now_ms));
             for wanted in &decision.wanted.promises {
-                self.agents.get_mut(&wanted.host).unwrap().promise(wanted.token);
+                self.agents.get_mut(&wanted.host).unwrap().promise(&wanted.cluster, wanted.token);
             }
             for wanted in &decision.wanted.temporary {
                 self.agents.get_mut(&wanted.host).unwrap().ask_controller(&wanted.asked);
@@ -640,8 +641,14 @@ impl World {
 
     /// The status, as screens and pages show it.
     pub(crate) fn screen(&self) -> StatusView {
+        self.status().situation.unwrap()
+    }
+
+    pub(crate) fn status(&self) -> RolloutStatus {
         let live = Some((&self.view, self.now_ms));
-        describe(&self.state, &self.state.rollouts[&self.id], live, 0).situation.unwrap()
+        let mut status = describe(&self.state, &self.state.rollouts[&self.id], live, 0);
+        ways_out::add_to_status(&self.state, &self.view, &mut status, self.now_ms);
+        status
     }
 
     /// How often the rollout was halted.

@@ -46,15 +46,10 @@ pub(super) async fn roll_back(
     halted: &RolloutStatus,
     verdict: &mut Verdict,
 ) -> anyhow::Result<()> {
-    let (id, name) = (halted.id.as_str(), &lab.cluster().name);
-    print_line(&format!("4. grayfin rollout abort {id}"));
-    lab.steer("abort", id).await?;
-    let aborted = lab.wait_state(id, RolloutState::Aborted).await?;
-    verdict.claim("the canary lost no acknowledged row", checks::check_canary(&aborted));
-
-    print_line(&format!(
-        "5. grayfin rollout rollback {name} --accept-rollback-risk demo --confirm {name} --yes --watch"
-    ));
+    let name = &lab.cluster().name;
+    let command =
+        ["repair", name, "--way", "rollback", "--accept-rollback-risk", "demo", "--confirm", name];
+    print_line(&format!("4. grayfin rollout {} --yes", command.join(" ")));
     print_line(
         "   here the older patch starts on the newer files; no real server has confirmed that",
     );
@@ -62,8 +57,9 @@ pub(super) async fn roll_back(
         .nodes
         .iter()
         .try_for_each(|node| lab.inject_fault(node.alias(), Kind::ReadNewerPatch, ""))?;
-    let command = ["rollback", name, "--accept-rollback-risk", "demo", "--confirm", name];
     let (status, seen) = run_rollout(lab, &command, false, verdict).await?;
+    let aborted = lab.wait_state(halted.id.as_str(), RolloutState::Aborted).await?;
+    verdict.claim("the canary lost no acknowledged row", checks::check_canary(&aborted));
     verdict.claim("only one host was stopped (observer)", check_one_host_stopped(lab, &seen));
     verdict
         .claim("every node answers with the old version", checks::check_versions(lab, FROM).await);

@@ -227,8 +227,8 @@ async fn run_scenario(
     lab.wait_ready(TO, &["--rate", CANARY_RATE]).await?;
     let name = &lab.cluster().name;
     print_line(&format!("2. grayfin rollout start {name} --to {TO} --yes --watch --until-halt"));
-    let (status, seen) =
-        run_rollout(lab, &["start", name, "--to", TO], arguments.bad_version, verdict).await?;
+    let start = ["start", name, "--to", TO, "--watch", "--until-halt", "--rate", CANARY_RATE];
+    let (status, seen) = run_rollout(lab, &start, arguments.bad_version, verdict).await?;
     if arguments.web {
         wait_for_enter("continue with the checks; the page ends with the demo").await;
     }
@@ -275,7 +275,7 @@ async fn run_rollout(
 ) -> anyhow::Result<(RolloutStatus, Report)> {
     let observer = lab.observer()?;
     let language = Language::current_language().code();
-    let options = ["--yes", "--watch", "--until-halt", "--rate", CANARY_RATE, "--lang", language];
+    let options = ["--yes", "--lang", language];
     let arguments = [&["rollout"], command, &options].concat();
     let mut out = String::new();
     let code = lab.stream(&arguments, ROLLOUT_LIMIT, |line| {

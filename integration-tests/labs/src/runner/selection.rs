@@ -15,7 +15,7 @@ const GATE: &[&str] = &[
     "faults::cut_off_with_a_host_down_its_agent_brings_it_up_alone",
     "locks::a_broken_lock_and_a_lost_ledger_hold_everything_until_their_way_out_is_taken",
     "other_tools::tools_take_turns_and_a_turn_ends_by_proof",
-    "repair::a_data_node_that_never_starts_gets_the_fix_while_the_official_client_writes",
+    "repair::one_command_brings_the_last_host_back_while_the_official_client_writes",
     "restarts::every_node_gets_a_changed_setting_while_the_official_client_writes",
     "units::a_service_manager_starts_nothing_while_a_host_is_worked_on_not_even_after_a_reboot",
     "api::the_python_example_upgrades_and_gets_every_event_once_although_the_leader_is_killed",

@@ -1,11 +1,12 @@
 //! From a failed host back to a healthy cluster.
 
-use std::fs;
+use std::{fs, time::Duration};
 
 use anyhow::{Context, ensure};
 use grayfin_types::rollout::RolloutState;
 use integration_tests::suite::{self, CANARY, FROM, NOTICE_LIMIT, TO};
 use integration_tests::{Lab, Options, Target, wait};
+use serde_json::Value;
 use standin::config::Role;
 use standin::faults::Kind;
 use standin::package::Release;
@@ -313,4 +314,103 @@ async fn after_a_fix_that_fails_too_a_restart_accepts_the_repair_by_hand() {
         Ok(())
     })
     .await;
+}
+
+/// `texts` are in the language's list of ways, in its risks, and in what is left to do.
+async fn repair_last_host_at_terminal(language: &str, reason: &str, texts: [&str; 3]) {
+    let Some(python) = python() else { return };
+    suite::in_lab(&options(), async |lab| {
+        let mut client = Client::start(lab, &python)?;
+        client.create_for_today().await?;
+        client.write_every("0.1").await?;
+        client.rows(5).await?;
+        lab.wait_ready(TO, &CANARY).await?;
+        let last = *lab.host_order().await?.last().context("a host")?;
+        lab.inject_fault(&lab.alias(last, Role::DataNode)?, Kind::RefuseStartVersion, TO)?;
+        lab.cluster()
+            .nodes
+            .iter()
+            .try_for_each(|it| lab.inject_fault(it.alias(), Kind::ReadNewerPatch, ""))?;
+        let id = lab.start_rollout(TO, &CANARY).await?;
+        lab.wait_halted(&id, &["GF0505"]).await?;
+
+        let screen = lab
+            .cli_at_terminal(&["rollout", "status", "--lang", language], "", NOTICE_LIMIT)
+            .await?
+            .out;
+        suite::print_line(&screen);
+        let table = lab.topology().hosts.len() + 1;
+        ensure!(
+            screen.lines().count() - table <= 24 && screen.matches("--leave-down").count() == 1
+        );
+        ensure!(screen.find("grayfin rollout repair") < screen.find("grayfin rollout retry"));
+        ensure!(
+            run(lab, &["rollout", "repair", "--way", "rollback", "--yes"], 2)
+                .await?
+                .contains("--confirm trade")
+        );
+
+        let answers = format!("2\n{reason}\ntrade\n");
+        let output = lab
+            .cli_at_terminal(
+                &["rollout", "repair", "--lang", language],
+                &answers,
+                Duration::from_mins(5),
+            )
+            .await?;
+        ensure!(
+            output.code == Some(0) && texts.iter().all(|it| output.out.contains(it)),
+            "{}",
+            output.out
+        );
+        lab.wait_healthy().await?;
+        for host in &lab.topology().hosts {
+            lab.wait_host_version(host.number, if host.number == last { FROM } else { TO }).await?;
+        }
+        ensure_reports_agree(lab, &id, reason).await?;
+        client.rows(5).await?;
+        let rows = client.finish().await?;
+        client.ensure_rows_stored(rows).await.map(drop)
+    })
+    .await;
+}
+
+/// The reports of the failure and of its repair name each other, and have the same outage.
+async fn ensure_reports_agree(lab: &Lab, failed: &str, reason: &str) -> anyhow::Result<()> {
+    let file = lab.paths().root().join("report.html").display().to_string();
+    let summary = async |id: &str| {
+        let report: Value =
+            lab.cli_json(&["rollout", "report", id, "--output", &file, "--json"]).await?;
+        anyhow::Ok(report["summary"].clone())
+    };
+    let failure = summary(failed).await?;
+    let repair = summary(failure["repaired_by"][0].as_str().context("its repair")?).await?;
+    let last = |summary: &Value| {
+        summary["hosts"].as_array().and_then(|it| it.last().cloned()).unwrap_or_default()
+    };
+    ensure!(repair["repairs"][0] == failed && repair["waivers"][0]["reason"] == reason, "{repair}");
+    ensure!(
+        last(&failure)["down"] == false
+            && last(&failure)["downtime_ms"] == last(&repair)["downtime_ms"],
+        "{failure} {repair}"
+    );
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn one_command_brings_the_last_host_back_while_the_official_client_writes() {
+    repair_last_host_at_terminal(
+        "en",
+        "no fix yet",
+        ["Which way?", "damage could spread", "Left to do"],
+    )
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn so_it_does_in_chinese() {
+    repair_last_host_at_terminal("zh", "暂无修复版本", ["选择哪个方案", "损坏可能从", "还需完成"])
+        .await;
 }

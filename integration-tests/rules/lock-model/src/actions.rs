@@ -323,7 +323,7 @@ fn control(state: &State, of: u8, act: ControlVerb) -> Option<Control> {
         ControlVerb::Break => ControlAction::BreakLock { token: state.locks.get(&of)?.token },
         ControlVerb::Attest(gone) => {
             let token = operator_actions::known_tokens(state, &host(gone)).into_iter().next()?;
-            ControlAction::AttestPoweredOff { host: host(gone), token }
+            ControlAction::AttestPoweredOff { host: host(gone), token, nodes: BTreeMap::new() }
         }
         ControlVerb::GiveBack => ControlAction::GiveBack,
         ControlVerb::Start => return None,

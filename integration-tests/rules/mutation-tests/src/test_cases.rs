@@ -369,7 +369,7 @@ pub const JUDGED: &[MutationCase] = &[
     mutation_case(
         "s4-last-serving-stopped",
         "cores/coordinator",
-        "serving::starting_again_is_refused_and_no_override_stops_the_last_data_node_that_serves",
+        "override_scope::an_override_covers_all_if_it_lists_no_node_and_in_a_fleet",
         "never: it waits for LastServing",
     ),
     mutation_case(

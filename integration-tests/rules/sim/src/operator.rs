@@ -269,6 +269,7 @@ impl World {
             | ControlAction::Retry
             | ControlAction::Skip { .. }
             | ControlAction::LeaveDown
+            | ControlAction::LeaveDownAtRisk
             | ControlAction::RollbackHost
             | ControlAction::Vouch { .. }
             | ControlAction::AcknowledgeHost { .. }

@@ -165,7 +165,11 @@ impl World {
         else {
             return;
         };
-        let action = ControlAction::AttestPoweredOff { host: id.clone(), token };
+        let action = ControlAction::AttestPoweredOff {
+            host: id.clone(),
+            token,
+            nodes: std::collections::BTreeMap::new(),
+        };
         if self.control(&rollout, action) == Some(Response::Done) {
             self.tally.record("dead host attested");
             self.operator.gone.push(h);

@@ -17,7 +17,9 @@ impl World {
             ControlAction::Pause => ("rollout pause", "not named when it was done: pause"),
             ControlAction::Resume => ("rollout resume", "not named when it was done: resume"),
             ControlAction::Abort => ("rollout abort", "not named when it was done: abort"),
-            ControlAction::LeaveDown => ("--leave-down", "not named when it was done: leave-down"),
+            ControlAction::LeaveDown | ControlAction::LeaveDownAtRisk => {
+                ("--leave-down", "not named when it was done: leave-down")
+            }
             ControlAction::Retry => ("rollout retry", "not named when it was done: retry"),
             ControlAction::Vouch { .. } | ControlAction::AcceptFailures { .. } => {
                 ("--override", "not named when it was done: override")

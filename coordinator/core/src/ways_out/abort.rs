@@ -1,0 +1,99 @@
+//! How a rollout that stands is ended, and the state that this leaves.
+
+use std::sync::Arc;
+
+use grayfin_types::{
+    Code,
+    host_sequence::{LeftDown, SequenceState},
+    reason::Observed,
+    rollout::RolloutState,
+    ways_out::WayStep,
+};
+
+use crate::{
+    apply::assume,
+    left_down::disk_risk,
+    operator_actions::{is_busy, is_left_down_at_abort, locked_host, read_only_reason},
+    state::{HostRun, Rollout, State},
+    verdicts::verdict,
+    view::View,
+};
+
+/// Whether an operator has to choose how a rollout continues, and nothing must be done before.
+pub(super) fn is_decision_due(state: &State, rollout: &Rollout) -> bool {
+    let is_suspect = |code: Code| verdict(code).offers_rollback || code == Code::NodeHung;
+    let stands = rollout.state == RolloutState::Halted
+        || rollout.state != RolloutState::Aborting
+            && rollout.waiting.iter().any(|why| is_suspect(why.code));
+    let is_out_of_reach = |run: &HostRun| {
+        is_busy(run) || read_only_reason(state, &rollout.cluster, &run.host, true).is_some()
+    };
+    stands
+        && rollout.plan.kind().controls_nodes()
+        && !rollout.current_host().is_some_and(is_out_of_reach)
+}
+
+/// A cluster after the abort of its rollout.
+pub(super) struct Ending {
+    pub(super) step: WayStep,
+    pub(super) disk_risk: Option<String>,
+    /// The abort starts nodes, so what is seen now says little.
+    pub(super) starts_nodes: bool,
+    pub(super) state: State,
+    pub(super) view: View,
+}
+
+impl Ending {
+    pub(super) fn assume(state: &State, view: &View, rollout: &Rollout, now_ms: u64) -> Self {
+        let (id, cluster, locked) = (&rollout.id, &rollout.cluster, locked_host(state, rollout));
+        let left_down = locked.filter(|run| is_left_down_at_abort(run.sequence()));
+        let disk_risk =
+            left_down.and_then(|run| disk_risk(state, view, cluster, &run.host, now_ms));
+        let after = assume(state, view.fleet.wall_ms, |applier| {
+            applier.set_state(id, RolloutState::Aborting);
+            if let Some((run, mark)) = left_down.and_then(|run| Some((run, mark_of(rollout, run)?)))
+            {
+                applier.record_left_down(&run.host, &mark);
+            }
+            applier.state.locks.remove(cluster);
+            applier.set_state(id, RolloutState::Aborted);
+        });
+        let mut view = view.for_plan(state, cluster);
+        let host = locked.and_then(|run| view.hosts.get_mut(&run.host));
+        if let Some(facts) = host.and_then(|it| it.facts.get_mut(cluster)) {
+            Arc::make_mut(facts).value.standing.open_lock = None;
+        }
+        // The rollout's probes stand in for those of a plan.
+        let facts = view.clusters.get_mut(cluster).and_then(|it| it.facts.as_mut());
+        if let Some(Observed::Known(reads)) = facts.and_then(|it| it.value.reads.as_mut()) {
+            reads.rollout.take_if(|asked| asked == id);
+        }
+        let has_failed_step =
+            |run: &HostRun| matches!(run.sequence(), Some(SequenceState::Failed { .. }));
+        Self {
+            step: WayStep::Abort {
+                rollout: id.clone(),
+                leave_down: left_down.is_some(),
+                accept_disk_risk: disk_risk.is_some(),
+            },
+            disk_risk,
+            starts_nodes: left_down.is_none() && locked.is_some_and(has_failed_step),
+            state: after,
+            view,
+        }
+    }
+}
+
+/// The mark that the host agent will write.
+fn mark_of(rollout: &Rollout, run: &HostRun) -> Option<LeftDown> {
+    let nodes = rollout.plan.host(&run.host)?.nodes.iter();
+    Some(LeftDown {
+        cluster: rollout.cluster.clone(),
+        token: run.token?,
+        rollout: rollout.id.clone(),
+        target: rollout.plan.target_of(&run.host).clone(),
+        is_upgrade: rollout.plan.kind().is_upgrade(),
+        nodes: nodes.map(|node| node.alias.clone()).collect(),
+        failure: run.sequence()?.clone(),
+    })
+}

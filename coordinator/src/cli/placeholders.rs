@@ -1,0 +1,91 @@
+//! Words in capitals that were pasted with a printed command. A terminal asks for the real value; a script is warned.
+
+use std::{collections::BTreeMap, ffi::OsString, path::Path};
+
+use clap::FromArgMatches;
+use grayfin_language::translate;
+use grayfin_proto::command_line::LanguageOption;
+use grayfin_types::start_command::FIXED_VERSION;
+
+use crate::cli::output::{Error, Output};
+
+const PLACEHOLDERS: [&str; 4] = ["REASON", "REFERENCE", FIXED_VERSION, "FILE"];
+
+/// Splits an argument into what stands before its placeholder, and the placeholder.
+fn split(arg: &OsString) -> Option<(&str, &'static str)> {
+    let arg = arg.to_str()?;
+    let value = arg.rsplit_once('=').map_or(arg, |(_, value)| value);
+    let placeholder = PLACEHOLDERS.into_iter().find(|it| *it == value)?;
+    // A file may really have this name.
+    let before = arg.strip_suffix(placeholder)?;
+    (placeholder != "FILE" || !Path::new(placeholder).exists()).then_some((before, placeholder))
+}
+
+/// Replaces the placeholders among the arguments. Those of a turn's command are not ours.
+pub(super) fn resolve(
+    mut args: Vec<OsString>,
+    definition: fn() -> clap::Command,
+    output: Output,
+) -> Result<Vec<OsString>, Error> {
+    if args.iter().take_while(|arg| *arg != "--").all(|arg| split(arg).is_none()) {
+        return Ok(args);
+    }
+    // The real parse would refuse some placeholders.
+    let matches =
+        definition().ignore_errors(true).try_get_matches_from(&args).ok().filter(|_| !output.json);
+    matches.and_then(|it| LanguageOption::from_arg_matches(&it).ok()).inspect(|it| it.apply());
+    let can_ask = output.is_interactive()
+        && !output.json
+        && !args.iter().any(|arg| arg == "--yes" || arg == "-y");
+    let mut values: BTreeMap<&str, String> = BTreeMap::new();
+    for arg in args.iter_mut().take_while(|arg| *arg != "--") {
+        let Some((before, placeholder)) = split(arg) else { continue };
+        let value = match values.get(placeholder) {
+            Some(value) => value.clone(),
+            None => value_of(placeholder, can_ask, output)?,
+        };
+        *arg = format!("{before}{value}").into();
+        values.insert(placeholder, value);
+    }
+    Ok(args)
+}
+
+fn value_of(placeholder: &str, can_ask: bool, output: Output) -> Result<String, Error> {
+    if can_ask {
+        let question =
+            format!("`{placeholder}` is a placeholder. Type the real value, or nothing to stop:");
+        return ask(output, "", &translate(&question))?
+            .ok_or_else(|| Error::unconfirmed("nothing was changed"));
+    }
+    let message = format!("`{placeholder}` is a placeholder: write the real value in its place");
+    if placeholder == FIXED_VERSION {
+        return Err(Error::usage(message));
+    }
+    // With `--json`, a script may read stderr as one document.
+    if !output.json {
+        output.print_warning(&message);
+    }
+    Ok(placeholder.to_owned())
+}
+
+/// Prompts until the answer is no placeholder. `None` if it is empty.
+pub(super) fn ask(output: Output, preface: &str, question: &str) -> Result<Option<String>, Error> {
+    let mut answer = output.prompt(&format!("{preface}{question} "))?;
+    while PLACEHOLDERS.contains(&answer.trim()) {
+        answer = output.prompt(&format!("{question} "))?;
+    }
+    Ok(Some(answer.trim().to_owned()).filter(|it| !it.is_empty()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_whole_value_is_a_placeholder() {
+        let found = |arg: &str| split(&arg.into()).map(|(before, name)| format!("{before}|{name}"));
+        assert_eq!(found("serves=REASON").as_deref(), Some("serves=|REASON"));
+        assert_eq!(found("--to=FIXED_VERSION").as_deref(), Some("--to=|FIXED_VERSION"));
+        assert_eq!([found("NO REASON"), found("reason"), found("REASON=x")], [None, None, None]);
+    }
+}

@@ -1,0 +1,190 @@
+//! The consents of a repair: a script gives each by its flag, and a person accepts all with one reason.
+
+use clap::Args;
+use grayfin_language::translate;
+use grayfin_types::{
+    ClusterId,
+    plan::PlanRequest,
+    ways_out::{Consent, Risk, WayKind, WayOut},
+};
+
+use crate::cli::{
+    output::{Error, Output, Override},
+    placeholders,
+    plan::ensure_cluster_named,
+    text::{Text, Tone},
+};
+
+#[derive(Debug, Clone, Args)]
+#[command(next_help_heading = "For scripts")]
+pub(super) struct ConsentArgs {
+    /// Ask nothing; this needs `--way`, `--reason` and the flag of each consent
+    #[arg(short, long)]
+    yes: bool,
+    /// The reason, for the event log and the report
+    #[arg(long)]
+    reason: Option<String>,
+    /// Leave the host down until its repair, even if recovery could fill the disks of the other hosts
+    #[arg(long)]
+    accept_disk_risk: bool,
+    /// Accept that the older version may damage data; `grayfin help rollback` says how
+    #[arg(long, value_name = "REASON")]
+    accept_rollback_risk: Option<String>,
+    /// For a rollback: the cluster's name, which you would otherwise type
+    #[arg(long, value_name = "CLUSTER")]
+    confirm: Option<String>,
+    /// The ticket or mail in which the vendor confirms compatibility level 5; needed from the second host on
+    #[arg(long, value_name = "REFERENCE")]
+    vendor_confirmed: Option<String>,
+    /// Upgrade although the vendor does not support a rolling upgrade between these versions
+    #[arg(long, value_name = "REASON")]
+    accept_compat_risk: Option<String>,
+    /// Rely on another cluster of yours that has proven this upgrade
+    #[arg(long)]
+    accept_proof: bool,
+    /// Accept the loss of something that is only in memory; may be repeated
+    #[arg(long, value_name = "NODE/KIND/NAME")]
+    accept_loss: Vec<String>,
+    /// Acknowledge the rows that an earlier rollout has lost
+    #[arg(long)]
+    acknowledge_loss: bool,
+    /// Ignore a check, with a reason; may be repeated. `repair-window` lets the repair go outside the maintenance window
+    #[arg(long = "override", value_name = "CHECK=REASON")]
+    overrides: Vec<Override>,
+}
+
+impl ConsentArgs {
+    pub(super) fn overridden_checks(&self) -> Vec<String> {
+        self.overrides.iter().map(|it| it.gate.clone()).collect()
+    }
+
+    fn has(&self, consent: &Consent) -> bool {
+        match consent {
+            Consent::DiskRisk => self.accept_disk_risk,
+            Consent::LostRows => self.acknowledge_loss,
+            Consent::RollbackRisk => self.accept_rollback_risk.is_some(),
+            Consent::Vendor => self.vendor_confirmed.is_some(),
+            Consent::CompatRisk => self.accept_compat_risk.is_some(),
+            Consent::Proof => self.accept_proof,
+            Consent::Loss(name) => self.accept_loss.contains(name),
+            Consent::Override(check) => self.overrides.iter().any(|it| it.gate == *check),
+        }
+    }
+}
+
+/// What the operator has accepted so far.
+pub(super) struct Consents<'a> {
+    args: &'a ConsentArgs,
+    output: Output,
+    /// `None` until the way itself is accepted.
+    accepted: Option<Vec<Consent>>,
+    reason: String,
+    vendor_reference: Option<String>,
+}
+
+impl<'a> Consents<'a> {
+    pub(super) fn new(args: &'a ConsentArgs, output: Output) -> Self {
+        let reason =
+            args.reason.clone().or_else(|| args.accept_rollback_risk.clone()).unwrap_or_default();
+        Self {
+            args,
+            output,
+            accepted: None,
+            reason,
+            vendor_reference: args.vendor_confirmed.clone(),
+        }
+    }
+
+    pub(super) fn can_ask(&self) -> bool {
+        !self.args.yes && self.output.is_interactive()
+    }
+
+    pub(super) fn reason(&self) -> &str {
+        &self.reason
+    }
+
+    /// Succeeds once every risk of the way is accepted. It asks again only for a risk that is new.
+    pub(super) fn obtain(&mut self, cluster: &ClusterId, way: &WayOut) -> Result<(), Error> {
+        let is_new =
+            |risk: &&Risk| self.accepted.as_ref().is_none_or(|it| !it.contains(&risk.consent));
+        let risks: Vec<&Risk> = way.risks.iter().filter(is_new).collect();
+        if self.accepted.is_some() && risks.is_empty() {
+            return Ok(());
+        }
+        self.args.confirm.iter().try_for_each(|name| ensure_cluster_named(name, cluster))?;
+        if self.can_ask() {
+            self.ask(cluster, way, &risks)?;
+        } else {
+            self.check_flags(cluster, way, &risks)?;
+        }
+        self.accepted.get_or_insert_default().extend(risks.iter().map(|it| it.consent.clone()));
+        Ok(())
+    }
+
+    fn ask(&mut self, cluster: &ClusterId, way: &WayOut, risks: &[&Risk]) -> Result<(), Error> {
+        let (mut text, width) = (Text::default(), self.output.width());
+        text.paragraph(Tone::Title, "", &way.title, width);
+        for risk in risks {
+            text.paragraph(Tone::Wait, "risk: ", &risk.text, width);
+        }
+        let question = if risks.is_empty() {
+            "Type a reason to continue, or nothing to stop:"
+        } else {
+            "Type a reason to accept these risks, or nothing to stop:"
+        };
+        self.reason = self.ask_for(&format!("\n{}", text.render(false)), question)?;
+        let needs = |consent| risks.iter().any(|it| it.consent == consent);
+        if needs(Consent::Vendor) && self.vendor_reference.is_none() {
+            let question =
+                "Type the ticket or mail in which the vendor confirms this, or nothing to stop:";
+            self.vendor_reference = Some(self.ask_for("", question)?);
+        }
+        if needs(Consent::RollbackRisk) && self.args.confirm.is_none() {
+            ensure_cluster_named(
+                &self.ask_for("", &format!("Type `{cluster}` to accept this risk:"))?,
+                cluster,
+            )?;
+        }
+        Ok(())
+    }
+
+    fn ask_for(&self, preface: &str, question: &str) -> Result<String, Error> {
+        let answer = placeholders::ask(self.output, preface, &translate(question))?;
+        answer.ok_or_else(|| Error::unconfirmed("nothing was started"))
+    }
+
+    fn check_flags(&self, cluster: &ClusterId, way: &WayOut, risks: &[&Risk]) -> Result<(), Error> {
+        let open: Vec<&&Risk> = risks.iter().filter(|it| !self.args.has(&it.consent)).collect();
+        let mut flags: Vec<String> = open.iter().map(|it| it.consent.flag()).collect();
+        flags.dedup();
+        let is_unconfirmed = way.kind == WayKind::Rollback && self.args.confirm.is_none();
+        flags.extend(is_unconfirmed.then(|| format!("--confirm {cluster}")));
+        flags.extend(self.reason.trim().is_empty().then(|| "--reason REASON".to_owned()));
+        flags.extend((!self.args.yes).then(|| "--yes".to_owned()));
+        if flags.is_empty() {
+            return Ok(());
+        }
+        let error = Error::usage("nothing was started: this way needs your consent")
+            .hint(format!("add `{}`", flags.join(" ")));
+        Err(open.iter().fold(error, |error, risk| error.cause(&risk.text)))
+    }
+
+    /// Puts the operator's reasons in place of a request's placeholders.
+    pub(super) fn fill(&self, mut request: PlanRequest) -> PlanRequest {
+        let reason = |given: Option<&String>| given.unwrap_or(&self.reason).clone();
+        for (check, text) in &mut request.overrides {
+            *text = reason(
+                self.args.overrides.iter().find(|it| it.gate == *check).map(|it| &it.reason),
+            );
+        }
+        if let Some(text) = &mut request.accept_compat_risk {
+            *text = reason(self.args.accept_compat_risk.as_ref());
+        }
+        if let Some(consent) = &mut request.rollback {
+            consent.reason = reason(self.args.accept_rollback_risk.as_ref());
+            consent.confirm = request.cluster.to_string();
+            consent.vendor_reference.clone_from(&self.vendor_reference);
+        }
+        request
+    }
+}

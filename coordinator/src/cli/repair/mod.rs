@@ -1,0 +1,368 @@
+//! `rollout repair`: takes one of the ways out that the coordinator lists.
+//!
+//! It keeps nothing of its own, and judges the way again before each step. So typing it again continues.
+
+mod consents;
+
+use std::time::Duration;
+
+use clap::{Args, builder::TypedValueParser};
+use grayfin_proto::{
+    documents,
+    v1::{ControlAction, ControlRequest},
+};
+use grayfin_types::{
+    ClusterId, Code, DdbVersion, RolloutId,
+    plan::{PlanRequest, PlanResponse},
+    rollout::{RolloutState, RolloutStatus},
+    text::join_names,
+    ways_out::{WayKind, WayOut, WayStep, WaysOut, WaysRequest, repair_command},
+};
+use tokio::time::{Instant, sleep};
+
+use self::consents::{ConsentArgs, Consents};
+use crate::cli::{
+    abort,
+    client::{Client, new_request_id, operator_client},
+    names,
+    output::{Error, Exit, Output, parse_version},
+    plan, rollout, show,
+    text::{Text, Tone},
+    watch, ways_out,
+};
+
+/// How long a package may take to arrive, and a check that waits to pass.
+const WAIT_MAX: Duration = Duration::from_mins(5);
+
+/// An abort may have to start nodes, and to read rows back.
+const ABORT_MAX: Duration = Duration::from_mins(30);
+
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+#[derive(Debug, Clone, Args)]
+pub(crate) struct RepairArgs {
+    /// The cluster; not needed if only one needs a repair
+    #[arg(env = "GRAYFIN_CLUSTER")]
+    cluster: Option<ClusterId>,
+    /// The way out; at a terminal you are asked
+    #[arg(long, value_parser = way_parser())]
+    way: Option<WayKind>,
+    /// The version with the fix; if not given, the newest patch that has a package
+    #[arg(long, value_name = "VERSION", value_parser = parse_version)]
+    to: Option<String>,
+    #[command(flatten)]
+    consents: ConsentArgs,
+}
+
+fn way_parser() -> impl TypedValueParser<Value = WayKind> {
+    clap::builder::PossibleValuesParser::new(WayKind::REPAIRS.map(WayKind::name)).map(|name| {
+        WayKind::REPAIRS.into_iter().find(|it| it.name() == name).unwrap_or(WayKind::Other)
+    })
+}
+
+pub(crate) async fn run(client: &Client, args: &RepairArgs, output: Output) -> Result<Exit, Error> {
+    if args.to.is_some() && args.way.is_some_and(|way| way != WayKind::Fix) {
+        return Err(Error::usage("`--to` goes only with `--way fix`"));
+    }
+    let cluster = resolve_cluster(client, args).await?;
+    let request = WaysRequest {
+        fix: args.to.as_ref().and_then(|it| it.parse::<DdbVersion>().ok()),
+        overrides: args.consents.overridden_checks(),
+        ..WaysRequest::new(cluster)
+    };
+    let mut repair =
+        Repair { client, output, request, consents: Consents::new(&args.consents, output) };
+    let Some(id) =
+        repair.begin(args.way.or_else(|| args.to.as_ref().map(|_| WayKind::Fix))).await?
+    else {
+        return repair.print_remaining_work().await;
+    };
+    let exit = watch::run(client, Some(&id), None, true, output).await?;
+    // The last screen of the watch has what is left to do.
+    if exit == Exit::Done && repair.fetch_ways().await?.is_none() {
+        output.print_note("Nothing is left to do.");
+    }
+    Ok(exit)
+}
+
+async fn resolve_cluster(client: &Client, args: &RepairArgs) -> Result<ClusterId, Error> {
+    if args.cluster.is_none() {
+        let hosts = show::fetch_hosts(client).await?;
+        let damaged: Vec<&WaysOut> =
+            hosts.iter().flat_map(|it| &it.ways_out).filter(|it| it.is_repair()).collect();
+        if let [only] = damaged.as_slice() {
+            return Ok(only.cluster.clone());
+        }
+    }
+    show::resolve_cluster(client, args.cluster.as_ref(), repair_command).await
+}
+
+struct Repair<'a> {
+    client: &'a Client,
+    output: Output,
+    request: WaysRequest,
+    consents: Consents<'a>,
+}
+
+impl Repair<'_> {
+    /// Returns the rollout to watch, if there is one.
+    async fn begin(&mut self, chosen: Option<WayKind>) -> Result<Option<RolloutId>, Error> {
+        if let Some(status) = self.unfinished_rollout().await? {
+            let is_repair = !status.repair.is_empty() || status.kind().is_restart();
+            if status.state == RolloutState::Aborting {
+                self.wait_for_abort(&status.id).await?;
+            } else if is_repair
+                && self.fetch_ways().await?.is_none()
+                && status.state != RolloutState::Halted
+            {
+                self.output.print_note(&format!("Rollout {} is under way.", status.id));
+                return Ok(Some(status.id));
+            }
+        }
+        let Some(found) = self.fetch_ways().await?.filter(WaysOut::is_repair) else {
+            return Ok(None);
+        };
+        self.request.probe = Some(match chosen {
+            Some(kind) => kind,
+            None => self.choose(&found)?,
+        });
+        self.take_way(&found).await
+    }
+
+    /// Takes the first step of the chosen way, until a rollout runs or nothing is left.
+    async fn take_way(&mut self, first: &WaysOut) -> Result<Option<RolloutId>, Error> {
+        self.output.print_note("Checking the cluster and its packages. This can take a minute.");
+        let mut deadline = Instant::now() + WAIT_MAX;
+        loop {
+            let Some(found) = self.fetch_ways().await?.filter(WaysOut::is_repair) else {
+                return Ok(None);
+            };
+            let way = self.judged_way(first, &found)?;
+            if let Some(why) = &way.package_wait {
+                if Instant::now() > deadline {
+                    let error =
+                        Error::from_reasons("the package is not ready", std::slice::from_ref(why));
+                    return Err(Error { exit: Exit::Waiting, ..error });
+                }
+                sleep(POLL_INTERVAL).await;
+                continue;
+            }
+            self.consents.obtain(&found.cluster, way)?;
+            let Some(step) = way.steps.first() else { return Ok(None) };
+            if let Some(request) = self.control_request(step) {
+                rollout::request_control(self.client, &request).await?;
+            }
+            match step {
+                WayStep::Continue { rollout, .. } => return Ok(Some(rollout.clone())),
+                WayStep::Abort { rollout, .. } => {
+                    self.wait_for_abort(rollout).await?;
+                    deadline = Instant::now() + WAIT_MAX;
+                }
+                WayStep::Start(request) => match self.start(request).await {
+                    Err(error) if error.exit == Exit::Waiting && Instant::now() < deadline => {
+                        sleep(POLL_INTERVAL).await;
+                    }
+                    started => return started.map(Some),
+                },
+                // The host agent of a left-down host takes a moment.
+                WayStep::AcknowledgeHost { .. } if Instant::now() < deadline => {
+                    sleep(POLL_INTERVAL).await;
+                }
+                WayStep::AcknowledgeLoss { .. } => {}
+                WayStep::AcknowledgeHost { .. } | WayStep::AddPackage => return Ok(None),
+            }
+        }
+    }
+
+    /// The chosen way as it is now, unless it cannot be taken. It stays with the version that the operator has seen.
+    fn judged_way<'a>(&mut self, first: &WaysOut, found: &'a WaysOut) -> Result<&'a WayOut, Error> {
+        let again = format!("then `{}` again", repair_command(&found.cluster));
+        if let Some(host) =
+            found.failed_hosts.iter().find(|host| !first.failed_hosts.contains(host))
+        {
+            let message = format!("{host} has failed too, so nothing was started");
+            return Err(Error::refused(Code::HostFailed, message)
+                .hint(format!("`{}`", repair_command(&found.cluster))));
+        }
+        let Some(way) = found.ways.iter().find(|way| Some(way.kind) == self.request.probe) else {
+            let names = join_names(found.ways.iter().map(|way| way.kind.name()));
+            return Err(Error::refused(Code::WrongState, "that way is not open now")
+                .hint(format!("choose one of `{names}`")));
+        };
+        if way.steps.contains(&WayStep::AddPackage) {
+            let error =
+                Error::refused(Code::PackageMissing, "the package is missing").cause(&way.title);
+            let error = error.hint(format!("`grayfin package add FILE`, {again}"));
+            let needs_name = way.kind == WayKind::Fix && self.request.fix.is_none();
+            return Err(if needs_name {
+                error.hint("`--to VERSION` names a fix that is no patch of this release")
+            } else {
+                error
+            });
+        }
+        if !way.lacks.is_empty() {
+            return Err(Error::from_reasons("that way is not possible yet", &way.lacks).hint(again));
+        }
+        if let (WayKind::Fix, Some(WayStep::Start(request))) = (way.kind, way.steps.last()) {
+            self.request.fix = request.target.parse().ok();
+        }
+        Ok(way)
+    }
+
+    fn choose(&self, found: &WaysOut) -> Result<WayKind, Error> {
+        let (mut text, width) = (Text::default(), self.output.width());
+        for failure in &found.failures {
+            text.paragraph(Tone::Bad, "", failure, width);
+        }
+        text.paragraph(Tone::Plain, "", &found.serves, width);
+        text.paragraph(Tone::Plain, "", &found.urgency, width);
+        text.blank_line();
+        for (number, way) in (1..).zip(&found.ways) {
+            text.paragraph(Tone::Plain, &format!("{number}. "), &way.title, width);
+            let package = way
+                .steps
+                .contains(&WayStep::AddPackage)
+                .then(|| "it needs `grayfin package add FILE` first".to_owned());
+            for lack in package.into_iter().chain(way.describe_lack()) {
+                text.paragraph(Tone::Wait, "   ", &lack, width);
+            }
+        }
+        if !self.consents.can_ask() {
+            self.output.print_note(&text.render(false));
+            let names = join_names(found.ways.iter().map(|way| way.kind.name()));
+            return Err(Error::no_terminal(format!(
+                "add `--yes`, and `--way` with one of `{names}`"
+            )));
+        }
+        let question = grayfin_language::translate(
+            "Which way? Type its number, or nothing to change nothing:",
+        );
+        let mut prompt = format!("{}\n{question} ", text.render(false));
+        loop {
+            let answer = grayfin_types::text::replace_lookalikes(&self.output.prompt(&prompt)?)
+                .trim()
+                .to_owned();
+            if answer.is_empty() {
+                return Err(Error::unconfirmed("nothing was changed"));
+            }
+            let is_chosen = |(number, way): &(u32, &WayOut)| {
+                answer == number.to_string() || answer == way.kind.name()
+            };
+            if let Some((_, way)) = (1..).zip(&found.ways).find(is_chosen) {
+                return Ok(way.kind);
+            }
+            prompt = format!("{question} ");
+        }
+    }
+
+    fn control_request(&self, step: &WayStep) -> Option<ControlRequest> {
+        let of = |action, rollout: &RolloutId| ControlRequest {
+            rollout: rollout.to_string(),
+            ..rollout::control_request(action, None)
+        };
+        let request = match step {
+            WayStep::Continue { rollout, is_retry: true } => of(ControlAction::Retry, rollout),
+            WayStep::Continue { rollout, is_retry: false } => of(ControlAction::Resume, rollout),
+            WayStep::Abort { rollout, leave_down: false, .. } => of(ControlAction::Abort, rollout),
+            WayStep::Abort { rollout, leave_down: true, accept_disk_risk } => ControlRequest {
+                accept_disk_risk: *accept_disk_risk,
+                ..of(ControlAction::LeaveDown, rollout)
+            },
+            WayStep::AcknowledgeLoss { rollout } => of(ControlAction::AcknowledgeLoss, rollout),
+            WayStep::AcknowledgeHost { host, clears_version, .. } => ControlRequest {
+                cluster: self.request.cluster.to_string(),
+                clears_version: *clears_version,
+                ..rollout::control_request(ControlAction::AcknowledgeFailure, Some(host))
+            },
+            WayStep::AddPackage | WayStep::Start(_) => return None,
+        };
+        Some(ControlRequest {
+            request_id: new_request_id(),
+            reason: self.consents.reason().to_owned(),
+            ..request
+        })
+    }
+
+    async fn wait_for_abort(&self, id: &RolloutId) -> Result<(), Error> {
+        self.output.print_note(&format!(
+            "Ending rollout {id}. If this is interrupted, type the same command again."
+        ));
+        let status = abort::wait_for_end(self.client, id, ABORT_MAX, |_| true).await?;
+        if status.state.is_final() {
+            return Ok(());
+        }
+        let error = Error::from_reasons(
+            format!("rollout {id} has not ended, so nothing was started"),
+            &status.waiting,
+        );
+        Err(error.hint(format!("`grayfin explain {id}` lists what you can do now")))
+    }
+
+    async fn start(&self, template: &PlanRequest) -> Result<RolloutId, Error> {
+        let request = self.consents.fill(template.clone());
+        let started =
+            plan::send_start(self.client, &request, new_request_id(), String::new()).await?;
+        let answer: PlanResponse = names::read_document("PlanAnswer", started.answer.as_ref())?;
+        let id = started
+            .rollout
+            .parse()
+            .map_err(|_| plan::not_started_error(&request, &answer.findings))?;
+        self.output.print_note(&format!("rollout {id} started"));
+        Ok(id)
+    }
+
+    async fn unfinished_rollout(&self) -> Result<Option<RolloutStatus>, Error> {
+        let mut all = show::fetch_rollouts(self.client).await?.into_iter();
+        Ok(all.find(|it| it.cluster == self.request.cluster && !it.state.is_final()))
+    }
+
+    async fn fetch_ways(&self) -> Result<Option<WaysOut>, Error> {
+        let request = documents::to_document(&self.request);
+        let explain_missing_call = |status: tonic::Status| {
+            if status.code() == tonic::Code::Unimplemented {
+                rollout::too_old_status()
+            } else {
+                status
+            }
+        };
+        self.client
+            .fetch_document("WaysOut", plan::PLAN_MAX, async |channel| {
+                operator_client(channel)
+                    .ways_out(request.clone())
+                    .await
+                    .map_err(explain_missing_call)
+            })
+            .await
+    }
+
+    /// For a cluster in which no host needs a repair.
+    async fn print_remaining_work(&mut self) -> Result<Exit, Error> {
+        let cluster = self.request.cluster.clone();
+        let (hosts, locks) =
+            (show::fetch_hosts(self.client).await?, show::fetch_locks(self.client).await?);
+        if !hosts.iter().any(|host| host.clusters.contains(&cluster)) {
+            return Err(Error::refused(
+                Code::NoSuchObject,
+                format!("there is no cluster {cluster}"),
+            )
+            .hint("`grayfin hosts` shows the clusters that are known"));
+        }
+        let locked = locks.into_iter().filter(|it| it.cluster == cluster).find_map(|it| it.rollout);
+        if let Some(id) = self.unfinished_rollout().await?.map(|it| it.id).or(locked) {
+            return Err(Error::refused(
+                Code::WrongState,
+                format!("no repair is possible while rollout {id} has its cluster"),
+            )
+            .hint(format!("`grayfin explain {id}` lists what you can do now")));
+        }
+        self.request = WaysRequest::new(cluster.clone());
+        let found = self.fetch_ways().await?;
+        self.output.print_view(&found, |width| {
+            let mut text = Text::default();
+            text.line(Tone::Plain, format!("No host of {cluster} needs a repair."));
+            found.iter().for_each(|found| ways_out::append(&mut text, found, width));
+            text
+        })?;
+        Ok(Exit::Done)
+    }
+}

@@ -1,0 +1,214 @@
+//! The list of ways out, and a machine that is gone. The order of hosts is db2, db3, db1.
+
+use grayfin_coordinator_core::{
+    Cmd, Response, dead_hosts,
+    gates::failures,
+    state::{commands::ControlAction, joining::Admission},
+    status_view::{hosts::explain, lists},
+};
+use grayfin_types::{
+    Code,
+    plan::{PauseAfter, PlanRequest},
+    rollback::RollbackConsent,
+    rollout::RolloutState,
+    ways_out::{Consent, WayKind, WayOut},
+};
+
+use crate::{
+    failures::{aborted_after, records, refusals},
+    halts::halted_in_join,
+    model::{NEW, OLD, alias, cluster, host, version},
+    printed_commands::overriding,
+    probes::FAST,
+    repair::{halt, leave_down, succeed},
+    rollback::{rollback, versions},
+    serving::{CANARY, behave, is_new, started},
+    typing::type_command,
+    world::{World, request},
+};
+
+fn kinds(world: &World) -> Vec<WayKind> {
+    world.status().ways_out.iter().flat_map(|it| &it.ways).map(|way| way.kind).collect()
+}
+
+pub(crate) fn way(world: &World, kind: WayKind) -> Option<WayOut> {
+    world.status().ways_out?.ways.into_iter().find(|way| way.kind == kind)
+}
+
+fn take(world: &mut World, kind: WayKind) {
+    for command in way(world, kind).unwrap().commands {
+        assert_eq!(type_command(world, &command, ""), [], "{command}");
+        world.until("its end", |it| {
+            it.rollout_state().is_some_and(|it| it.is_final() || it == RolloutState::Halted)
+        });
+    }
+    world.steps(10);
+}
+
+#[test]
+fn a_retry_comes_first_unless_the_version_has_failed_and_the_list_outlasts_the_abort() {
+    use WayKind::{Acknowledge, Fix, Restart, Retry, Rollback};
+    assert_eq!(kinds(&halted_in_join(Code::HookFailed)), [Retry]);
+    assert_eq!(kinds(&halt(World::new(3))), [Fix, Rollback, Restart, Retry]);
+    assert_eq!(kinds(&leave_down(World::new(3))), [Fix, Rollback, Restart]);
+    assert_eq!(kinds(&aborted_after(Code::NotServing)), [Fix, Rollback, Restart, Acknowledge]);
+    assert_eq!(kinds(&World::started(3, CANARY)), []);
+}
+
+#[test]
+fn the_abort_has_the_consent_for_the_disks_and_the_rollout_records_it() {
+    let mut world = World::new(3);
+    world.model.crowded = true;
+    let mut world = halt(world);
+    world.steps(10);
+    let facts = world.view.clusters.get_mut(&cluster()).unwrap().facts.as_mut().unwrap();
+    facts.value.recovery_wait_ms = grayfin_types::reason::Observed::Known(60_000);
+    assert!(
+        way(&world, WayKind::Rollback)
+            .unwrap()
+            .risks
+            .iter()
+            .any(|it| it.consent == Consent::DiskRisk)
+    );
+    take(&mut world, WayKind::Rollback);
+    assert!(
+        world.state.rollouts[&"r1".parse().unwrap()].host(&host(2)).unwrap().disk_risk.is_some()
+    );
+    assert_eq!((versions(&mut world), kinds(&world)), ([OLD; 3].map(str::to_owned), vec![]));
+}
+
+#[test]
+fn at_a_halt_no_check_gives_advice() {
+    let mut world = halt(World::new(3));
+    world.steps(20);
+    let reasons =
+        failures(&explain(&world.state, &world.view, &world.id, world.now_ms).unwrap().gates);
+    assert!(!reasons.is_empty() && reasons.iter().all(|it| it.remedy.is_empty()), "{reasons:?}");
+}
+
+#[test]
+fn after_a_failed_rollback_it_names_the_version_that_the_host_came_from() {
+    let mut world = World::started(3, CANARY);
+    world.finish(RolloutState::Succeeded);
+    world.model.target = OLD;
+    world
+        .model
+        .nodes
+        .iter_mut()
+        .filter(|it| it.spec.alias.as_str().starts_with("node"))
+        .for_each(|it| it.fails_in = vec![version(OLD)]);
+    assert!(world.start_next(&rollback(Some("T-1"))).ready);
+    world.until_halted();
+    world.steps(10);
+    assert_eq!(way(&world, WayKind::Rollback), None);
+    take(&mut world, WayKind::Forward);
+    assert_eq!(
+        (versions(&mut world), records(&world)),
+        ([NEW; 3].map(str::to_owned), (vec![], false))
+    );
+    assert!(
+        explain(&world.state, &world.view, &world.id, world.now_ms)
+            .unwrap()
+            .way_back
+            .contains("has failed before")
+    );
+}
+
+#[test]
+fn a_rollback_of_the_last_node_that_serves_is_refused_before_its_start_and_finishing_is_the_way() {
+    let mut world =
+        started(&PlanRequest { pause_after: PauseAfter::First, ..request(CANARY) }, |_| FAST);
+    world.until_state(RolloutState::Paused);
+    behave(&mut world, |node| FAST.filter(|_| is_new(node)));
+    assert_eq!(world.until_halted().code, Code::OldNodeFails);
+    assert_eq!(way(&world, WayKind::Rollback).unwrap().lacks[0].code, Code::LastServing);
+    world.abort();
+    world.model.target = OLD;
+    assert_eq!(refusals(&world.start_next(&rollback(None))), [Code::LastServing]);
+    take(&mut world, WayKind::Acknowledge);
+    assert_eq!(kinds(&world), [WayKind::Finish]);
+}
+
+#[test]
+fn a_rollback_starts_with_the_hash_of_a_plan_that_had_no_consent() {
+    let mut world = leave_down(World::new(3));
+    world.model.target = OLD;
+    world.look_around(OLD);
+    let planned = PlanRequest { rollback: Some(RollbackConsent::default()), ..rollback(None) };
+    let [planned, started] = [planned, rollback(None)].map(|it| world.plan(&it).plan.unwrap().hash);
+    assert_eq!(planned, started);
+}
+
+fn switch_off(world: &mut World, number: usize) {
+    for role in ["ctl", "agent", "node"] {
+        let name = alias(&format!("{role}{number}"));
+        if world.model.nodes.iter().any(|it| it.spec.alias == name) {
+            world.model.set_up(&name, false, world.now_ms);
+        }
+    }
+    world.disconnect(&host(number));
+    world.look_around(NEW);
+}
+
+fn declare_dead(world: &mut World, number: usize) {
+    let nodes = dead_hosts::nodes_of(&world.state, &world.view, &host(number));
+    let action = ControlAction::AttestPoweredOff {
+        host: host(number),
+        token: world.state.last_token,
+        nodes,
+    };
+    assert_eq!(world.control(action), Response::Done);
+}
+
+#[test]
+fn a_host_whose_nodes_are_down_is_not_removed_and_one_that_was_can_be_declared_dead() {
+    let mut world = World::new(5);
+    world.look_around(NEW);
+    assert_eq!(dead_hosts::review_removal(&world.state, &world.view, &host(5)), None);
+    world
+        .model
+        .chunks
+        .iter_mut()
+        .for_each(|it| it.current_on = ["node1", "node2"].map(alias).into());
+    switch_off(&mut world, 5);
+    let refusal = dead_hosts::review_removal(&world.state, &world.view, &host(5));
+    assert!(
+        format!("{refusal:?}").contains("grayfin host declare-dead db5 --token"),
+        "{refusal:?}"
+    );
+
+    // As earlier releases did it. No plan has ever named its nodes.
+    let what = Admission::Leave { host: host(5), reason: String::new(), by: "ann".to_owned() };
+    world.apply(Cmd::Admission(what));
+    world.restart_coordinator();
+    let reasons = failures(&world.start_next(&overriding("nodes-up", request(CANARY))).findings);
+    assert!(reasons[0].remedy.contains("`grayfin host declare-dead db5 --token"), "{reasons:?}");
+    declare_dead(&mut world, 5);
+    succeed(&mut world, &request(CANARY));
+}
+
+#[test]
+fn after_declare_dead_it_says_what_is_at_risk_and_advises_nothing_that_is_done_or_refused() {
+    let mut world = halt(World::new(3));
+    switch_off(&mut world, 2);
+    world.control(ControlAction::BreakLock { token: world.token() });
+    declare_dead(&mut world, 2);
+    world.look_around(NEW);
+    let explained =
+        lists::explain_with_status(&world.state, &world.view, &world.id, world.now_ms, 0);
+    let hosts = lists::hosts(&world.state, &world.view, world.now_ms);
+    for screen in
+        [serde_json::to_string(&explained).unwrap(), serde_json::to_string(&hosts).unwrap()]
+    {
+        assert!(
+            screen.contains("2 of 3 controllers are left")
+                && screen.contains("replace the machine"),
+            "{screen}"
+        );
+        assert!(
+            !screen.contains("declare-dead") && !screen.contains("have not joined"),
+            "{screen}"
+        );
+    }
+    assert_eq!((world.screen().actions, world.state.failed_hosts(&cluster()).count()), (vec![], 0));
+}
