@@ -400,8 +400,8 @@ fn data_loss_remedy(gone: &Path, token: Token) -> String {
              starts without these data, and what has no replica on another host is lost"
         );
     }
-    let text = "mount another one there, put back what the backup has of it (`grayfin-agent backup restore`), and \
-        retry";
+    let text = "mount another one there. Only if no node has run here since the backup, restore what that has of it \
+        (`grayfin help backups.md`), and retry";
     text.to_owned()
 }
 

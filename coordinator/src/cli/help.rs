@@ -1,6 +1,7 @@
 //! `help CODE` and `help PAGE`: the manual is embedded in the binary, because servers have no `docs`.
 
 mod error_pages;
+pub(super) mod groups;
 mod markdown;
 
 use std::ffi::OsString;
@@ -27,11 +28,13 @@ const PAGES: &[(&str, &str)] = &[
     ("clients", include_str!("../../../docs/operate/clients.md")),
     ("coordinators", include_str!("../../../docs/operate/coordinators.md")),
     ("doctor", include_str!("../../../docs/operate/doctor.md")),
+    ("error-codes", include_str!("../../../docs/error-codes.md")),
     ("fleets", include_str!("../../../docs/operate/fleets.md")),
     ("glossary", include_str!("../../../docs/glossary.md")),
     ("halted", include_str!("../../../docs/operate/halted.md")),
     ("install", include_str!("../../../docs/operate/install.md")),
     ("language", include_str!("../../../docs/operate/language.md")),
+    ("load-balancers", include_str!("../../../docs/operate/load-balancers.md")),
     ("migration", include_str!("../../../docs/operate/migration.md")),
     ("notify", include_str!("../../../docs/operate/notify.md")),
     ("other-tools", include_str!("../../../docs/operate/other-tools.md")),
@@ -49,13 +52,26 @@ const PAGES: &[(&str, &str)] = &[
     ("when-it-waits", include_str!("../../../docs/operate/when-it-waits.md")),
 ];
 
+/// The other pages that README links to. `--help` does not list them.
+const DEVELOPER_PAGES: &[(&str, &str)] = &[
+    ("CONTRIBUTING", include_str!("../../../CONTRIBUTING.md")),
+    ("adding", include_str!("../../../docs/develop/adding.md")),
+    ("architecture", include_str!("../../../docs/develop/architecture.md")),
+    ("benchmarks", include_str!("../../../docs/develop/benchmarks.md")),
+    ("decisions", include_str!("../../../docs/develop/decisions.md")),
+    ("simulation", include_str!("../../../docs/develop/simulation.md")),
+    ("testing", include_str!("../../../docs/develop/testing.md")),
+];
+
 /// Other names of pages: what operators search for, and former names.
 const ALIASES: &[(&str, &str)] = &[
     ("downtime", "clients"),
     ("failover", "clients"),
     ("grpc", "api"),
+    ("haproxy", "load-balancers"),
     ("maintenance-window", "fleets"),
     ("maintenance-windows", "fleets"),
+    ("nginx", "load-balancers"),
     ("notifications", "notify"),
     ("troubleshooting", "when-it-waits"),
     ("when-it-holds", "when-it-waits"),
@@ -78,6 +94,7 @@ const CHINESE: &[(&str, &str)] = &[
     ("backups", include_str!("../../../docs/zh/operate/backups.md")),
     ("clients", include_str!("../../../docs/zh/operate/clients.md")),
     ("glossary", include_str!("../../../docs/zh/glossary.md")),
+    ("load-balancers", include_str!("../../../docs/zh/operate/load-balancers.md")),
     ("halted", include_str!("../../../docs/zh/operate/halted.md")),
     ("install", include_str!("../../../docs/zh/operate/install.md")),
     ("packages", include_str!("../../../docs/zh/operate/packages.md")),
@@ -114,19 +131,57 @@ pub(crate) fn parse_topic(args: &[OsString]) -> Option<(String, LanguageOption)>
 
 /// Returns whether there is a page for a topic from [`parse_topic`].
 pub(crate) fn has_page(topic: &str) -> bool {
-    Code::from_text(&topic.to_ascii_uppercase()).is_some()
-        || PAGES.iter().any(|(page, _)| *page == page_name(topic))
+    find_text(topic, Language::English).is_some()
+}
+
+fn find_page(pages: &[(&str, &'static str)], name: &str) -> Option<&'static str> {
+    pages.iter().find(|(page, _)| page.eq_ignore_ascii_case(name)).map(|(_, text)| *text)
+}
+
+/// The rows of a glossary, its head first.
+fn glossary_rows(pages: &[(&str, &'static str)]) -> Vec<&'static str> {
+    find_page(pages, "glossary")
+        .unwrap_or_default()
+        .lines()
+        .filter(|line| line.starts_with('|'))
+        .collect()
+}
+
+/// The English terms of a row of a glossary, as topics.
+fn terms(row: &str, language: Language) -> impl Iterator<Item = String> {
+    let column = match language {
+        Language::English => 1,
+        Language::Chinese => 2,
+    };
+    let words = row.split('|').nth(column).and_then(|cell| cell.split('(').next());
+    words.unwrap_or_default().split(',').map(|term| term.trim().replace(' ', "-"))
+}
+
+/// A code's page, a page of the manual, or a term's row of the glossary.
+fn find_text(topic: &str, language: Language) -> Option<String> {
+    let (code, name) = (Code::from_text(&topic.to_ascii_uppercase()), page_name(topic));
+    let english_page = || find_page(PAGES, name).or_else(|| find_page(DEVELOPER_PAGES, name));
+    let (page, pages) = match language {
+        Language::English => (code.map(error_pages::english).or_else(english_page), PAGES),
+        Language::Chinese => {
+            (code.map(error_pages::chinese).or_else(|| find_page(CHINESE, name)), CHINESE)
+        }
+    };
+    if page.is_some() || english_page().is_some() {
+        return page.map(str::to_owned);
+    }
+    let rows = glossary_rows(pages);
+    let (head, entries) = rows.split_at_checked(2)?;
+    let row =
+        entries.iter().find(|row| terms(row, language).any(|it| it.eq_ignore_ascii_case(topic)))?;
+    Some([head, &[row, ""]].concat().join("\n")).filter(|_| !topic.is_empty())
 }
 
 /// Prints a page.
 pub(crate) fn run(topic: &str, output: Output) -> Result<Exit, Error> {
-    let code = Code::from_text(&topic.to_ascii_uppercase());
-    let name = page_name(topic);
-    let among = |all: &[(&str, &'static str)]| all.iter().find(|it| it.0 == name).map(|it| it.1);
     let is_chinese = Language::current_language() == Language::Chinese;
-    let chinese = code.map(error_pages::chinese).or_else(|| among(CHINESE)).filter(|_| is_chinese);
-    let Some(text) = chinese.or_else(|| code.map(error_pages::english)).or_else(|| among(PAGES))
-    else {
+    let chinese = find_text(topic, Language::Chinese).filter(|_| is_chinese);
+    let Some(text) = &chinese.clone().or_else(|| find_text(topic, Language::English)) else {
         return Err(Error::usage(format!("there is no code {topic}"))
             .hint("a code is GF and four digits, such as GF0303"));
     };
@@ -190,6 +245,22 @@ mod tests {
             let (_, after) = readme.split_once(term).expect(term);
             assert!(after.starts_with(&format!("](docs/operate/{page}.md")), "{term}");
         }
+    }
+
+    #[test]
+    fn every_page_of_the_readme_and_every_term_of_the_glossary_is_found() {
+        let links = include_str!("../../../README.md")
+            .split("](")
+            .filter_map(|it| it.split([')', '#']).next());
+        for link in links.filter(|it| it.contains(".md") && !it.starts_with("README")) {
+            assert!(has_page(link.rsplit('/').next().unwrap()), "{link}");
+        }
+        for row in glossary_rows(PAGES).iter().skip(2) {
+            assert!(terms(row, Language::English).all(|term| has_page(&term)), "{row}");
+        }
+        assert!(find_text("host-agent", Language::Chinese).unwrap().contains("| 主机代理 |"));
+        let text = find_text("left-down", Language::English).unwrap();
+        assert!(text.lines().count() == 3 && text.contains("| left down |"), "{text}");
     }
 
     #[test]

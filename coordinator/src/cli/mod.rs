@@ -63,7 +63,7 @@ pub fn main(args: impl IntoIterator<Item = OsString>, commit: &str) -> ExitCode 
         Ok(args) => args,
         Err(error) => return report_outcome(Err(error), json),
     };
-    let parsed = command_line::with_commit(definition(), commit).try_get_matches_from(&args);
+    let parsed = command_line::with_commit(parser(&args), commit).try_get_matches_from(&args);
     let parsed =
         parsed.and_then(|matches| Ok((clap::FromArgMatches::from_arg_matches(&matches)?, matches)));
     let (cli, matches): (Cli, _) = match parsed {
@@ -102,7 +102,17 @@ fn warn_of_bare_numbers(matches: &clap::ArgMatches, output: Output) {
 
 /// Returns the definition of the command line.
 pub fn definition() -> clap::Command {
-    examples::with_examples(Cli::command())
+    examples::with_examples(help::groups::group_flags(Cli::command()))
+}
+
+/// The definition for these arguments. The overview takes a moment to draw, and only a line without a command shows it.
+fn parser(args: &[OsString]) -> clap::Command {
+    let root = definition();
+    if args.iter().skip(1).any(|arg| root.find_subcommand(arg).is_some()) {
+        return root;
+    }
+    let overview = help::groups::overview(&root);
+    root.override_help(overview)
 }
 
 /// Parses arguments as [`main`] does, and runs nothing.
@@ -348,7 +358,7 @@ fn serve_error(error: &crate::serve::Error) -> Error {
 #[command(
     name = "grayfin",
     version,
-    after_help = format!("`grayfin help GF0303` explains a code, `grayfin help troubleshooting` prints a page of the manual. The pages: {}.\n\nExit codes: 0 done; 1 refused or failed, and you can fix it; 2 bad command line or configuration; 3 it waits, nothing is wrong; 4 this coordinator was removed from its group; 5 the rollout halted and needs you; 70 a fault in Grayfin; 130 you pressed CTRL-C.", help::page_list())
+    after_help = format!("`grayfin help GF0303` explains a code, `grayfin help soak` a term, and `grayfin help troubleshooting` prints a page of the manual. The pages: {}.\n\nExit codes: 0 done; 1 refused or failed, and you can fix it; 2 bad command line or configuration; 3 it waits, nothing is wrong; 4 this coordinator was removed from its group; 5 the rollout halted and needs you; 70 a fault in Grayfin; 130 you pressed CTRL-C.", help::page_list())
 )]
 struct Cli {
     #[command(flatten)]
@@ -392,7 +402,7 @@ enum Command {
     Turn(turn::TurnArgs),
     /// List hosts, their host agents and nodes
     Hosts,
-    /// Let a host work again whose agent is read-only; declare a host dead; remove a host
+    /// Acknowledge a failed host; readmit one whose agent is read-only; declare one dead; remove one
     #[command(subcommand)]
     Host(HostCommand),
     /// Show which host is locked, or break the lock

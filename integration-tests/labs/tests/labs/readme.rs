@@ -36,7 +36,13 @@ fn readme_lines(address: &str, folder: &str) -> Vec<String> {
     let code = README.lines().skip_while(|line| !line.starts_with("deploy/package")).skip(1);
     let code = code.take_while(|line| !line.starts_with("```"));
     let typed = code.map(|line| line.split("  #").next().unwrap_or_default().trim());
-    let own = [("sudo ", ""), ("db1:7430", address), ("2.00.16.2", TO), ("DIR", folder)];
+    let own = [
+        ("sudo ", ""),
+        ("db1:7430", address),
+        ("2.00.8.10", FROM),
+        ("2.00.8.12", TO),
+        ("DIR", folder),
+    ];
     let here =
         |line: &str| own.iter().fold(line.to_owned(), |line, (from, to)| line.replace(from, to));
     typed.map(here).collect()
@@ -89,7 +95,7 @@ async fn follow_the_readme(lab: &Lab, tarball: &Path) -> anyhow::Result<()> {
     let address = format!("{}:7430", desk.address);
     let name = tarball.file_name().and_then(|name| name.to_str()).context("it has a name")?;
     let lines = readme_lines(&address, name.trim_end_matches(".tar.gz"));
-    let [install, setup, join, add, start] = lines.as_slice() else {
+    let [install, setup, join, add, preflight] = lines.as_slice() else {
         bail!("the README has five lines behind `deploy/package`: {lines:?}");
     };
     for number in HOSTS {
@@ -105,13 +111,17 @@ async fn follow_the_readme(lab: &Lab, tarball: &Path) -> anyhow::Result<()> {
         lab.run_interactive(lab.host(number)?, join, &answers, LINE_LIMIT).await?;
     }
 
-    let zip = Release::find(TO).context("the target is modelled")?.zip_name();
-    let download = lab.paths().packages(&desk.name).join(&zip);
-    let archive = zip::ZipArchive::new(fs::File::open(&download)?)?;
-    ensure!(BESIDE_SERVER.iter().all(|name| archive.index_for_name(name).is_some()));
-    put(lab, 1, &zip, &fs::read(download)?)?;
+    for version in [FROM, TO] {
+        let zip = Release::find(version).context("the version is modelled")?.zip_name();
+        let download = lab.paths().packages(&desk.name).join(&zip);
+        let archive = zip::ZipArchive::new(fs::File::open(&download)?)?;
+        ensure!(BESIDE_SERVER.iter().all(|name| archive.index_for_name(name).is_some()));
+        put(lab, 1, &zip, &fs::read(download)?)?;
+    }
     lab.run_interactive(desk, add, &[], LINE_LIMIT).await?;
-    let said = lab.run_interactive(desk, start, &[("[y/N]", "y")], LINE_LIMIT).await?;
+    lab.run_interactive(desk, preflight, &[], LINE_LIMIT).await?;
+    let start = format!("grayfin rollout start --to {TO} --watch");
+    let said = lab.run_interactive(desk, &start, &[("[y/N]", "y")], LINE_LIMIT).await?;
     ensure!(said.contains(&format!("trade to {TO}: done")), "{said}");
     Ok(())
 }

@@ -1,0 +1,132 @@
+//! The order of `--help`: commands and flags in groups. Clap has no groups of commands, so that screen is put together here.
+
+use clap::{Arg, Command, builder::StyledStr};
+
+/// Every command that is not hidden. A name with a space is a verb of a command that stands elsewhere.
+const COMMAND_GROUPS: [(&str, &[&str]); 4] = [
+    ("Upgrade", &["package", "assess", "preflight", "plan", "rollout", "hosts", "turn", "web"]),
+    ("When it halts", &["explain", "rollout repair", "host", "lock"]),
+    ("Many clusters", &["fleet", "window", "freeze"]),
+    (
+        "Administration",
+        &[
+            "setup",
+            "token",
+            "coordinators",
+            "coordinator",
+            "state",
+            "pki",
+            "notify",
+            "serve",
+            "completion",
+        ],
+    ),
+];
+
+const CONSENT_FLAGS: [&str; 4] = ["override", "allow-kill", "vendor-confirmed", "confirm"];
+const TUNING_FLAGS: [&str; 7] =
+    ["canary", "rate", "soak", "recovery", "mode", "request-id", "until-halt"];
+
+fn flag_heading(name: &str) -> &'static str {
+    if name.starts_with("accept-") || CONSENT_FLAGS.contains(&name) {
+        "Consent"
+    } else if TUNING_FLAGS.contains(&name) {
+        "Tuning"
+    } else {
+        "Usual"
+    }
+}
+
+/// Groups the flags of each command that plans or starts a rollout.
+pub(in crate::cli) fn group_flags(command: Command) -> Command {
+    let group = |arg: Arg| match arg.get_long().map(flag_heading) {
+        Some(heading) => arg.help_heading(heading),
+        None => arg,
+    };
+    let has_options = command.get_arguments().any(|arg| arg.get_long() == Some("soak"));
+    if has_options { command.mut_args(group) } else { command.mut_subcommands(group_flags) }
+}
+
+/// The screen of `grayfin --help`.
+pub(in crate::cli) fn overview(root: &Command) -> StyledStr {
+    let entry = |name: &'static str| {
+        let command =
+            name.split(' ').try_fold(root, |parent, word| parent.find_subcommand(word))?;
+        Some(Command::new(name).about(command.get_about()?.clone()))
+    };
+    let groups = COMMAND_GROUPS.map(|(heading, names)| {
+        let mut group = Command::new("")
+            .disable_help_flag(true)
+            .disable_help_subcommand(true)
+            .help_template("{all-args}");
+        group = group
+            .subcommand_help_heading(heading)
+            .subcommands(names.iter().copied().filter_map(entry));
+        group.render_help().ansi().to_string()
+    });
+    let template = [
+        "{about-with-newline}\n{usage-heading} {usage}\n",
+        &groups.join("\n"),
+        "{all-args}{after-help}",
+    ]
+    .join("\n");
+    let mut rest = root.clone().mut_subcommands(|it| it.hide(true)).disable_help_subcommand(true);
+    rest = rest
+        .override_usage(format!("{} [OPTIONS] <COMMAND>", root.get_name()))
+        .help_template(template);
+    rest.render_help()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+    use crate::cli::definition;
+
+    #[test]
+    fn each_command_is_in_one_group() {
+        let root = definition();
+        let visible: BTreeSet<&str> =
+            root.get_subcommands().filter(|it| !it.is_hide_set()).map(Command::get_name).collect();
+        let mut grouped = Vec::from_iter(
+            COMMAND_GROUPS
+                .iter()
+                .flat_map(|(_, names)| *names)
+                .copied()
+                .filter(|it| !it.contains(' ')),
+        );
+        grouped.sort_unstable();
+        assert_eq!(grouped, Vec::from_iter(visible));
+        let screen = overview(&root).to_string();
+        let (_, halts) = screen.split_once("When it halts:\n").unwrap();
+        assert!(
+            halts.lines().take(3).any(|line| line.starts_with("  rollout repair ")),
+            "{screen}"
+        );
+    }
+
+    #[test]
+    fn the_manual_has_every_consent_of_a_start_and_the_groups_keep_their_order() {
+        let mut root = definition();
+        let start =
+            root.find_subcommand_mut("rollout").unwrap().find_subcommand_mut("start").unwrap();
+        let screen = start.render_help().to_string();
+        let places = ["Usual:", "--to ", "Consent:", "--accept-loss ", "Tuning:", "--soak "]
+            .map(|it| screen.find(it).expect(it));
+        assert!(places.is_sorted(), "{screen}");
+        let manual = include_str!("../../../../docs/operate/upgrade.md");
+        for flag in start
+            .get_arguments()
+            .filter(|it| it.get_help_heading() == Some("Consent"))
+            .filter_map(Arg::get_long)
+        {
+            assert!(
+                manual
+                    .lines()
+                    .any(|line| line.starts_with('|') && line.contains(&format!("--{flag}"))),
+                "{flag}"
+            );
+        }
+    }
+}
