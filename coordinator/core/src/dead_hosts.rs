@@ -24,14 +24,23 @@ const REPLACE_OR_REMOVE: &str = "replace the machine, or remove its nodes from D
 pub fn nodes_of(state: &State, view: &View, host: &HostId) -> NodesByCluster {
     let clusters =
         state.hosts.get(host).map_or_else(|| state.hosts.clusters(), |it| it.clusters.clone());
+    // If nothing is remembered of it, it is enough that a single machine is unaccounted for, in a single cluster.
+    let is_known_cluster =
+        state.hosts.get(host).is_some() || unaccounted_clusters(state, view) == 1;
     let found = clusters.into_iter().map(|cluster| {
-        let nodes = nodes_in(state, view, &cluster, host);
+        let nodes = nodes_in(state, view, &cluster, host, is_known_cluster);
         (cluster, nodes)
     });
     found.filter(|(_, nodes)| !nodes.is_empty()).collect()
 }
 
-fn nodes_in(state: &State, view: &View, cluster: &ClusterId, host: &HostId) -> BTreeSet<NodeAlias> {
+fn nodes_in(
+    state: &State,
+    view: &View,
+    cluster: &ClusterId,
+    host: &HostId,
+    is_known_cluster: bool,
+) -> BTreeSet<NodeAlias> {
     let topology = Topology::from_view(state, view, cluster);
     let reported =
         view.facts(host, cluster).into_iter().flat_map(|it| &it.value.nodes).map(|it| &it.spec);
@@ -45,9 +54,6 @@ fn nodes_in(state: &State, view: &View, cluster: &ClusterId, host: &HostId) -> B
         .filter(|it| addresses.is_some_and(|all| all.contains(&it.address)));
     let known = reported.chain(planned.into_iter().flat_map(|it| &it.nodes)).chain(by_address);
     let mut nodes: BTreeSet<NodeAlias> = known.map(|it| it.alias.clone()).collect();
-    // Nothing is remembered of it. That is enough if a single machine is unaccounted for, in a single cluster.
-    let is_known_cluster =
-        state.hosts.get(host).is_some() || unaccounted_clusters(state, view) == 1;
     if nodes.is_empty() && is_known_cluster && topology.unheard.iter().all(|it| it == host) {
         nodes = unaccounted_nodes(state, &topology, cluster).unwrap_or_default();
     }
@@ -113,8 +119,9 @@ pub(crate) fn removed_host_remedy(
 ) -> Option<String> {
     let mut removed =
         state.joining.hosts.iter().filter(|(host, it)| it.left && state.hosts.get(host).is_none());
-    let (host, _) =
-        removed.find(|(host, _)| nodes_in(state, view, cluster, host).contains(node))?;
+    let is_known_cluster = std::cell::LazyCell::new(|| unaccounted_clusters(state, view) == 1);
+    let (host, _) = removed
+        .find(|(host, _)| nodes_in(state, view, cluster, host, *is_known_cluster).contains(node))?;
     let command = declare_dead_command(state, host);
     Some(format!("if it was on the removed host `{host}`, and that is off for good: `{command}`"))
 }

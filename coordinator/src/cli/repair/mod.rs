@@ -108,7 +108,8 @@ impl Repair<'_> {
     /// Returns the rollout to watch, if there is one.
     async fn begin(&mut self, chosen: Option<WayKind>) -> Result<Option<RolloutId>, Error> {
         if let Some(status) = self.unfinished_rollout().await? {
-            let is_repair = !status.repair.is_empty() || status.kind().is_restart();
+            // A retry continues the halted rollout itself.
+            let is_repair = status.kind().controls_nodes();
             if status.state == RolloutState::Aborting {
                 self.wait_for_abort(&status.id).await?;
             } else if is_repair
@@ -132,7 +133,7 @@ impl Repair<'_> {
     /// Takes the first step of the chosen way, until a rollout runs or nothing is left.
     async fn take_way(&mut self, first: &WaysOut) -> Result<Option<RolloutId>, Error> {
         self.output.print_note("Checking the cluster and its packages. This can take a minute.");
-        let mut deadline = Instant::now() + WAIT_MAX;
+        let (mut deadline, mut last_sent) = (Instant::now() + WAIT_MAX, None);
         loop {
             let Some(found) = self.fetch_ways().await?.filter(WaysOut::is_repair) else {
                 return Ok(None);
@@ -149,7 +150,9 @@ impl Repair<'_> {
             }
             self.consents.obtain(&found.cluster, way)?;
             let Some(step) = way.steps.first() else { return Ok(None) };
-            if let Some(request) = self.control_request(step) {
+            let is_repeated = last_sent.replace(step.clone()).as_ref() == Some(step)
+                && matches!(step, WayStep::AcknowledgeHost { .. });
+            if let Some(request) = self.control_request(step).filter(|_| !is_repeated) {
                 rollout::request_control(self.client, &request).await?;
             }
             match step {
@@ -169,7 +172,14 @@ impl Repair<'_> {
                     sleep(POLL_INTERVAL).await;
                 }
                 WayStep::AcknowledgeLoss { .. } => {}
-                WayStep::AcknowledgeHost { .. } | WayStep::AddPackage => return Ok(None),
+                WayStep::AcknowledgeHost { host, .. } => {
+                    let error = Error::refused(
+                        Code::AgentMissing,
+                        format!("{host} stays failed until its host agent confirms"),
+                    );
+                    return Err(Error { exit: Exit::Waiting, ..error });
+                }
+                WayStep::AddPackage => return Ok(None),
             }
         }
     }

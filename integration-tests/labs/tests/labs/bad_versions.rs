@@ -142,14 +142,13 @@ async fn a_version_that_serves_nobody_stops_after_one_host_and_is_refused_afterw
         lab.wait_halted(&id, &["GF0425"]).await?;
         lab.steer("abort", &id).await?;
         lab.wait_state(&id, RolloutState::Aborted).await?;
-        let id = lab.start_rollout(TO, &options).await?;
-        let is_last =
-            |status: &RolloutStatus| status.waiting.iter().any(|why| why.code == Code::LastServing);
-        lab.wait_status(&id, "to spare the last data node", is_last).await?;
-        suite::print_line(&lab.cli(&["explain", &id]).await?.out);
+        lab.wait_preflight_refusal(TO, &options, &[Code::LastServing.as_str()]).await?;
         for node in lab.cluster().with_role(Role::DataNode) {
             lab.clear_fault(node.alias(), Kind::StrangeAnswer)?;
         }
+        let options = [&CANARY[..], &CONSENT].concat();
+        lab.wait_ready(TO, &options).await?;
+        let id = lab.start_rollout(TO, &options).await?;
         lab.wait_succeeded(&id, TO, observer).await.map(drop)
     })
     .await;

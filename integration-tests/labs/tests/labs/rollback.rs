@@ -24,7 +24,9 @@ async fn an_older_patch_that_starts_repairs_a_left_down_host() {
         ensure!(run(lab, &["plan", "--to", TO], 0).await?.contains("would attempt a rollback"));
         let observer = lab.observer()?;
         let (id, _) = fail_to_start(lab, Role::DataNode).await?;
-        ensure!(run(lab, &["explain", &id], 0).await?.contains("GF0337"));
+        ensure!(
+            run(lab, &["explain", &id], 0).await?.contains(&format!("back to {FROM}, at a risk"))
+        );
         leave_down(lab, &id, 0).await?;
         wait::until_true("the package to arrive", suite::NOTICE_LIMIT, || async {
             lab.cli(&["preflight", "--rollback"]).await.is_ok_and(|it| it.code == Some(0))
