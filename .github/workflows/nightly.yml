@@ -15,6 +15,8 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+      # The labs `load_balancers` start their own instances.
+      - run: sudo apt-get update --quiet && sudo apt-get install --yes --quiet --no-install-recommends haproxy nginx libnginx-mod-stream
       # Some labs install the packages.
       - run: .ci/hosted deploy/package
       # The last lines name the labs that need more than a runner has.

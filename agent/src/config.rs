@@ -516,8 +516,28 @@ pub struct Hooks {
     pub before_stop: Vec<String>,
     /// Runs when every node is up again; empty for no hook.
     pub after_join: Vec<String>,
+    /// Runs when the host works; empty for no hook.
+    pub admit: Vec<String>,
+    /// Runs when the host has failed; empty for no hook.
+    pub withdraw: Vec<String>,
     /// The timeout for one run of a hook.
     pub limit: Duration,
+}
+
+impl Hooks {
+    /// The hooks that are configured, by their keys.
+    pub fn configured(&self) -> impl Iterator<Item = (&'static str, &[String])> {
+        let Self { before_stop, after_join, admit, withdraw, limit: _ } = self;
+        let all = [
+            ("before_stop", before_stop),
+            ("after_join", after_join),
+            ("admit", admit),
+            ("withdraw", withdraw),
+        ];
+        all.into_iter()
+            .map(|(key, command)| (key, command.as_slice()))
+            .filter(|(_, command)| !command.is_empty())
+    }
 }
 
 /// The site's hook commands in `agent.toml`, before validation.
@@ -528,6 +548,10 @@ struct RawHooks {
     before_stop: Vec<String>,
     #[serde(default)]
     after_join: Vec<String>,
+    #[serde(default)]
+    admit: Vec<String>,
+    #[serde(default)]
+    withdraw: Vec<String>,
     #[serde(default = "timeout_ms")]
     timeout_ms: u64,
 }
@@ -539,19 +563,30 @@ const fn timeout_ms() -> u64 {
 impl RawHooks {
     /// Validates the hooks. An error names the key and what is wrong with it.
     fn validate(self) -> Result<Hooks, (&'static str, String)> {
-        for (key, command) in [("before_stop", &self.before_stop), ("after_join", &self.after_join)]
+        let Self { before_stop, after_join, admit, withdraw, timeout_ms } = self;
+        let hooks = Hooks {
+            before_stop,
+            after_join,
+            admit,
+            withdraw,
+            limit: Duration::from_millis(timeout_ms),
+        };
+        if let Some((key, _)) =
+            hooks.configured().find(|(_, command)| command.first().is_some_and(String::is_empty))
         {
-            // An empty list means no hook.
-            if command.first().is_some_and(String::is_empty) {
-                return Err((key, "needs a program and its arguments".to_owned()));
-            }
+            return Err((key, "needs a program and its arguments".to_owned()));
         }
-        if !TIMEOUT_RANGE_MS.contains(&self.timeout_ms) {
+        if hooks.admit.is_empty() && !hooks.withdraw.is_empty() {
+            return Err((
+                "withdraw",
+                "needs the hook `admit`, which puts a repaired host back".to_owned(),
+            ));
+        }
+        if !TIMEOUT_RANGE_MS.contains(&timeout_ms) {
             let (least, most) = (TIMEOUT_RANGE_MS.start(), TIMEOUT_RANGE_MS.end());
             return Err(("timeout_ms", format!("must be from {least} to {most}")));
         }
-        let Self { before_stop, after_join, timeout_ms } = self;
-        Ok(Hooks { before_stop, after_join, limit: Duration::from_millis(timeout_ms) })
+        Ok(hooks)
     }
 }
 

@@ -119,8 +119,13 @@ where
             })
             .unwrap_or_default(),
     );
-    let (link, link_loop) =
-        Link::new(Arc::clone(&settings), Arc::clone(&ledger), generation, boot_id.clone());
+    let (link, link_loop) = Link::new(
+        Arc::clone(&settings),
+        Arc::clone(&ledger),
+        generation,
+        boot_id.clone(),
+        hands.executor.traffic_hooks(),
+    );
     let canary = Arc::new((hands.canary)(&ledger, link.canary_sender()));
     let parts = RunnerContext {
         executor: hands.executor,

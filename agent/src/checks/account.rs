@@ -199,11 +199,8 @@ fn start_script<'a>(installation: &'a Installation, node: &RunningNode) -> Optio
 
 /// Returns the site's other scripts that an upgrade runs, with their keys in `agent.toml`.
 fn site_scripts(installation: &Installation) -> Vec<(String, Vec<String>)> {
-    let hooks = &installation.hooks;
-    let mut all = vec![
-        ("before_stop".to_owned(), hooks.before_stop.clone()),
-        ("after_join".to_owned(), hooks.after_join.clone()),
-    ];
+    let hooks = installation.hooks.configured();
+    let mut all: Vec<_> = hooks.map(|(key, command)| (key.to_owned(), command.to_vec())).collect();
     if let StopMethod::Script(script) = &installation.stop {
         all.push(("stop_script".to_owned(), script.clone()));
     }

@@ -151,9 +151,7 @@ pub fn find_warnings(
 /// Finds site hooks that cannot run. Nothing is stopped without `before_stop`, and no other host follows without
 /// `after_join`.
 fn check_hooks(installation: &Installation) -> impl Iterator<Item = Problem> {
-    let hooks = &installation.hooks;
-    let both = [("before_stop", &hooks.before_stop), ("after_join", &hooks.after_join)];
-    both.into_iter().filter_map(|(name, command)| {
+    installation.hooks.configured().filter_map(|(name, command)| {
         let why = why_not_runnable(command, &installation.work_dir, &installation.path)?;
         let detail = format!("the hook `{name}` {why}");
         Some(Problem { code: Code::HookFailed, subject: name.to_owned(), detail })

@@ -82,7 +82,9 @@ fn hooks_have_a_limit_and_are_optional() {
     let hooks = parse(&text).unwrap().installations[0].hooks.clone();
     assert_eq!((hooks.before_stop.len(), hooks.after_join.len()), (2, 0));
     assert_eq!(hooks.limit, Duration::from_secs(120));
-    for bad in ["before_stop = [\"\"]", "after_stop = []", "timeout_ms = 5"] {
+    for bad in
+        ["before_stop = [\"\"]", "withdraw = [\"true\"]", "after_stop = []", "timeout_ms = 5"]
+    {
         let text = format!("{GOOD}[installation.hooks]\n{bad}\n");
         let key = bad.split(' ').next().unwrap();
         let error = parse(&text).unwrap_err().to_string();

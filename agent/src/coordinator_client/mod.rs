@@ -13,6 +13,7 @@ mod packages;
 mod probe_scheduler;
 mod session;
 mod temporary_settings;
+mod traffic;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -30,8 +31,8 @@ use grayfin_proto::{
     v1::{self},
 };
 use grayfin_types::{
-    ClusterId, Code, Generation, RolloutId, host::Problem, host_sequence::Report,
-    plan::CanaryOrder, rollout::CanaryStatus,
+    ClusterId, Code, Generation, RolloutId, hooks::TrafficRequest, host::Problem,
+    host_sequence::Report, plan::CanaryOrder, rollout::CanaryStatus,
 };
 use parking_lot::Mutex;
 use tokio::{
@@ -50,6 +51,7 @@ use crate::{
     host_sequence::{FatalError, LedgerTrust, ReadmissionRequest},
     ledger::{self, Ledger},
     probe::FactSource,
+    steps::TrafficHooks,
 };
 
 use self::cert_renewal::{CertExpiryCache, Expiry, certificate_expiry, renewal_loop};
@@ -122,6 +124,9 @@ pub struct Link {
     /// The temporary settings of this host's controllers: the targets, and the reported status.
     wanted: watch::Sender<temporary_settings::SettingsTargets>,
     said: watch::Sender<temporary_settings::SettingsStatus>,
+    traffic: Arc<TrafficHooks>,
+    /// The newest request for `admit` or `withdraw` of each cluster, until it is taken.
+    hook_requests: watch::Sender<BTreeMap<ClusterId, TrafficRequest>>,
     travels: packages::Downloads,
     /// Canary reports that respond to an order: resent in each session until they are replaced.
     answers: Mutex<BTreeMap<(ClusterId, u64), v1::CanaryReport>>,
@@ -155,6 +160,7 @@ impl Link {
         ledger: Arc<Ledger>,
         generation: Generation,
         boot_id: String,
+        traffic: Arc<TrafficHooks>,
     ) -> (Arc<Self>, LinkLoop) {
         let (passing, passing_queue) = mpsc::channel(PASSING_MAX);
         let (canary, canary_queue) = mpsc::channel(PASSING_MAX);
@@ -180,6 +186,8 @@ impl Link {
             looks,
             wanted: watch::Sender::default(),
             said: watch::Sender::default(),
+            traffic,
+            hook_requests: watch::Sender::default(),
             travels: packages::Downloads::default(),
             answers: Mutex::default(),
         });
@@ -258,6 +266,15 @@ impl LinkLoop {
         beside.spawn(renewal_loop(Arc::clone(&link)));
         for installation in &link.settings.installations {
             beside.spawn(SettingsReconciler::new(&link, &looks, &installation.cluster).run());
+            if !installation.hooks.admit.is_empty() {
+                let cluster = || installation.cluster.clone();
+                beside.spawn(traffic::hook_loop(Arc::clone(&link), cluster()));
+                beside.spawn(traffic::report_loop(
+                    Arc::clone(&link),
+                    Arc::clone(&looks),
+                    cluster(),
+                ));
+            }
         }
         beside.spawn(probe_scheduler::send_calendars(Arc::clone(&link), Arc::clone(&looks.look)));
         beside.spawn(packages::follow_offers(Arc::clone(&link)));

@@ -558,7 +558,13 @@ impl<'a, L: FactSource> Session<'a, L> {
                     self.link.request_settings(&settings);
                 }
             }
-            to_host::Message::Temporary(_) => {}
+            to_host::Message::Traffic(request)
+                if !self.stale_ledger && self.new_leader.is_none() =>
+            {
+                self.link.request_hook(&request);
+            }
+            // The coordinator repeats both.
+            to_host::Message::Temporary(_) | to_host::Message::Traffic(_) => {}
             to_host::Message::Committed(committed) => {
                 tracing::debug!(position = committed.position, "reports committed");
             }

@@ -90,6 +90,20 @@ async fn every_call_of_the_catalogue_that_only_reads_is_made_and_has_a_row() {
     node.set_reply("getAllChunks", one_column("chunkId", Vector::strings(["c"])));
     node.set_reply("getConsoleJobs", one_column("rootJobId", Vector::strings(["j"])));
     node.set_reply("getHaMvccRaftGroups", one_column("id", Vector::ints([5])));
+    let graphs = [("fqn", Vector::strings(["g"])), ("status", Vector::strings(["running"]))];
+    node.set_reply("getStreamGraphMeta", Value::table(graphs).unwrap());
+    node.set_reply("getOrcaCheckpointConfig", Value::dictionary([("enable", Value::bool(false))]));
+    node.set_reply("getOrcaStreamEngineMeta", one_column("type", Vector::strings(["t"])));
+    let standbys = [
+        ("connectedController", Vector::strings(["a:1"])),
+        ("lastFinishedTaskId", Vector::ints([1])),
+    ];
+    cluster.controllers[1]
+        .set_reply("getRecentSlaveReplicationInfo", Value::table(standbys).unwrap());
+    cluster.controllers[1]
+        .set_reply("getMasterReplicationStatus", one_column("taskId", Vector::ints([1])));
+    cluster.controllers[1]
+        .set_reply("getSlaveReplicationQueueStatus", one_column("queueId", Vector::ints([0])));
     let groups = ["streamingRaftGroups=2:n1:n2", "mvccTableRaftGroups=5:n1:n2"];
     cluster.controllers[1].set_reply("loadClusterNodesConfigs", Vector::strings(groups).into());
     for node in &cluster.data {

@@ -229,7 +229,27 @@ impl ApiChecker<'_> {
                 answer => vec![ApiCheckResult::new(self.spec, &LICENSE_OF, &answer)],
             };
         }
-        let script = if function.name == GET_STREAM_TABLES.name {
+        if function.name == catalogue::GET_STREAM_GRAPH_META.name {
+            let mut tried = Vec::new();
+            let graph = answer.table().and_then(|it| it.column("fqn")?.str(0));
+            for function in
+                [&catalogue::GET_ORCA_CHECKPOINT_CONFIG, &catalogue::GET_ORCA_STREAM_ENGINE_META]
+            {
+                let Some(name) = graph else { break };
+                tried.push(ApiCheckResult::new(
+                    self.spec,
+                    function,
+                    &self.query(function, &[Value::text(name)]).await,
+                ));
+            }
+            return tried;
+        }
+        let script = if function.name == catalogue::GET_RECENT_SLAVE_REPLICATION_INFO.name {
+            answer
+                .table()
+                .filter(|standbys| standbys.rows > 0)
+                .map(|_| catalogue::newest_replication_task())
+        } else if function.name == GET_STREAM_TABLES.name {
             let persisted = answer.table().map(|tables| memory::loaded_stream_tables(tables).1);
             let plain =
                 persisted.and_then(|all| all.into_iter().find(|name| memory::is_script_safe(name)));

@@ -141,6 +141,7 @@ impl Prober {
             settings: from.settings,
             uses,
             reads: None,
+            pipelines: grayfin_types::pipelines::PipelineFacts::default(),
         }
     }
 

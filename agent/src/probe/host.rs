@@ -215,6 +215,7 @@ impl Prober {
             other_tools: blocking.other_tools,
             // The link adds this, too.
             temporary: None,
+            traffic: None,
             workload: None,
         };
         let workload = self.probe_workload(&facts, full).await;

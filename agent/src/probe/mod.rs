@@ -24,6 +24,7 @@ mod memory;
 mod node;
 pub mod node_control;
 mod pending_settings;
+mod pipelines;
 mod queries;
 mod raft_groups;
 mod restarts;
@@ -239,6 +240,7 @@ struct Inner {
     cluster_turn: tokio::sync::Mutex<()>,
     host_cache: host::Cache,
     workloads: Mutex<BTreeMap<NodeAlias, workload::NodeWorkload>>,
+    pipelines: tokio::sync::Mutex<pipelines::PipelineProbe>,
 }
 
 /// Results that are reused between probes.
@@ -315,6 +317,7 @@ impl Prober {
             cluster_turn: tokio::sync::Mutex::new(()),
             host_cache: host::Cache::default(),
             workloads: Mutex::default(),
+            pipelines: tokio::sync::Mutex::default(),
         }))
     }
 

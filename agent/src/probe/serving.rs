@@ -89,7 +89,8 @@ impl Prober {
             Some(request) => Observed::Known(self.collect_reads(request, &facts).await),
             None => Observed::Unknown("no node was queried yet".to_owned()),
         };
-        ClusterFacts { reads: Some(reads), ..facts }
+        let pipelines = self.probe_pipelines(&facts).await;
+        ClusterFacts { reads: Some(reads), pipelines, ..facts }
     }
 
     pub(crate) fn set_write_targets(&self, nodes: Vec<NodeAlias>) {

@@ -7,20 +7,13 @@
 
 use std::time::Duration;
 
-use grayfin_types::{
-    Code,
-    step::Step,
-    text::{format_duration, millis},
-};
+use grayfin_types::{hooks::HookSubject, step::Step};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    checks::why_not_runnable,
-    process::launch::Program,
-    step_context::{Context, Key, StepError, StepSummary, process_error},
+    step_context::{Context, Key, StepError, StepSummary},
     steps::{
-        account::{script_account, site_program},
-        host::HostSteps,
+        account::script_account, hook_command::HookCommand, host::HostSteps, traffic::HookSite,
     },
 };
 
@@ -40,8 +33,7 @@ struct HookRecord {
 /// Tells whether nothing of `before_stop` is left to do.
 pub(super) fn is_out_of_service(ctx: &Context) -> Result<bool, StepError> {
     let ran: Vec<HookRecord> = ctx.read_journal(Step::Quiesce, &HOOK)?;
-    let hooks = &ctx.installation().hooks;
-    let none = hooks.before_stop.is_empty() && hooks.after_join.is_empty();
+    let none = ctx.installation().hooks.configured().next().is_none();
     Ok(none || ran.last().is_some_and(|ran| ran.ended))
 }
 
@@ -55,13 +47,16 @@ pub(super) async fn take_out_of_service(
     }
     let hooks = &ctx.installation().hooks;
     // A forbidden or missing hook must be detected now, not when the host is down.
-    for (name, command) in [("before_stop", &hooks.before_stop), ("after_join", &hooks.after_join)]
-    {
-        if !command.is_empty() {
-            hook_program(ctx, name, command, "")?;
-        }
+    let subject = subject(ctx);
+    for (name, words) in hooks.configured() {
+        command(ctx, name, words, &subject).program(script_account(ctx, words)?)?;
     }
     ctx.append_journal(&HOOK, &HookRecord { ended: false })?;
+    if !hooks.admit.is_empty() {
+        let owner = script_account(ctx, &hooks.admit)?;
+        ctx.with_deadline(host.traffic.take_out(site(ctx), ctx.input().token, owner, subject))
+            .await??;
+    }
     let said = run_hook(host, ctx, "before_stop", &hooks.before_stop, "").await?;
     ctx.append_journal(&HOOK, &HookRecord { ended: true })?;
     Ok(said)
@@ -80,12 +75,15 @@ pub(super) async fn return_to_service(
 ) -> Result<StepSummary, StepError> {
     let ran: Vec<HookRecord> = ctx.read_journal(Step::Quiesce, &HOOK)?;
     let Some(last) = ran.last() else { return Ok(seen) };
-    let after_join = &ctx.installation().hooks.after_join;
-    if last.ended && !after_join.is_empty() {
+    let crate::config::Hooks { after_join, admit, .. } = &ctx.installation().hooks;
+    if last.ended && !(after_join.is_empty() && admit.is_empty()) {
         // The hook may fail, or the host agent may crash. A retry then takes the host out of service again.
         ctx.append_journal(&HOOK, &HookRecord { ended: false })?;
     }
     let said = run_hook(host, ctx, "after_join", after_join, "undone").await?;
+    if !admit.is_empty() {
+        ctx.with_deadline(host.traffic.undo(site(ctx), ctx.input().token)).await??;
+    }
     Ok(if said.is_empty() { seen } else { format!("{}; {said}", seen.0).into() })
 }
 
@@ -94,50 +92,47 @@ async fn run_hook(
     host: &HostSteps,
     ctx: &Context,
     name: &str,
-    command: &[String],
+    words: &[String],
     outcome: &str,
 ) -> Result<String, StepError> {
-    if command.is_empty() {
+    if words.is_empty() {
         return Ok(String::new());
     }
-    let program = hook_program(ctx, name, command, outcome)?;
+    let subject = subject(ctx);
+    let command = HookCommand { outcome, ..command(ctx, name, words, &subject) };
+    let program = command.program(script_account(ctx, words)?)?;
     let limit = ctx.installation().hooks.limit.min(ctx.remaining().saturating_sub(MARGIN));
-    let (began, helper) = (ctx.now(), host.helper(ctx));
-    let ended =
-        ctx.with_deadline(helper.run(&program, "", limit.max(Duration::from_secs(1)))).await?;
-    let ended = ended.map_err(|e| {
-        let error = process_error(&e, &format!("run the hook `{name}`"));
-        StepError { code: Code::HookFailed, ..error }
-    })?;
-    let took = format_duration(millis(ctx.now().duration_since(began)));
-    let said = ended.output_tail();
-    if !ended.succeeded() {
-        let text = format!(
-            "the hook `{name}` (`{}`) ended with {} after {took}; it said: {said}",
-            program.display(),
-            ended.status
-        );
-        return Err(StepError::new(Code::HookFailed, text));
-    }
-    Ok(format!("`{name}` ended well after {took}; it said: {said}"))
+    ctx.with_deadline(command.run(&host.helper(ctx), &program, limit.max(Duration::from_secs(1))))
+        .await?
 }
 
-fn hook_program(
-    ctx: &Context,
-    name: &str,
-    command: &[String],
-    outcome: &str,
-) -> Result<Program, StepError> {
-    let installation = ctx.installation();
-    if let Some(why) = why_not_runnable(command, &installation.work_dir, &installation.path) {
-        return Err(StepError::new(Code::HookFailed, format!("the hook `{name}` {why}")));
+fn command<'a>(
+    ctx: &'a Context,
+    name: &'a str,
+    words: &'a [String],
+    subject: &'a HookSubject,
+) -> HookCommand<'a> {
+    HookCommand {
+        name,
+        words,
+        host: &ctx.input().host,
+        installation: ctx.installation(),
+        subject,
+        outcome: "",
     }
-    let owner = script_account(ctx, command)?;
-    Ok(site_program(installation, owner, command, &installation.work_dir)
-        .with_env("GRAYFIN_HOOK", name)
-        .with_env("GRAYFIN_HOST", ctx.input().host.as_str())
-        .with_env("GRAYFIN_CLUSTER", installation.cluster.as_str())
-        .with_env("GRAYFIN_ROLLOUT", ctx.input().rollout.as_str())
-        .with_env("GRAYFIN_TARGET", &ctx.plan().target.to_string())
-        .with_env("GRAYFIN_OUTCOME", outcome))
+}
+
+fn subject(ctx: &Context) -> HookSubject {
+    HookSubject {
+        nodes: ctx.host_plan().nodes.clone(),
+        rollout: Some((ctx.input().rollout.clone(), ctx.plan().target.clone())),
+    }
+}
+
+fn site(ctx: &Context) -> HookSite<'_> {
+    HookSite {
+        state_dir: &ctx.input().state_dir,
+        host: &ctx.input().host,
+        installation: ctx.installation(),
+    }
 }

@@ -17,6 +17,7 @@ use crate::{
         common::{package_error, stage_dir},
         records::DOWN,
         replacement::plan::DigestCache,
+        traffic::TrafficHooks,
     },
 };
 
@@ -72,6 +73,7 @@ pub struct HostSteps {
     /// The staged package that was verified last; see [`VerifiedStage`].
     pub(super) proven: Arc<Mutex<Option<VerifiedStage>>>,
     pub(super) hashed: Arc<DigestCache>,
+    pub(super) traffic: Arc<TrafficHooks>,
 }
 
 /// A staged package that the precheck has just verified. The step's own verification reuses this: reading a gigabyte
@@ -99,6 +101,7 @@ impl HostSteps {
             launcher: Launcher::default(),
             proven: Arc::default(),
             hashed: Arc::default(),
+            traffic: Arc::default(),
         }
     }
 
@@ -111,7 +114,7 @@ impl HostSteps {
     /// Uses another launcher, for tests: see [`Launcher::from_executable`].
     #[must_use]
     pub fn with_launcher(self, launcher: Launcher) -> Self {
-        Self { launcher, ..self }
+        Self { traffic: Arc::new(TrafficHooks::new(launcher.clone())), launcher, ..self }
     }
 
     /// A copy whose disk rejects changes once this call is over.

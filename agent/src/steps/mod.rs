@@ -49,6 +49,7 @@ mod config_drift;
 mod copying;
 mod failed_nodes;
 mod guard;
+mod hook_command;
 mod hooks;
 mod host;
 pub(crate) mod inheritance;
@@ -74,11 +75,12 @@ mod starting;
 mod stop;
 mod stopping;
 mod systemd;
+mod traffic;
 mod turn;
 mod unpacking;
 mod upgrade;
 
-use std::path::Path;
+use std::{path::Path, sync::Arc};
 
 use grayfin_types::{
     Code,
@@ -97,6 +99,7 @@ pub use self::{
     config_drift::snapshot_settings,
     host::{HostSteps, Precheck},
     interlock::{RestoreContext, restore_in_place},
+    traffic::{HookSite, TrafficHooks},
 };
 
 /// Calls a method of [`HostStep`] on the type that implements `$step`.
@@ -117,6 +120,11 @@ macro_rules! dispatch {
 
 /// Executes steps. See the module's rules.
 pub trait Executor: Send + Sync + 'static {
+    /// The records that its steps keep for the hooks `admit` and `withdraw`.
+    fn traffic_hooks(&self) -> Arc<TrafficHooks> {
+        Arc::default()
+    }
+
     /// Kills the scripts that an earlier run of this host agent may have left running for this installation.
     /// DolphinDB's own processes are never touched. Called before each precheck, before each undo, and before an
     /// operator's readmission is accepted (S8).
@@ -163,6 +171,10 @@ pub trait Executor: Send + Sync + 'static {
 }
 
 impl Executor for HostSteps {
+    fn traffic_hooks(&self) -> Arc<TrafficHooks> {
+        Arc::clone(&self.traffic)
+    }
+
     async fn settle(&self, state_dir: &Path, installation: &Installation) -> Result<(), StepError> {
         let scope = Scope::new(state_dir, installation.cluster.as_str());
         let swept = Helper::new(self.launcher.clone(), scope).sweep("an earlier helper").await;

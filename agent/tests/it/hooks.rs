@@ -3,8 +3,16 @@
 use std::{fs, time::Duration};
 
 use crate::common::{Host, within_some_limit};
-use grayfin_agent::{config::Hooks, steps::Executor};
-use grayfin_types::{Code, step::Step};
+use grayfin_agent::{
+    config::Hooks,
+    steps::{Executor, HookSite},
+};
+use grayfin_types::{
+    Code,
+    hooks::{HookSubject, TrafficRequest},
+    step::Step,
+    traffic::{TrafficHook, TrafficState},
+};
 
 /// A host whose hooks write down that they ran, and fail with words while a file is there.
 async fn host() -> Host {
@@ -17,8 +25,12 @@ async fn host() -> Host {
         fails.display()
     );
     let command = vec!["sh".to_owned(), "-c".to_owned(), script];
-    host.installation.hooks =
-        Hooks { before_stop: command.clone(), after_join: command, limit: Duration::from_secs(60) };
+    host.installation.hooks = Hooks {
+        before_stop: command.clone(),
+        after_join: command,
+        limit: Duration::from_secs(60),
+        ..Hooks::default()
+    };
     host.start_all().await;
     host
 }
@@ -130,4 +142,54 @@ async fn a_host_that_was_half_put_back_into_service_is_taken_out_again_by_a_retr
     fs::remove_file(host.path("fails")).unwrap();
     host.run(Step::Quiesce).await.unwrap();
     assert_eq!(ran(&host), [BEFORE, UNDONE, BEFORE]);
+}
+
+#[tokio::test]
+async fn an_undo_makes_admit_due_unless_the_host_was_withdrawn_and_a_late_request_runs_nothing() {
+    for was_withdrawn in [false, true] {
+        let mut host = host().await;
+        let hooks = &mut host.installation.hooks;
+        (hooks.admit, hooks.withdraw) =
+            (hooks.before_stop.clone(), std::mem::take(&mut hooks.after_join));
+        host.installation.user =
+            String::from_utf8(std::process::Command::new("id").arg("-un").output().unwrap().stdout)
+                .ok()
+                .map(|it| it.trim().to_owned());
+        let (ctx, traffic) = (host.context(Step::Quiesce), host.steps.traffic_hooks());
+        let site = HookSite {
+            state_dir: &ctx.input().state_dir,
+            host: &ctx.input().host,
+            installation: &host.installation,
+        };
+        let facts = || traffic.facts(site).unwrap();
+        let request = |hook| TrafficRequest {
+            hook,
+            revision: facts().revision,
+            subject: HookSubject::default(),
+        };
+        if was_withdrawn {
+            traffic.run(site, request(TrafficHook::Withdraw)).await;
+            assert_eq!((facts().state, facts().error), (TrafficState::Withdrawn, None));
+        }
+        let late = request(TrafficHook::Admit);
+        host.run_to(Step::Quiesce).await;
+        traffic.run(site, late).await;
+        assert_eq!(
+            (facts().state, ran(&host).pop().unwrap()),
+            (TrafficState::Out, BEFORE.to_owned())
+        );
+
+        host.undo_from(Step::Quiesce).await;
+        let Some(due) = traffic.pending_request(site) else {
+            assert!(was_withdrawn);
+            continue;
+        };
+        assert!(!was_withdrawn && due.subject.nodes.len() == 3);
+        fs::write(host.path("fails"), "admit").unwrap();
+        traffic.run(site, due.clone()).await;
+        assert!(facts().error.unwrap().contains("the balancer says no"));
+        fs::remove_file(host.path("fails")).unwrap();
+        traffic.run(site, due).await;
+        assert_eq!((facts().state, facts().error), (TrafficState::Admitted, None));
+    }
 }

@@ -133,6 +133,7 @@ impl<'a> Applier<'a> {
             Cmd::RecordWorkload { rollout, host, baseline } => {
                 self.record_workload(rollout, host, baseline)
             }
+            Cmd::RecordPipelines { rollout, healthy } => self.record_pipelines(rollout, healthy),
             Cmd::AllotToken { rollout, host } => self.allocate_token(rollout, host),
             Cmd::AbandonToken { rollout, token } => self.abandon_token(rollout, *token),
             Cmd::RecordPromise(answer) => self.record_promise(answer),

@@ -121,6 +121,7 @@ impl Applier<'_> {
             accepted_failures: self.failures_accepted_by(&start.plan),
             probes_before: self.inherited_probes(&start.plan),
             probes_after: None,
+            healthy_pipelines: BTreeSet::new(),
             workloads: crate::workload::inherited(self.state, &start.plan),
             site_check: None,
             waiting: Vec::new(),

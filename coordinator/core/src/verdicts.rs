@@ -71,6 +71,7 @@ pub enum Clearing {
     LeaderClear,
     ControllersCaughtUp,
     GroupsCaughtUp,
+    StreamGraphs,
     NodesUp,
 }
 
@@ -157,6 +158,11 @@ impl Verdict {
         self.cause == Cause::Node && self.is_recorded(AtHalt)
     }
 
+    /// Whether the hook `withdraw` runs for the node's host: it has crashed, or fails its clients.
+    pub fn withdraws_host(self) -> bool {
+        self.fails_clients() || self.cause == Cause::Node && self.is_recorded(AtOnce)
+    }
+
     /// `has_started` is whether the new version may have been started on the locked host.
     pub const fn stops_fleet_rollout(self, has_started: bool) -> bool {
         match self.fleet_stop {
@@ -204,6 +210,7 @@ pub const fn verdict(code: Code) -> Verdict {
         Code::LeaderUnclear => unknown(Clearing::LeaderClear),
         Code::NotCaughtUp | Code::QuorumAtRisk => unknown(Clearing::ControllersCaughtUp),
         Code::GroupBehind | Code::GroupAtRisk => unknown(Clearing::GroupsCaughtUp),
+        Code::GraphStopped => unknown(Clearing::StreamGraphs),
         Code::NodeDown | Code::SecondHostDown | Code::HaltWorsened | Code::PartitionCapacity => {
             unknown(Clearing::NodesUp)
         }
@@ -230,6 +237,8 @@ pub const fn verdict(code: Code) -> Verdict {
         | Code::LossUnacknowledged => site(),
         // Nothing of the new version has run yet, but the same package goes to every cluster.
         Code::StagingDisturbed => site().stops_fleet(Always),
+        // Any downtime can stop it. The host still owes its soak after an abort, so the next start waits for it too.
+        Code::ReplicationStopped => site().stops_fleet(AfterStart),
         Code::ConfigUnreadable
         | Code::NodesDiffer
         | Code::BadIdentity
@@ -318,6 +327,8 @@ pub const fn verdict(code: Code) -> Verdict {
         | Code::ClientsAffected
         | Code::HostFailed
         | Code::JobDue
+        | Code::AwaitsAdmission
+        | Code::HostOut
         | Code::PromiseMissing
         | Code::LockOpen
         | Code::TurnTaken

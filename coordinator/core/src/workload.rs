@@ -1,9 +1,10 @@
-//! Stores the subscriptions and scheduled jobs of hosts, and hands them on to later rollouts.
+//! Stores the subscriptions and scheduled jobs of hosts and the pipelines of their cluster, and hands them on to later rollouts.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
     HostId, RolloutId,
+    pipelines::PipelineId,
     plan::{HostPlan, Plan},
 };
 
@@ -40,6 +41,19 @@ pub(crate) fn inherited(state: &State, plan: &Plan) -> BTreeMap<HostId, HostWork
 }
 
 impl Applier<'_> {
+    pub(crate) fn record_pipelines(
+        &mut self,
+        id: &RolloutId,
+        healthy: &BTreeSet<PipelineId>,
+    ) -> Response {
+        let Some(rollout) = self.state.rollouts.get_mut(id).filter(|it| !it.state.is_final())
+        else {
+            return Response::ignored("there is no such unfinished rollout");
+        };
+        rollout.healthy_pipelines.clone_from(healthy);
+        Response::Done
+    }
+
     pub(crate) fn record_workload(
         &mut self,
         id: &RolloutId,

@@ -133,6 +133,7 @@ fn reasons(all: &[Reason]) -> Vec<v1::Reason> {
 }
 
 pub(super) fn rollout(status: RolloutStatus) -> v1::Rollout {
+    let traffic_notes = status.situation.iter().flat_map(|it| it.traffic.clone()).collect();
     let kind = match status.kind() {
         RolloutKind::Upgrade => v1::RolloutKind::Upgrade,
         RolloutKind::Restart => v1::RolloutKind::Restart,
@@ -162,6 +163,7 @@ pub(super) fn rollout(status: RolloutStatus) -> v1::Rollout {
         last_sequence: status.last_seq.0,
         plan_hash: status.plan_hash,
         ways_out: ways(status.ways_out),
+        traffic_notes,
     }
 }
 

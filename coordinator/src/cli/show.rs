@@ -334,6 +334,7 @@ pub(crate) fn draw_explanation(explained: &Explanation, width: usize) -> Text {
         out.line(Tone::Plain, "Nothing blocks it.");
     }
     draw_waits(&mut out, &now.waits, StatusLayout::full(width));
+    status_view::draw_traffic(&mut out, now, width);
     draw_failed_notifications(&mut out, now, width);
     out.blank_line();
     status_view::draw_comparison(&mut out, now, width);

@@ -103,6 +103,7 @@ pub(crate) fn draw_rollout(status: &RolloutStatus, layout: StatusLayout) -> Text
         against.reverse();
     }
     out.paragraph(Tone::Plain, "canary: ", &now.canary, layout.width);
+    draw_traffic(&mut out, now, layout.width);
     let waited_ms = status.waiting_since_ms.map_or(0, |since| now_ms.saturating_sub(since));
     draw_waits(
         &mut out,
@@ -135,6 +136,7 @@ fn draw_failure(
     table.hosts.iter_mut().for_each(|host| host.leads = false);
     draw_host_table(out, &table, now_ms, layout);
     out.paragraph(Tone::Plain, "canary: ", &now.canary, layout.width);
+    draw_traffic(out, now, layout.width);
     out.paragraph(Tone::Plain, "", &found.urgency, layout.width);
     let mut waits = now.waits.clone();
     waits.retain(|it| it.who != Responsible::Automatic);
@@ -342,6 +344,13 @@ fn draw_wait(out: &mut Text, wait: &Wait, layout: StatusLayout) {
     if !wait.remedy.is_empty() && (layout.full || !itself) {
         let label = format!("  {}: ", responsible_label(wait.who));
         out.paragraph(Tone::Plain, &label, &wait.remedy, layout.width);
+    }
+}
+
+/// Draws the hosts that are out of the site's load balancer, and the failed ones that are not.
+pub(super) fn draw_traffic(out: &mut Text, now: &StatusView, width: usize) {
+    for note in &now.traffic {
+        out.paragraph(Tone::Plain, "traffic: ", note, width);
     }
 }
 

@@ -551,6 +551,8 @@ fn print_memory(answer: &PlanResponse, host: &HostId, output: Output) {
             "a restart of the nodes on {host} loses what is only in memory: {names}"
         ));
     }
+    let graphs = answer.findings.iter().filter(|it| it.gate == gates::Gate::StreamGraphs.name());
+    graphs.filter_map(|it| it.note.as_deref()).for_each(|note| output.print_warning(note));
 }
 
 /// `--end`.

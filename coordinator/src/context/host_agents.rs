@@ -10,7 +10,9 @@ use std::{
 
 use grayfin_coordinator_core::{
     State,
-    decide::{DesiredRequests, DesiredSettings, PendingOrder, PendingPromise, ProbeDemand},
+    decide::{
+        DesiredRequests, DesiredSettings, PendingHook, PendingOrder, PendingPromise, ProbeDemand,
+    },
     state::{OrderBody, OrderKind},
 };
 use grayfin_proto::{
@@ -62,6 +64,8 @@ enum ResendKey {
     Order(ClusterId, OrderNumber),
     /// The version of temporary settings.
     Temporary(ClusterId, u64),
+    /// A hook by its name, with the revision that it follows.
+    Hook(ClusterId, &'static str, u64),
 }
 
 /// How often host agents are asked to probe.
@@ -142,6 +146,7 @@ struct HostRequests<'a> {
     promises: Vec<&'a PendingPromise>,
     orders: Vec<&'a PendingOrder>,
     temporary: Vec<&'a DesiredSettings>,
+    hooks: Vec<&'a PendingHook>,
 }
 
 impl AgentSessions {
@@ -253,6 +258,7 @@ impl AgentSessions {
             messages.extend(others.map(host_probe_request));
             link.queue_promises(&wanted.promises, now, state, authority, &mut messages);
             link.queue_settings(&wanted.temporary, now, authority, &mut messages);
+            link.queue_hooks(&wanted.hooks, now, authority, &mut messages);
             link.queue_orders(&wanted.orders, now, state, authority, &mut messages);
             let sends = |kind| wanted.orders.iter().any(|wanted| wanted.order.kind == kind);
             if !wanted.promises.is_empty() {
@@ -358,6 +364,9 @@ fn group_by_host(wanted: &DesiredRequests) -> BTreeMap<&HostId, HostRequests<'_>
     for temporary in &wanted.temporary {
         out.entry(&temporary.host).or_default().temporary.push(temporary);
     }
+    for hook in &wanted.hooks {
+        out.entry(&hook.host).or_default().hooks.push(hook);
+    }
     out
 }
 
@@ -437,6 +446,28 @@ impl Link {
             kept.insert(key);
         }
         self.sent.retain(|key, _| !matches!(key, ResendKey::Temporary(..)) || kept.contains(key));
+    }
+
+    fn queue_hooks(
+        &mut self,
+        hooks: &[&PendingHook],
+        now: Instant,
+        authority: &Authority,
+        out: &mut Vec<Message>,
+    ) {
+        let mut kept = BTreeSet::new();
+        for PendingHook { cluster, request, .. } in hooks {
+            let key = ResendKey::Hook(cluster.clone(), request.hook.name(), request.revision);
+            if self.mark_if_due(&key, now, RESEND_AFTER) {
+                out.push(Message::Traffic(v1::TrafficRequest {
+                    authority: Some(authority.clone()),
+                    cluster: cluster.to_string(),
+                    document: Some(documents::to_document(request)),
+                }));
+            }
+            kept.insert(key);
+        }
+        self.sent.retain(|key, _| !matches!(key, ResendKey::Hook(..)) || kept.contains(key));
     }
 
     /// Orders run sequentially, and a host agent remembers only its last response, so a cluster's next order is sent

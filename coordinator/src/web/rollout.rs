@@ -194,6 +194,7 @@ fn waits_section(page_ctx: &PageContext<'_>, status: &RolloutStatus, now: &Statu
                 @if let Some(remedy) = render_remedy(Some(wait.who), &wait.remedy) { p { (remedy) } }
             }
         }
+        @for note in &now.traffic { p.note { (LocalizedText(note)) } }
         @for why in &unsent { p.note.bad { (LocalizedText(&format!("You were not told of this: {why} ({})", Code::NoticeFailed))) } }
     }
 }

@@ -71,6 +71,7 @@ pub fn host(cluster: &ClusterId, host: &HostId) -> HostFacts {
         notes: Vec::new(),
         other_tools: Vec::new(),
         temporary: None,
+        traffic: None,
     }
 }
 
@@ -113,5 +114,6 @@ pub fn cluster(cluster: &ClusterId, seen_from: &HostId) -> ClusterFacts {
         settings: Observed::Known(SettingsFacts::from_values(Vec::new())),
         uses: Observed::Known(FeaturesInUse::default()),
         reads: None,
+        pipelines: grayfin_types::pipelines::PipelineFacts::default(),
     }
 }

@@ -9,6 +9,7 @@ use crate::{
     host::{NodeSpec, settings_not_reported},
     ids::NodeRole,
     known_problems::SettingsFacts,
+    pipelines::PipelineFacts,
     proofs::FeaturesInUse,
     reason::Observed,
     rule::check_rule,
@@ -104,6 +105,9 @@ pub struct ClusterFacts {
     /// this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reads: Option<Observed<ReadFacts>>,
+    /// Only the observer's probe has them.
+    #[serde(default, skip_serializing_if = "PipelineFacts::is_empty")]
+    pub pipelines: PipelineFacts,
 }
 
 impl ClusterFacts {

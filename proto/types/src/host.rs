@@ -13,6 +13,7 @@ use crate::{
     subscriptions::{SubscriptionStatus, is_same_topic},
     temporary_settings::TemporaryFacts,
     text::quoted,
+    traffic::TrafficFacts,
 };
 
 /// A node as the configuration names it.
@@ -394,6 +395,9 @@ pub struct HostFacts {
     /// predates this field.
     #[serde(default)]
     pub temporary: Option<TemporaryFacts>,
+    /// `None` without the hook `admit`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub traffic: Option<TrafficFacts>,
 }
 
 /// A setting whose running value differs from that of the node's next start.

@@ -203,6 +203,10 @@ codes! {
     SubscriptionFails = "GF0440", You, "a subscription on an upgraded node keeps failing or is stuck";
     JobDue = "GF0441", Automatic, "a scheduled job is due while the host would be down";
     HaltWorsened = "GF0442", DatabaseAdmin, "the database may have stopped serving during a halt";
+    AwaitsAdmission = "GF0443", Automatic, "a host waits for the hook `admit`";
+    HostOut = "GF0444", You, "a host is out of the load balancer, or a failed one is not";
+    ReplicationStopped = "GF0445", DatabaseAdmin, "replication between clusters has stopped";
+    GraphStopped = "GF0446", DatabaseAdmin, "a stream graph does not run again";
     StepTimeout = "GF0501", You, "a step took longer than its limit";
     StopFailed = "GF0502", You, "a process did not end";
     ProcessAppeared = "GF0503", You, "a DolphinDB process appeared while none may run";

@@ -208,6 +208,9 @@ pub struct StatusView {
     /// Notifications that could not be sent: the channel, and why.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unsent: Vec<String>,
+    /// The hosts that are out of the site's load balancer, and the failed ones that are not.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub traffic: Vec<String>,
 }
 
 // The result of a preflight: worded by the coordinator, and rendered alike by every view. See the top of this file for

@@ -10,6 +10,7 @@
 
 mod calls;
 mod chunk_scan;
+mod pipelines;
 
 use std::fmt;
 
@@ -20,6 +21,7 @@ use crate::ddb::{DataType, Value, Vector};
 
 pub use calls::*;
 pub use chunk_scan::*;
+pub use pipelines::*;
 
 /// Which account a connection is made with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -179,7 +181,7 @@ pub fn find(name: &str, arguments: &str) -> Option<&'static Function> {
 
 /// Every function that Grayfin calls, directly or in a script.
 pub fn functions() -> impl Iterator<Item = &'static Function> {
-    [NODE, CLUSTER, MEMORY, USED, ORDERS, CANARY_TABLE].into_iter().flatten().copied()
+    [NODE, CLUSTER, MEMORY, PIPELINES, USED, ORDERS, CANARY_TABLE].into_iter().flatten().copied()
 }
 
 /// The return type that is expected of a function.

@@ -33,6 +33,7 @@ fn scripts() -> Vec<(String, Vec<&'static str>)> {
     let scripts = [
         recovery_tasks(),
         running_jobs(),
+        newest_replication_task(),
         count_own_chunks(),
         table_raft_groups(&[&"a".to_owned(), &"b".to_owned()]),
         table_log_positions(&[&"a".to_owned()]),
@@ -107,7 +108,10 @@ fn called(source: &str) -> BTreeSet<String> {
 
 #[test]
 fn every_static_is_in_the_list() {
-    let count = include_str!("calls.rs").matches("pub static ").count();
+    let count = [include_str!("calls.rs"), include_str!("pipelines.rs")]
+        .concat()
+        .matches("pub static ")
+        .count();
     assert_eq!(functions().count(), count);
     for function in functions() {
         let Function { name, purpose, without, .. } = function;

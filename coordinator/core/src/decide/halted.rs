@@ -4,7 +4,7 @@ use grayfin_types::{
     Code, NodeAlias,
     host::{NodeSpec, ProcessState},
     ids::NodeRole,
-    reason::Reason,
+    reason::{Decision, Reason},
 };
 
 use crate::{
@@ -44,8 +44,27 @@ impl RolloutDecider<'_> {
         let change = self.halt_cause_change();
         self.commands.extend(change.map(|cause| Cmd::RecordHaltCause { rollout, seq, cause }));
         self.waiting.extend(self.rollout.waiting.iter().filter(|why| !is_emergency(why)).cloned());
+        self.report_failing_clients();
         self.report_exits();
         self.report_outage();
+    }
+
+    /// Adds the upgraded nodes that have begun to fail queries or writes, so that an abort records them.
+    fn report_failing_clients(&mut self) {
+        let input = self.gate_input(GatePhase::Grant, None);
+        let mut findings = gates::evaluate_gates([Gate::Serves, Gate::AcceptsWrites], &input);
+        findings.retain(|it| matches!(it.decision, Decision::Block { .. }));
+        for why in
+            gates::failures(&findings).into_iter().filter(|it| verdict(it.code).fails_clients())
+        {
+            if !self
+                .waiting
+                .iter()
+                .any(|it| verdict(it.code).fails_clients() && it.subject_key() == why.subject_key())
+            {
+                self.wait(why);
+            }
+        }
     }
 
     /// Names the nodes that are down, but for those that the halt itself is about.

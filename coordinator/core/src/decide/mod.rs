@@ -46,6 +46,7 @@ use std::collections::BTreeMap;
 use grayfin_types::{
     ClusterId, Code, DdbVersion, HostId, NodeAlias, RolloutId, Token,
     cluster::BaselineRequest,
+    hooks::TrafficRequest,
     plan::ReadProbe,
     reason::{Reason, ReasonKey},
     rollout::HostPhase,
@@ -53,10 +54,11 @@ use grayfin_types::{
     rule::mutant_active,
     temporary_settings::TemporarySettings,
     text::quoted,
+    traffic::TrafficState,
 };
 
 use crate::{
-    gates::{GateInput, GatePhase},
+    gates::{GateInput, GatePhase, traffic::Traffic},
     locks,
     operator_actions::{self, start_agent_remedy},
     state::{
@@ -90,6 +92,16 @@ pub struct DesiredRequests {
     pub orders: Vec<PendingOrder>,
     /// Temporary settings that a host agent has not received yet; resend until it has.
     pub temporary: Vec<DesiredSettings>,
+    /// Hooks that are due; resend until the facts show their result.
+    pub hooks: Vec<PendingHook>,
+}
+
+/// The hook `admit` or `withdraw` that a host agent has yet to run.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PendingHook {
+    pub host: HostId,
+    pub cluster: ClusterId,
+    pub request: TrafficRequest,
 }
 
 /// A probe that a host agent should run.
@@ -185,6 +197,7 @@ pub fn decide(state: &State, view: &View, now_ms: u64) -> Decision {
     decision.commands.extend(temporary_settings::drive(state, view, now_ms));
     decision.commands.extend(proofs::drive(state, view, now_ms));
     decision.wanted = desired_requests(state, view);
+    decision.wanted.hooks = pending_hooks(state, view, now_ms);
     decision
 }
 
@@ -439,6 +452,27 @@ fn are_all_connected(state: &State, view: &View, lock: &HostLock) -> bool {
 fn can_take_orders(view: &View, enrolment: &Enrolment) -> bool {
     let is_eligible = enrolment.stale_ledger.is_none() && enrolment.gone.is_none();
     is_eligible && view.is_connected(&enrolment.host)
+}
+
+fn pending_hooks(state: &State, view: &View, now_ms: u64) -> Vec<PendingHook> {
+    let failed = state
+        .failures
+        .iter()
+        .flat_map(|(cluster, it)| it.hosts.keys().map(move |host| (cluster, host)));
+    let unadmitted = view.traffic.iter().filter(|(_, state)| **state != TrafficState::Admitted);
+    let halted = state.unfinished_rollouts().filter(|it| it.state == RolloutState::Halted);
+    let halted = halted.flat_map(|it| it.upgraded_hosts().map(|run| (&it.cluster, &run.host)));
+    let candidates: std::collections::BTreeSet<_> = unadmitted
+        .map(|((cluster, host), _)| (cluster, host))
+        .chain(failed)
+        .chain(halted)
+        .collect();
+    let pending = |(cluster, host): (&ClusterId, &HostId)| {
+        state.hosts.get(host).filter(|it| can_take_orders(view, it))?;
+        let request = Traffic { state, view, cluster, now_ms }.request(host)?;
+        Some(PendingHook { host: host.clone(), cluster: cluster.clone(), request })
+    };
+    candidates.into_iter().filter_map(pending).collect()
 }
 
 fn desired_requests(state: &State, view: &View) -> DesiredRequests {

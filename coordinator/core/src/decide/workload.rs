@@ -8,7 +8,7 @@ use grayfin_types::{
 
 use crate::{
     decide::RolloutDecider,
-    gates::{GatePhase, subscriptions::has_upgraded_publisher},
+    gates::{GatePhase, pipelines, subscriptions::has_upgraded_publisher},
     state::{commands::Cmd, workload::WorkloadBaseline},
 };
 
@@ -41,6 +41,10 @@ impl RolloutDecider<'_> {
     /// Before each host, for all that are left: one host's downtime may disturb the subscriptions of the next.
     pub(super) fn record_workloads(&mut self) {
         let (rollout, input) = (self.rollout, self.gate_input(GatePhase::Grant, None));
+        let healthy = pipelines::next_baseline(&input);
+        if healthy != rollout.healthy_pipelines && rollout.plan.kind().controls_nodes() {
+            self.commands.push(Cmd::RecordPipelines { rollout: rollout.id.clone(), healthy });
+        }
         for run in rollout
             .hosts
             .iter()

@@ -153,6 +153,7 @@ impl Verdict {
             Clearing::LeaderClear => Gate::LeaderClear,
             Clearing::ControllersCaughtUp => Gate::ControllersCaughtUp,
             Clearing::GroupsCaughtUp => Gate::GroupsCaughtUp,
+            Clearing::StreamGraphs => Gate::StreamGraphs,
             Clearing::NodesUp => Gate::NodesUp,
         })
     }
@@ -190,6 +191,8 @@ fn has_passed(input: &GateInput<'_>, gate: Gate, findings: &[Finding]) -> bool {
     }
     let is_blind = if gate == Gate::Subscriptions {
         subscriptions::unjudged_note(input, input.hosts).is_some()
+    } else if gate == Gate::StreamGraphs {
+        !super::pipelines::Kind::Graphs.has_recovered(input)
     } else if Gate::PROBES.contains(&gate) {
         !has_probes()
     } else {

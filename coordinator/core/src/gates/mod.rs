@@ -14,6 +14,7 @@ mod input;
 pub mod known_problems;
 pub mod latency;
 pub(crate) mod old_nodes;
+pub(crate) mod pipelines;
 pub(crate) mod plugins;
 pub mod proofs;
 pub(crate) mod repair;
@@ -29,6 +30,7 @@ pub(crate) mod software;
 mod start_options;
 mod stays_up;
 pub(crate) mod subscriptions;
+pub(crate) mod traffic;
 mod unreadable;
 pub(crate) mod window;
 pub(crate) mod writes;
@@ -100,6 +102,11 @@ impl Gate {
             GateScope::Rollbacks => input.kind.is_rollback(),
             GateScope::SiteCheck => input.rollout.is_some_and(|it| it.plan.site_check),
             GateScope::FailedHosts => input.state.has_failed_hosts(input.cluster),
+            GateScope::TrafficHooks => input.kind.controls_nodes() && traffic::has_hooks(input),
+            GateScope::Replication => {
+                input.kind.controls_nodes() && pipelines::Kind::Replication.is_in_use(input)
+            }
+            GateScope::StreamGraphs => pipelines::Kind::Graphs.is_in_use(input),
             GateScope::FirstHost => input.schedule.first.is_some(),
             GateScope::StartTime => input.schedule.not_before.is_some(),
         }
@@ -406,6 +413,12 @@ enum GateScope {
     SiteCheck,
     /// Clusters with a failed host, whatever the rollout.
     FailedHosts,
+    /// Rollouts of a cluster in which a host has the hook `admit`.
+    TrafficHooks,
+    /// Rollouts of a master or a standby.
+    Replication,
+    /// Clusters that use Orca.
+    StreamGraphs,
 }
 
 const fn row(
@@ -541,12 +554,21 @@ gates! {
     /// The canary has written through every upgraded data node.
     AcceptsWrites: "every restarted data node accepts writes"
         => row("accepts-writes", "S7", &[Grant, FirstPermit, After], writes::accepts_writes).overridable().for_rollouts(),
+    /// The hook `admit` has succeeded on every host that works.
+    Admitted: "every host that works is admitted"
+        => row("admitted", "S7", &[Grant, After], traffic::admitted).overridable().only(GateScope::TrafficHooks),
     /// No upgraded node is much slower than before, unless the old nodes are too.
     Latency: "no restarted node is much slower than before"
         => row("latency", "S7", &[Grant, After], latency::latency).overridable().for_rollouts(),
     /// No subscription that was healthy before keeps failing or is stuck on an upgraded node.
     Subscriptions: "no subscription of a restarted node has begun to fail"
         => row("subscriptions", "S7", &[Grant, FirstPermit, After], subscriptions::subscriptions).overridable().for_rollouts(),
+    /// Replication to or from another cluster that worked before is idle, or advances.
+    Replication: "replication between clusters has not stopped"
+        => row("replication", "S7", &[Start, Grant, After], pipelines::replication).overridable().only(GateScope::Replication),
+    /// Every stream graph of Orca that ran before runs.
+    StreamGraphs: "no stream graph has stopped"
+        => row("stream-graphs", "S7", &[Start, Grant, After], pipelines::stream_graphs).overridable().only(GateScope::StreamGraphs),
     /// Every old node that answered queries before still does.
     OldNodesServe: "the old nodes still answer queries"
         => row("old-nodes-serve", "S7", &[Grant], old_nodes::old_nodes_serve).only(GateScope::Software),

@@ -29,7 +29,7 @@ use crate::{
 const CANARY_RATE_MAX: u32 = 10_000;
 
 pub(super) fn memory_loss(input: &GateInput<'_>) -> GateResult {
-    Ok(check_each_host(input, |host, facts, verdict| {
+    let mut verdict = check_each_host(input, |host, facts, verdict| {
         if input.phase == GatePhase::After {
             check_memory_restored(input, host, facts, verdict);
         } else {
@@ -51,7 +51,9 @@ pub(super) fn memory_loss(input: &GateInput<'_>) -> GateResult {
             }
             Observed::Known(_) | Observed::Unknown(_) => Ok(()),
         }
-    }))
+    });
+    super::pipelines::check_graph_state(input, &mut verdict);
+    Ok(verdict)
 }
 
 fn check_memory_at_risk(input: &GateInput<'_>, memory: &[MemoryObject], verdict: &mut GateVerdict) {
@@ -63,16 +65,21 @@ fn check_memory_at_risk(input: &GateInput<'_>, memory: &[MemoryObject], verdict:
     }
 }
 
-fn memory_at_risk_reason(input: &GateInput<'_>, object: &MemoryObject) -> Reason {
-    let name = object.loss_name();
-    let accept = match input.rollout {
+/// The option that accepts a loss, or the commands that start again with it.
+pub(super) fn accept_loss_remedy(input: &GateInput<'_>, name: &str) -> String {
+    match input.rollout {
         Some(rollout) => {
             let mut request = rollout.repeat_request();
-            request.accept_losses.push(name.clone());
+            request.accept_losses.push(name.to_owned());
             request.replace_commands(&rollout.id)
         }
-        None => format!("`--accept-loss {}`", shell_quote(&name)),
-    };
+        None => format!("`--accept-loss {}`", shell_quote(name)),
+    }
+}
+
+fn memory_at_risk_reason(input: &GateInput<'_>, object: &MemoryObject) -> Reason {
+    let name = object.loss_name();
+    let accept = accept_loss_remedy(input, &name);
     if object.is_batch_job() {
         let evidence = object.user.as_ref().map_or_else(
             || "this batch job is running: a restart ends it".to_owned(),

@@ -10,7 +10,7 @@ use grayfin_types::{
 
 use crate::{
     gates::failures::other_cluster_notes,
-    gates::{GateInput, repair, scheduled_jobs, serving, subscriptions},
+    gates::{GateInput, pipelines, repair, scheduled_jobs, serving, subscriptions},
     plan::{overrides, rollback},
     windows::inverted_calendar_warning,
 };
@@ -43,6 +43,8 @@ pub(super) fn describe(input: &GateInput<'_>, plan: Option<&Plan>) -> Vec<String
     if let Some(plan) = plan.filter(|it| it.kind().controls_nodes()) {
         notes.extend(scheduled_jobs::plan_notes(input, plan));
         notes.extend(subscriptions::unjudged_note(input, input.hosts));
+        notes.extend(pipelines::plan_notes(input, pipelines::Kind::Replication));
+        notes.extend(pipelines::plan_notes(input, pipelines::Kind::Graphs));
     }
     notes.push(CLIENTS.to_owned());
     notes.extend(tied_unit_notes(input));

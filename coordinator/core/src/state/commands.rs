@@ -147,6 +147,8 @@ pub enum Cmd {
     },
     /// The subscriptions and scheduled jobs of a host that is not upgraded yet.
     RecordWorkload { rollout: RolloutId, host: HostId, baseline: super::workload::WorkloadBaseline },
+    /// The replication and the stream graphs that work before a host.
+    RecordPipelines { rollout: RolloutId, healthy: BTreeSet<grayfin_types::pipelines::PipelineId> },
     /// Requests a fencing token for this host; its number is assigned when the command is applied.
     AllotToken {
         rollout: RolloutId,
@@ -326,6 +328,7 @@ kinds! {
     WatchProcesses => "watch_processes",
     RecordProbes => "record_probes",
     RecordWorkload => "record_workload",
+    RecordPipelines => "record_pipelines",
     AllotToken => "allot_token",
     AbandonToken => "abandon_token",
     RecordPromise => "record_promise",

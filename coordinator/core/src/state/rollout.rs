@@ -7,6 +7,7 @@ use grayfin_types::{
     cluster::{BaselineRef, UnsettledChunk},
     host::{NodeSpec, PendingSetting},
     host_sequence::SequenceState,
+    pipelines::PipelineId,
     plan::{CanaryOrder, Plan, PlanRequest},
     reason::{Finding, Reason},
     rollout::{CanaryStatus, DataLoss, EngineRows, HostPhase, RolloutState, UnverifiedRows},
@@ -106,6 +107,9 @@ pub struct Rollout {
     /// The hosts that have subscriptions or scheduled jobs.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub workloads: BTreeMap<HostId, HostWorkload>,
+    /// The replication and the stream graphs that worked before one of its hosts.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub healthy_pipelines: BTreeSet<PipelineId>,
     /// The last result of the site check that is in the events.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub site_check: Option<(CheckMoment, CheckVerdict)>,

@@ -262,6 +262,11 @@ pub fn enrolled_hosts(state: &State, view: &View, now_ms: u64) -> Vec<HostLine> 
                     record.map(|it| to_problem(failures::host_reason(state, cluster, &it.failure))),
                 );
             }
+            for facts in facts.iter().map(|it| &it.value) {
+                let traffic =
+                    crate::gates::traffic::Traffic { state, view, cluster: &facts.cluster, now_ms };
+                problems.extend(traffic.note(facts).map(to_problem));
+            }
             HostLine {
                 host: enrolment.host.clone(),
                 clusters: enrolment.clusters.iter().cloned().collect(),

@@ -71,6 +71,8 @@ pub fn build(
     );
     seen.postpone_decision(&mut now.waits);
     now.standing = rollout_health(status, &now.waits);
+    let traffic = gates::traffic::Traffic { state, view, cluster: &rollout.cluster, now_ms };
+    now.traffic = traffic.notes();
     if rollout.state.is_final() {
         return now;
     }
@@ -119,6 +121,7 @@ pub fn from_status(status: &RolloutStatus, wall_ms: u64) -> StatusView {
         waits,
         actions: Vec::new(),
         unsent: Vec::new(),
+        traffic: Vec::new(),
         comparison: None,
     }
 }
@@ -171,6 +174,7 @@ pub fn from_reasons(
         waits: rollout_waits(state, reasons),
         actions,
         unsent: Vec::new(),
+        traffic: Vec::new(),
         comparison: None,
     }
 }

@@ -23,6 +23,7 @@ use grayfin_types::{
     plan::{CanarySpec, ReadProbe},
     reason::Finding,
     rollout::{CanaryStatus, HostPhase, RolloutState},
+    traffic::TrafficState,
     windows::Span,
 };
 
@@ -161,6 +162,8 @@ pub struct View {
     pub trials: BTreeMap<RolloutId, Timestamped<(u64, u64, bool)>>,
     /// The latest result of each rollout's site check.
     pub site_checks: BTreeMap<RolloutId, CheckResult>,
+    /// What each host with the hook `admit` has reported last. Unlike its facts, this outlasts its session.
+    pub traffic: BTreeMap<(ClusterId, HostId), TrafficState>,
     /// The progress of package transfers to the hosts.
     pub packages: PackageTransfers,
     /// Fleet-wide observations.
@@ -209,6 +212,11 @@ impl View {
         let cluster = facts.cluster.clone();
         let newer = entry.facts.get(&cluster).is_none_or(|seen| seen.value.look <= facts.look);
         if newer {
+            let key = (cluster.clone(), facts.host.clone());
+            match &facts.traffic {
+                Some(traffic) => self.traffic.insert(key, traffic.state),
+                None => self.traffic.remove(&key),
+            };
             if facts.nodes.iter().all(|node| matches!(node.process, ProcessState::Running(_))) {
                 entry.ran_in.insert(cluster.clone(), facts.boot_id.clone());
             }

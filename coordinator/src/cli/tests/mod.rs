@@ -173,6 +173,7 @@ pub(crate) fn running() -> RolloutStatus {
         waits: Vec::new(),
         actions: Vec::new(),
         unsent: Vec::new(),
+        traffic: Vec::new(),
         comparison: None,
     };
     RolloutStatus {

@@ -9,7 +9,8 @@ use grayfin_coordinator_core::{
 use grayfin_types::{
     Code, NodeAlias,
     ids::NodeRole,
-    reason::Reason,
+    pipelines::{Pipeline, PipelineHealth, PipelineId},
+    reason::{Observed, Reason},
     rollout::{HostPhase, RolloutState},
     ways_out::WayKind,
 };
@@ -301,6 +302,8 @@ fn the_printed_commands_lead_out_of_every_row_of_the_table() {
         let case =
             format!("{code:?} on db{number}, {kind:?}, closed {is_closed}, shared {is_shared}");
         let mut world = started(&request(CANARY), |_| FAST);
+        let graph = Pipeline::new(PipelineId::Graph("bars".to_owned()), PipelineHealth::Healthy);
+        world.pipelines.graphs = Some(Observed::Known(vec![graph]));
         fail_join(&mut world, number, code);
         world.agents.get_mut(&host(number)).unwrap().fault = None;
         if is_closed {

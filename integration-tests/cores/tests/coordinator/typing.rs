@@ -76,7 +76,7 @@ fn parse_start(verb: &str, options: &[&str]) -> PlanRequest {
                 request.canary = CanarySpec::New { rows_per_second: value().parse().unwrap() }
             }
             "--pause-after" => {
-                request.pause_after = serde_json::from_value(value().into()).unwrap()
+                request.pause_after = serde_json::from_value(value().into()).unwrap();
             }
             "--accept-compat-risk" => request.accept_compat_risk = Some(value()),
             "--accept-rollback-risk" => consent.reason = value(),

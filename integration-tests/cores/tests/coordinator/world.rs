@@ -16,6 +16,7 @@ use grayfin_coordinator_core::{
 use grayfin_types::{
     Code, Generation, HostId, LedgerId, OrderNumber, RolloutId, Term, Token,
     events::{Event, EventBody},
+    pipelines::PipelineFacts,
     plan::{CanarySpec, PlanRequest, PlanResponse, Policy},
     reason::Reason,
     rollout::{HostPhase, RolloutState, RolloutStatus},
@@ -124,6 +125,8 @@ pub(crate) struct World {
     /// Changes the facts that a host agent reports.
     pub(crate) tamper: fn(&mut grayfin_types::host::HostFacts),
     pub(crate) leaders_host_at: Vec<HostId>,
+    pub(crate) hooks: crate::traffic::Hooks,
+    pub(crate) pipelines: PipelineFacts,
 }
 
 impl World {
@@ -154,6 +157,8 @@ impl World {
             epoch_ms: None,
             tamper: |_| {},
             leaders_host_at: Vec::new(),
+            hooks: crate::traffic::Hooks::default(),
+            pipelines: PipelineFacts::default(),
         };
         world.apply(Cmd::Found {
             group: "g".to_owned(),
@@ -272,6 +277,11 @@ impl World {
             let connected = self.agent_sessions.contains(host);
             let agent = self.agents.get_mut(host).unwrap();
             agent.work(&mut self.model, connected, self.now_ms);
+            let has_quiesced =
+                agent.lock.as_ref().is_some_and(|lock| lock.has_begun(Step::Quiesce));
+            if let Some(lock) = agent.open_token().filter(|_| has_quiesced) {
+                self.hooks.take_out(host, lock);
+            }
             self.look(host, connected);
             self.deliver(host, connected);
         }
@@ -310,6 +320,7 @@ impl World {
                 None => {}
             }
         }
+        facts.traffic = self.hooks.facts.get(host).cloned();
         (self.tamper)(&mut facts);
         facts.temporary = Some(agent.temporary_facts(&mut self.model));
         self.view.ingest_host_facts(&self.state, facts, self.now_ms);
@@ -329,6 +340,7 @@ impl World {
                 "a probe while a host is down"
             );
             facts.reads = self.reads.as_mut().map(|it| it.probe(&self.model, asked, self.now_ms));
+            facts.pipelines = self.pipelines.clone();
             self.view.ingest_cluster_facts(&self.state, facts, self.now_ms);
         }
     }
@@ -410,6 +422,7 @@ impl World {
             for wanted in &decision.wanted.temporary {
                 self.agents.get_mut(&wanted.host).unwrap().ask_controller(&wanted.asked);
             }
+            decision.wanted.hooks.iter().for_each(|wanted| self.hooks.run(wanted));
             for wanted in &decision.wanted.orders {
                 let plan = &self.state.rollouts[&wanted.order.rollout].plan;
                 let agent = self.agents.get_mut(&wanted.host).unwrap();

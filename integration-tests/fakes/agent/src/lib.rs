@@ -345,6 +345,7 @@ impl<W: World> Agent<W> {
                 Some(
                     to_host::Message::Committed(_)
                     | to_host::Message::Prove(_)
+                    | to_host::Message::Traffic(_)
                     | to_host::Message::Welcome(_),
                 ) => {}
                 None => return Ok(()),

@@ -48,6 +48,7 @@ questions! {
     MVCC_NOT_SHARED = "mvcc-not-shared", "highly available MVCC tables are not among the shared objects";
     QUEUED_COPIES = "queued-copies", "copies that were queued while recovery was suspended are dropped when the node is back";
     ORCA_UNLISTED = "orca-unlisted", "Orca's tables are not listed with the ordinary ones, and the console's filters take out its engines and subscriptions";
+    ORCA_META = "orca-meta", "a data node tells a graph's status, its engines, and that its checkpoints are off";
     ZONE_FACTOR = "zone-factor", "`getConfig` tells `ZONE.dfsReplicationFactor`";
     SHARK_NAMED = "shark-named", "a package for graphics processors says so in its name";
     TWO_VERSIONS = "two-versions", "members of a streaming Raft group understand each other across the two versions";
@@ -411,6 +412,14 @@ pub(super) async fn check_orca(lab: &Lab, trial: &mut Trial) {
         Ok((!is_listed, format!("they are in {:?}", listed().await)))
     };
     trial.record_answer(&ORCA_UNLISTED, found.await);
+    let described = async {
+        let script = "name = \"trial.orca_graph.graph\"\n\
+            [string(getStreamGraphMeta(name).status[0]), string(size(getOrcaStreamEngineMeta(name))), \
+            string(int(getOrcaCheckpointConfig(name)[\"enable\"]))]";
+        let texts = client(lab, Role::DataNode)?.texts(script).await?;
+        Ok((texts == ["running", "1", "0"], format!("it tells {texts:?}")))
+    };
+    trial.record_answer(&ORCA_META, described.await);
 }
 
 /// A cluster of the new version with what the first one could not have.

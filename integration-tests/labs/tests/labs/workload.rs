@@ -13,7 +13,7 @@ use standin::{config::Role, faults::Kind};
 
 use crate::restarts::{options, show};
 
-async fn wait_for(lab: &Lab, id: &str, code: Code) -> anyhow::Result<RolloutStatus> {
+pub(crate) async fn wait_for(lab: &Lab, id: &str, code: Code) -> anyhow::Result<RolloutStatus> {
     let waits = |status: &RolloutStatus| status.waiting.iter().any(|reason| reason.code == code);
     let status =
         lab.wait_status(id, "to wait", |status| waits(status) || status.state.is_final()).await?;

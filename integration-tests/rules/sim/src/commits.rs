@@ -91,6 +91,7 @@ impl World {
             | Cmd::WatchProcesses { .. }
             | Cmd::RecordProbes { .. }
             | Cmd::RecordWorkload { .. }
+            | Cmd::RecordPipelines { .. }
             | Cmd::AllotToken { .. }
             | Cmd::AbandonToken { .. }
             | Cmd::RecordPromise(_)

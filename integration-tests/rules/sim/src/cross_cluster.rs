@@ -51,6 +51,7 @@ impl World {
             | Cmd::WatchProcesses { rollout, .. }
             | Cmd::RecordProbes { rollout, .. }
             | Cmd::RecordWorkload { rollout, .. }
+            | Cmd::RecordPipelines { rollout, .. }
             | Cmd::AllotToken { rollout, .. }
             | Cmd::AbandonToken { rollout, .. }
             | Cmd::Grant { rollout, .. }

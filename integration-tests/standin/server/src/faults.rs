@@ -64,13 +64,18 @@ pub enum Kind {
     /// Subscriptions are idle unless the argument lists them, as `ACTION=TRAFFIC` or `ACTION=TRAFFIC@VERSION`. The
     /// traffic is `flowing`, `replaying`, `failing` or `stuck`; the first match counts. A stuck one holds up its worker.
     StreamTraffic,
+    /// What a controller shows of replication between clusters: `idle`, `advancing` or `stopped`.
+    Replication,
+    /// The stream graphs that a data or compute node shows, as `NAME=STATUS`. After the status may come `,engine` and
+    /// `,checkpoints`.
+    StreamGraphs,
     /// The [switches](crate::quirks) that the argument lists are on.
     Quirks,
 }
 
 impl Kind {
     /// All kinds.
-    pub const ALL: [Self; 19] = [
+    pub const ALL: [Self; 21] = [
         Self::Hang,
         Self::SlowStop,
         Self::IgnoreSigterm,
@@ -89,6 +94,8 @@ impl Kind {
         Self::ReadNewerPatch,
         Self::LoseChunks,
         Self::StreamTraffic,
+        Self::Replication,
+        Self::StreamGraphs,
         Self::Quirks,
     ];
 
@@ -114,6 +121,8 @@ impl Kind {
             Self::ReadNewerPatch => "read_newer_patch",
             Self::LoseChunks => "lose_chunks",
             Self::StreamTraffic => "stream_traffic",
+            Self::Replication => "replication",
+            Self::StreamGraphs => "stream_graphs",
             Self::Quirks => "quirks",
         }
     }

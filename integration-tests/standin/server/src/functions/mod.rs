@@ -10,6 +10,7 @@ mod insert;
 pub(crate) mod jobs;
 pub(crate) mod memory;
 mod operate;
+mod pipelines;
 mod plugins;
 mod read;
 pub(crate) mod remote;
@@ -86,6 +87,7 @@ const GROUPS: &[&[Function]] = &[
     subscriptions::FUNCTIONS,
     plugins::FUNCTIONS,
     calendars::FUNCTIONS,
+    pipelines::FUNCTIONS,
     stream_groups::FUNCTIONS,
 ];
 
@@ -270,6 +272,7 @@ impl Caller {
             10 => subscriptions::call(&mut call).await,
             11 => plugins::call(&mut call).await,
             12 => calendars::call(&call),
+            13 => pipelines::call(&call),
             _ => stream_groups::call(&mut call).await,
         }
     }

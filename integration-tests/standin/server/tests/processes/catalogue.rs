@@ -51,6 +51,8 @@ fn arguments(function: &Function) -> Option<Vec<Value>> {
         "" => Some(vec![]),
         "seconds" => Some(vec![Value::int(0)]),
         "aliases" => Some(node()),
+        "name" if function.name.contains("Orca") => Some(vec![Value::text("graph")]),
+        "limit" => Some(vec![Value::int(1)]),
         "groupId" => Some(vec![Value::int(5)]),
         _ => None,
     }

@@ -1,0 +1,388 @@
+//! Samples the cluster's replication and Orca's stream graphs, for the observer.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::{Duration, Instant},
+};
+
+use grayfin_types::{
+    NodeAlias,
+    cluster::{ClusterFacts, ClusterNode, up_nodes},
+    host::NodeSpec,
+    pipelines::{Pipeline, PipelineFacts, PipelineHealth, PipelineId, ProgressTracker},
+    reason::Observed,
+    text::{ellipsize, millis},
+};
+
+use crate::{
+    ddb::{
+        CallOptions, Table, Value,
+        catalogue::{
+            self, Function, GET_MASTER_REPLICATION_STATUS, GET_ORCA_CHECKPOINT_CONFIG,
+            GET_ORCA_STREAM_ENGINE_META, GET_RECENT_SLAVE_REPLICATION_INFO,
+            GET_SLAVE_REPLICATION_QUEUE_STATUS, GET_STREAM_GRAPH_META,
+        },
+    },
+    probe::{Prober, to_observed},
+};
+
+/// The shortest time between two samples.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// The same for a cluster that has shown no graph.
+const UNUSED_INTERVAL: Duration = Duration::from_secs(10);
+/// The timeout of each kind of sample. The other facts of the cluster wait for it.
+const SAMPLE_MAX: Duration = Duration::from_secs(3);
+/// Progress that was seen before so long a gap between samples does not count.
+const EXPIRY: Duration = Duration::from_secs(30);
+/// A cluster with more graphs is not judged.
+const GRAPHS_MAX: usize = 1_000;
+/// From this version on, Orca needs `enableORCA`.
+const OFF_BY_DEFAULT: [u16; 4] = [3, 0, 5, 0];
+/// Bytes of a status.
+const STATUS_MAX: usize = 100;
+
+#[derive(Debug)]
+pub(super) struct PipelineProbe {
+    created: Instant,
+    last: Option<(Instant, PipelineFacts)>,
+    /// Progress must be seen anew whenever these change.
+    up: BTreeSet<NodeAlias>,
+    /// By standby or by queue.
+    trackers: BTreeMap<String, ProgressTracker>,
+    next_graph_query: Instant,
+    has_seen_graphs: bool,
+    /// Whether a graph loses its state, by its ID and its checkpoint settings.
+    volatile: BTreeMap<String, bool>,
+}
+
+impl Default for PipelineProbe {
+    fn default() -> Self {
+        let now = Instant::now();
+        Self {
+            created: now,
+            last: None,
+            up: BTreeSet::new(),
+            trackers: BTreeMap::new(),
+            next_graph_query: now,
+            has_seen_graphs: false,
+            volatile: BTreeMap::new(),
+        }
+    }
+}
+
+impl PipelineProbe {
+    fn record(&mut self, key: &str, position: i64, backlog: i64) -> PipelineHealth {
+        let tracker = self.trackers.entry(key.to_owned()).or_default();
+        tracker.record(
+            position,
+            u64::try_from(backlog).unwrap_or(0),
+            millis(self.created.elapsed()),
+        )
+    }
+
+    /// `None` if a row cannot be read.
+    fn judge_standbys(&mut self, standbys: &Table, newest: i64) -> Option<Vec<Pipeline>> {
+        let mut pipelines: BTreeMap<String, i64> = BTreeMap::new();
+        for row in 0..standbys.rows {
+            // The connected controller changes with each election over there.
+            let controllers = text(standbys, "allControllersInRaft", row)
+                .or_else(|| text(standbys, "connectedController", row))?;
+            let name =
+                Vec::from_iter(controllers.split(',').map(str::trim).collect::<BTreeSet<_>>())
+                    .join(",");
+            let finished = integer(standbys, "lastFinishedTaskId", row)?;
+            pipelines.entry(name).and_modify(|it| *it = finished.max(*it)).or_insert(finished);
+        }
+        let judge = |(name, finished): (String, i64)| {
+            let health = self.record(&name, finished, newest.saturating_sub(finished.max(0)));
+            Pipeline::new(PipelineId::ToStandby(name), health)
+        };
+        Some(pipelines.into_iter().map(judge).collect())
+    }
+
+    /// The worst queue counts.
+    fn judge_queues(&mut self, queues: &Table) -> Option<Vec<Pipeline>> {
+        let mut worst = PipelineHealth::Healthy;
+        for row in 0..queues.rows {
+            let status = text(queues, "status", row)?;
+            let backlog = integer(queues, "unfinishedTasks", row)
+                .or_else(|| integer(queues, "unifinishedTasks", row))?;
+            let queue = integer(queues, "queueId", row)?.to_string();
+            let progress = self.record(
+                &queue,
+                integer(queues, "executionGroupId", row).unwrap_or(-1),
+                backlog,
+            );
+            let is_broken = ["FAILED", "STOPPED"].iter().any(|it| status.eq_ignore_ascii_case(it));
+            worst = worst.max(if is_broken { PipelineHealth::Broken(status) } else { progress });
+        }
+        Some(vec![Pipeline::new(PipelineId::FromMaster, worst)])
+    }
+}
+
+fn text(table: &Table, column: &str, row: usize) -> Option<String> {
+    Some(table.column(column)?.text_at(row)?.into_owned()).filter(|it| !it.is_empty())
+}
+
+fn integer(table: &Table, column: &str, row: usize) -> Option<i64> {
+    table.column(column)?.integer(row)
+}
+
+fn unreadable(function: &Function) -> String {
+    format!("`{function}` has no readable answer")
+}
+
+fn has_setting(facts: &ClusterFacts, key: &str, value: &str) -> bool {
+    let mut settings = facts.settings.known().into_iter().flat_map(|it| &it.values);
+    settings
+        .any(|it| it.key.eq_ignore_ascii_case(key) && it.value.trim().eq_ignore_ascii_case(value))
+}
+
+fn graph_health(status: &str) -> PipelineHealth {
+    match status.to_lowercase().as_str() {
+        "running" => PipelineHealth::Healthy,
+        "stopping" | "stopped" | "destroying" | "destroyed" => PipelineHealth::Retired,
+        _ => PipelineHealth::Broken(ellipsize(status, STATUS_MAX).to_string()),
+    }
+}
+
+/// Empty unless every task names its node.
+fn task_nodes(tasks: &str) -> BTreeSet<String> {
+    let tasks: Vec<serde_json::Value> = serde_json::from_str(tasks).unwrap_or_default();
+    let node = |task: &serde_json::Value| Some(task.get("node")?.as_str()?.to_owned());
+    tasks.iter().map(node).collect::<Option<_>>().unwrap_or_default()
+}
+
+impl Prober {
+    pub(super) async fn probe_pipelines(&self, facts: &ClusterFacts) -> PipelineFacts {
+        let Observed::Known(nodes) = &facts.nodes else { return PipelineFacts::default() };
+        let mut probe = self.0.pipelines.lock().await;
+        let (up, age) = (up_nodes(nodes), probe.last.as_ref().map(|(at, _)| at.elapsed()));
+        if probe.up != up || age.is_none_or(|age| age > EXPIRY) {
+            probe.trackers.clear();
+            probe.up = up;
+        } else if let Some((_, last)) =
+            probe.last.as_ref().filter(|(at, _)| at.elapsed() < INTERVAL)
+        {
+            return last.clone();
+        }
+        let replication = self.sample_replication(&mut probe, facts, nodes).await;
+        let sampled = PipelineFacts {
+            replication,
+            graphs: self.sample_graphs(&mut probe, facts, nodes).await,
+        };
+        probe.last = Some((Instant::now(), sampled.clone()));
+        sampled
+    }
+
+    async fn query_table(
+        &self,
+        node: &NodeSpec,
+        function: &Function,
+        arguments: &[Value],
+    ) -> Result<Table, String> {
+        match self.0.pool.query(node, function, arguments, &CallOptions::normal(SAMPLE_MAX)).await {
+            Ok(Value::Table(table)) => Ok(table),
+            Ok(_) => Err(unreadable(function)),
+            Err(error) => Err(error.describe()),
+        }
+    }
+
+    async fn sample_replication(
+        &self,
+        probe: &mut PipelineProbe,
+        facts: &ClusterFacts,
+        nodes: &[ClusterNode],
+    ) -> Option<Observed<Vec<Pipeline>>> {
+        let is_mode = |mode| has_setting(facts, "clusterReplicationMode", mode);
+        let leader = &nodes.iter().find(|it| Some(&it.spec.alias) == facts.leader.known())?.spec;
+        let sampled = if is_mode("master") {
+            self.sample_master(probe, leader).await
+        } else if is_mode("slave") {
+            let queues = self.query_table(leader, &GET_SLAVE_REPLICATION_QUEUE_STATUS, &[]).await;
+            queues.and_then(|it| {
+                probe
+                    .judge_queues(&it)
+                    .ok_or_else(|| unreadable(&GET_SLAVE_REPLICATION_QUEUE_STATUS))
+            })
+        } else {
+            return None;
+        };
+        Some(to_observed(sampled))
+    }
+
+    async fn sample_master(
+        &self,
+        probe: &mut PipelineProbe,
+        leader: &NodeSpec,
+    ) -> Result<Vec<Pipeline>, String> {
+        let standbys = self.query_table(leader, &GET_RECENT_SLAVE_REPLICATION_INFO, &[]).await?;
+        if standbys.rows == 0 {
+            return Ok(Vec::new());
+        }
+        let (script, call) =
+            (catalogue::newest_replication_task(), CallOptions::normal(SAMPLE_MAX));
+        let response =
+            self.0.pool.run_script(leader, &script, &call).await.map_err(|e| e.describe())?;
+        let column = response
+            .table()
+            .and_then(|it| it.column("newest"))
+            .ok_or_else(|| unreadable(&GET_MASTER_REPLICATION_STATUS))?;
+        // It is null before the first task.
+        let judged = probe.judge_standbys(&standbys, column.integer(0).unwrap_or(0));
+        judged.ok_or_else(|| unreadable(&GET_RECENT_SLAVE_REPLICATION_INFO))
+    }
+
+    async fn sample_graphs(
+        &self,
+        probe: &mut PipelineProbe,
+        facts: &ClusterFacts,
+        nodes: &[ClusterNode],
+    ) -> Option<Observed<Vec<Pipeline>>> {
+        let function = &GET_STREAM_GRAPH_META;
+        let can_tell = |node: &&ClusterNode| {
+            function.on.includes(node.spec.role)
+                && probe.up.contains(&node.spec.alias)
+                && node.version.known().is_some_and(|it| function.exists_in(it))
+        };
+        let ClusterNode { spec: node, version, .. } = nodes.iter().find(can_tell)?;
+        let is_expected = probe.has_seen_graphs || has_setting(facts, "enableORCA", "true");
+        // A site that may not use Orca gets no call while a node is down.
+        if !is_expected && probe.up.len() < nodes.len() {
+            let may_be_on = version.known().is_some_and(|it| it.numbers() < OFF_BY_DEFAULT)
+                && !has_setting(facts, "enableORCA", "false");
+            return may_be_on.then(|| Observed::Unknown("a node is down".to_owned()));
+        }
+        if !is_expected && Instant::now() < probe.next_graph_query {
+            return probe.last.as_ref().and_then(|(_, last)| last.graphs.clone());
+        }
+        probe.next_graph_query = Instant::now() + UNUSED_INTERVAL;
+        let sampled = tokio::time::timeout(SAMPLE_MAX, self.query_graphs(probe, node)).await;
+        let sampled =
+            sampled.unwrap_or_else(|_| Err(format!("`{}` did not answer in time", node.alias)));
+        // A server on which Orca is off refuses the call.
+        (sampled.is_ok() || is_expected || probe.has_seen_graphs).then(|| to_observed(sampled))
+    }
+
+    async fn query_graphs(
+        &self,
+        probe: &mut PipelineProbe,
+        node: &NodeSpec,
+    ) -> Result<Vec<Pipeline>, String> {
+        let table = self.query_table(node, &GET_STREAM_GRAPH_META, &[]).await?;
+        probe.has_seen_graphs |= table.rows > 0;
+        let (mut graphs, mut keys) = (Vec::new(), BTreeSet::new());
+        for row in 0..table.rows {
+            let cell = |column| text(&table, column, row);
+            let (name, status) = cell("fqn")
+                .zip(cell("status"))
+                .ok_or_else(|| unreadable(&GET_STREAM_GRAPH_META))?;
+            let mut graph = Pipeline::new(PipelineId::Graph(name.clone()), graph_health(&status));
+            if graph.health != PipelineHealth::Retired {
+                if keys.len() == GRAPHS_MAX {
+                    return Err(format!("the cluster has more than {GRAPHS_MAX} stream graphs"));
+                }
+                let key = format!("{name} {:?} {:?}", cell("id"), cell("checkpointConfig"));
+                if !probe.volatile.contains_key(&key)
+                    && let Some(is_volatile) = self.query_volatility(node, &name).await
+                {
+                    probe.volatile.insert(key.clone(), is_volatile);
+                }
+                graph.is_volatile = probe.volatile.get(&key) == Some(&true);
+                graph.nodes = task_nodes(&cell("tasks").unwrap_or_default());
+                keys.insert(key);
+            }
+            graphs.push(graph);
+        }
+        probe.volatile.retain(|key, _| keys.contains(key));
+        Ok(graphs)
+    }
+
+    /// Whether a graph has no checkpoints, and an engine with state. `None` if that cannot be read.
+    async fn query_volatility(&self, node: &NodeSpec, name: &str) -> Option<bool> {
+        let (name, call) = ([Value::text(name)], CallOptions::normal(SAMPLE_MAX));
+        let settings =
+            self.0.pool.query(node, &GET_ORCA_CHECKPOINT_CONFIG, &name, &call).await.ok()?;
+        if settings.dictionary()?.value("enable")?.boolean()? {
+            return Some(false);
+        }
+        let engines = self.query_table(node, &GET_ORCA_STREAM_ENGINE_META, &name).await.ok()?;
+        Some(
+            (0..engines.rows)
+                .filter_map(|row| text(&engines, "type", row))
+                .any(|kind| !kind.to_lowercase().contains("stateless")),
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use grayfin_types::pipelines::{RECENT_MS, STALL_MS};
+
+    use super::*;
+    use crate::ddb::Vector;
+
+    fn table<const N: usize>(columns: [(&str, Vector); N]) -> Table {
+        let rows = columns[0].1.len();
+        Table { rows, columns: columns.map(|(name, column)| (name.to_owned(), column)).to_vec() }
+    }
+
+    /// The first queue is idle.
+    fn standby(
+        probe: &mut PipelineProbe,
+        group: i32,
+        backlog: i32,
+        status: &str,
+    ) -> PipelineHealth {
+        let queues = table([
+            ("queueId", Vector::int(vec![0, 1])),
+            ("unifinishedTasks", Vector::int(vec![0, backlog])),
+            ("executionGroupId", Vector::int(vec![-1, group])),
+            ("status", Vector::text(["FINISHED", status])),
+        ]);
+        probe.judge_queues(&queues).unwrap().remove(0).health
+    }
+
+    #[test]
+    fn a_standby_passes_while_it_is_idle_or_advances_however_far_behind() {
+        let mut probe = PipelineProbe::default();
+        assert_eq!(standby(&mut probe, 7, 900, "EXECUTING"), PipelineHealth::Unconfirmed);
+        assert_eq!(standby(&mut probe, 7, 950, "EXECUTING"), PipelineHealth::Unconfirmed);
+        assert_eq!(standby(&mut probe, 8, 90_000, "EXECUTING"), PipelineHealth::Healthy);
+        probe.created = probe.created.checked_sub(Duration::from_millis(RECENT_MS)).unwrap();
+        assert_eq!(standby(&mut probe, 8, 90_000, "EXECUTING"), PipelineHealth::Unconfirmed);
+        probe.created = probe.created.checked_sub(Duration::from_millis(STALL_MS)).unwrap();
+        assert_eq!(standby(&mut probe, 8, 90_001, "EXECUTING"), PipelineHealth::Stalled);
+        assert_eq!(
+            standby(&mut probe, -1, 0, "STOPPED"),
+            PipelineHealth::Broken("STOPPED".to_owned())
+        );
+        assert_eq!(standby(&mut probe, -1, 0, "FINISHED"), PipelineHealth::Healthy);
+    }
+
+    #[test]
+    fn a_standby_keeps_its_name_across_an_election_and_is_idle_at_the_newest_task() {
+        let mut probe = PipelineProbe::default();
+        let mut judge = |all: &str, newest| {
+            let columns = [
+                ("connectedController", Vector::text(all.split(',').take(1))),
+                ("allControllersInRaft", Vector::text([all])),
+                ("lastFinishedTaskId", Vector::int(vec![233])),
+            ];
+            probe.judge_standbys(&table(columns), newest).unwrap().remove(0)
+        };
+        let id = || PipelineId::ToStandby("a:1,b:1".to_owned());
+        assert_eq!(judge("a:1,b:1", 234), Pipeline::new(id(), PipelineHealth::Unconfirmed));
+        assert_eq!(judge("b:1, a:1", 233), Pipeline::new(id(), PipelineHealth::Healthy));
+        assert_eq!(probe.judge_queues(&table([("other", Vector::int(vec![1]))])), None);
+    }
+
+    #[test]
+    fn tasks_that_cannot_be_read_may_be_on_any_node() {
+        assert_eq!(
+            task_nodes(r#"[{"id":0,"node":"c1"},{"node":"c2"}]"#),
+            ["c1", "c2"].map(str::to_owned).into()
+        );
+        assert_eq!([r#"[{"node":"c1"},{"id":1}]"#, "c1"].map(|it| task_nodes(it).len()), [0, 0]);
+    }
+}
