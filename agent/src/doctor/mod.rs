@@ -184,8 +184,8 @@ pub fn parse_report(file: &Path, bytes: &[u8]) -> Result<DoctorReport, Error> {
     serde_json::from_slice(bytes).map_err(other)
 }
 
-/// Widths of the columns: together they fit 80 characters.
-const WIDTHS: [usize; 4] = [2, 26, 22, 24];
+/// Widths of the columns: together they fit 80 characters. A longer name widens its column.
+const WIDTHS: [usize; 4] = [2, 26, 21, 23];
 /// Where the details of a row begin.
 const INDENT: &str = "        ";
 /// The width of the details.

@@ -21,6 +21,7 @@ use grayfin_types::{
     },
     ids::NodeRole,
     known_problems::SettingsFacts,
+    pipelines::{Pipeline, PipelineFacts, PipelineHealth, PipelineId},
     plan::ReadProbe,
     reason::Observed,
     serving::{ProbeResults, ReadFacts, WINDOW},
@@ -172,6 +173,9 @@ impl World {
             .filter(|n| n.spec.role == NodeRole::DataNode && n.up)
             .map(|n| n.spec.alias.clone())
             .collect();
+        // From the second host on, so that it is not committed together with the workloads.
+        let replicates = self.probes_reads
+            && nodes.iter().any(|n| n.version.known().is_some_and(|it| it.to_string() == NEW));
         let votes = nodes.iter().filter(|n| n.spec.role == NodeRole::Controller && n.up);
         ClusterFacts {
             look,
@@ -185,6 +189,15 @@ impl World {
                 Observed::Known(chunk_facts(data))
             } else {
                 Observed::Unknown("not asked for".to_owned())
+            },
+            pipelines: PipelineFacts {
+                replication: replicates.then(|| {
+                    Observed::Known(vec![Pipeline::new(
+                        PipelineId::FromMaster,
+                        PipelineHealth::Healthy,
+                    )])
+                }),
+                graphs: None,
             },
             ..fakes::cluster(&self.cluster, seen_from)
         }
