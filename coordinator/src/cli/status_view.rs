@@ -135,7 +135,10 @@ fn draw_failure(
     let mut table = now.clone();
     table.hosts.iter_mut().for_each(|host| host.leads = false);
     draw_host_table(out, &table, now_ms, layout);
-    out.paragraph(Tone::Plain, "canary: ", &now.canary, layout.width);
+    // The canary avoids a node that fails its clients, so its line would only mislead.
+    if now.waits.iter().all(|it| it.code != Code::ClientsAffected) {
+        out.paragraph(Tone::Plain, "canary: ", &now.canary, layout.width);
+    }
     draw_traffic(out, now, layout.width);
     out.paragraph(Tone::Plain, "", &found.urgency, layout.width);
     let mut waits = now.waits.clone();
