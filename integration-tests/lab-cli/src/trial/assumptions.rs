@@ -411,8 +411,11 @@ pub(super) async fn check_orca(lab: &Lab, trial: &mut Trial) {
         let is_listed = becomes_true(WATCHED, async || !listed().await.is_empty()).await;
         Ok((!is_listed, format!("they are in {:?}", listed().await)))
     };
-    trial.record_answer(&ORCA_UNLISTED, found.await);
+    let found: anyhow::Result<_> = found.await;
+    let is_submitted = found.is_ok();
+    trial.record_answer(&ORCA_UNLISTED, found);
     let described = async {
+        anyhow::ensure!(is_submitted, "no graph could be submitted");
         let script = "name = \"trial.orca_graph.graph\"\n\
             [string(getStreamGraphMeta(name).status[0]), string(size(getOrcaStreamEngineMeta(name))), \
             string(int(getOrcaCheckpointConfig(name)[\"enable\"]))]";
