@@ -3,13 +3,14 @@
 use std::collections::BTreeSet;
 
 use grayfin_coordinator_core::{
-    state::commands::ControlAction,
+    state::{CheckVerdict, commands::ControlAction},
     verdicts::{Recording, verdict},
 };
 use grayfin_types::{
     Code, NodeAlias,
     ids::NodeRole,
     pipelines::{Pipeline, PipelineHealth, PipelineId},
+    plan::PlanRequest,
     reason::{Observed, Reason},
     rollout::{HostPhase, RolloutState},
     ways_out::WayKind,
@@ -21,6 +22,7 @@ use crate::{
     model::{Model, NEW, OLD, alias, cluster, host, version},
     probes::{FAST, ReadProber, WriteProber},
     serving::{CANARY, behave, started},
+    site_check::play,
     typing::{SECOND_FIX, type_command},
     windows::{freeze, tell},
     world::{Dice, World, request},
@@ -338,6 +340,58 @@ fn the_printed_commands_lead_out_of_every_row_of_the_table() {
             // The repair has not waited for the window. The healthy hosts do.
             assert_eq!(records(&world).0, [], "{case}");
             world.state.fleet.freezes.clear();
+            world.steps(10);
+        }
+        assert_healthy(&world, &case);
+    }
+}
+
+/// The rows that no step of a host reports, and that no defect of a node shows.
+#[test]
+fn so_they_do_after_lost_rows_and_a_failed_site_check() {
+    let cases = [Code::CanaryLoss, Code::SiteCheckFailed]
+        .into_iter()
+        .flat_map(|code| [2, 3, 1].map(|number| (code, number)));
+    for ((code, number), kind) in
+        cases.flat_map(|case| [(case, WayKind::Fix), (case, WayKind::Rollback)])
+    {
+        let case = format!("{code:?} on db{number}, {kind:?}");
+        let mut world = started(&PlanRequest { site_check: true, ..request(CANARY) }, |_| FAST);
+        let run_until =
+            |world: &mut World, verdict: CheckVerdict, is_done: &dyn Fn(&World) -> bool| {
+                let is_reached = (0..3_000).any(|_| {
+                    play(world, 1, |_| verdict);
+                    is_done(world)
+                });
+                assert!(is_reached, "{case}: {:?}", world.screen().waits);
+            };
+        let rests = |it: &World| {
+            it.rollout_state().is_some_and(|it| {
+                it.is_final() || [RolloutState::Paused, RolloutState::Halted].contains(&it)
+            })
+        };
+        run_until(&mut world, CheckVerdict::Pass, &|it| it.phase(number) == HostPhase::Recovering);
+        let is_loss = code == Code::CanaryLoss;
+        world.agents.values_mut().for_each(|agent| agent.rows_lost = is_loss.into());
+        run_until(
+            &mut world,
+            if is_loss { CheckVerdict::Pass } else { CheckVerdict::Halt },
+            &rests,
+        );
+        assert_eq!(world.until_halted().code, code);
+        for _ in 0..4 {
+            let Some(found) = world.status().ways_out else { break };
+            let way = found.ways.iter().find(|it| [kind, WayKind::Finish].contains(&it.kind));
+            let commands = &way.unwrap_or_else(|| panic!("{case}: {found:?}")).commands;
+            for command in commands.iter().filter(|it| !it.contains("package add")) {
+                assert_eq!(type_command(&mut world, command, FIX), [], "{case}: {command}");
+                run_until(&mut world, CheckVerdict::Pass, &rests);
+                world.agents.values_mut().for_each(|agent| agent.rows_lost = 0);
+            }
+            if world.rollout_state() == Some(RolloutState::Paused) {
+                world.control(ControlAction::Resume);
+                run_until(&mut world, CheckVerdict::Pass, &rests);
+            }
             world.steps(10);
         }
         assert_healthy(&world, &case);

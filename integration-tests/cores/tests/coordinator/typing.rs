@@ -32,7 +32,9 @@ pub(crate) fn type_command(world: &mut World, command: &str, fix: &str) -> Vec<R
         // The model's hosts have the package of the next start.
         ["package", "add", "FILE"] => return Vec::new(),
         ["rollout", verb @ ("start" | "restart" | "rollback"), "trade", ref options @ ..] => {
-            let request = parse_start(verb, options);
+            // The coordinator adds it from its configuration.
+            let site_check = world.state.rollouts[&world.id].plan.site_check;
+            let request = PlanRequest { site_check, ..parse_start(verb, options) };
             let version = if verb == "rollback" { OLD } else { &request.target };
             world.model.target =
                 VERSIONS.into_iter().find(|it| *it == version).unwrap_or(world.model.target);
