@@ -8,10 +8,11 @@ use grayfin_types::{
     Term, Token,
     host::Processes,
     host_sequence::{LeftDown, Report, ReportKind, SequenceState, VerifiedBackup},
+    legacy::LegacySettingOrder,
     lost_state::Readmit,
     plan::{CanaryOrder, Plan},
     step::Step,
-    temporary_settings::{LegacySettingOrder, TemporarySetting, TemporarySettings},
+    temporary_settings::{TemporarySetting, TemporarySettings},
     vouch::Vouch,
 };
 use serde::{Deserialize, Serialize};

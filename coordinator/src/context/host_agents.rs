@@ -19,10 +19,7 @@ use grayfin_proto::{
     documents, failpoint,
     v1::{self, Authority, ToHost, to_host::Message},
 };
-use grayfin_types::{
-    ClusterId, HostId, OrderNumber, Token,
-    plan::{Plan, Policy},
-};
+use grayfin_types::{ClusterId, HostId, OrderNumber, Token};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tonic::Status;
@@ -587,9 +584,9 @@ fn build_order(wanted: &PendingOrder, state: &State, authority: &Authority) -> O
     let order = &wanted.order;
     let document = match &order.body {
         OrderBody::Nothing => None,
-        OrderBody::Plan => Some(documents::plan_document(&plan_for_agent(
-            state.rollouts.get(&order.rollout)?.plan.for_host(&wanted.host),
-        ))),
+        OrderBody::Plan => Some(documents::plan_document(
+            &state.rollouts.get(&order.rollout)?.plan.for_host(&wanted.host).for_agent(),
+        )),
         OrderBody::Canary(canary) => Some(documents::to_document(canary)),
         OrderBody::Vouch(vouch) => Some(documents::to_document(vouch)),
     };
@@ -604,16 +601,6 @@ fn build_order(wanted: &PendingOrder, state: &State, authority: &Authority) -> O
         rollout: order.rollout.to_string(),
         document,
     })
-}
-
-/// The plan as sent to host agents. An older agent rejects an unknown policy limit.
-fn plan_for_agent(mut plan: Plan) -> Plan {
-    plan.policy.stage_watch_ms = Policy::default().stage_watch_ms;
-    plan.policy.slow_factor = Policy::default().slow_factor;
-    let default_ms = Policy::default().job_wait_ms;
-    let job_wait_ms = std::mem::replace(&mut plan.policy.job_wait_ms, default_ms);
-    plan.agent_job_wait_ms = (job_wait_ms != default_ms).then_some(job_wait_ms);
-    plan
 }
 
 const fn proto_order_kind(kind: OrderKind) -> v1::OrderKind {

@@ -7,6 +7,7 @@ use grayfin_language::translate;
 use grayfin_types::{
     ClusterId, Code, DdbVersion, HostId, RolloutId, RolloutKind,
     host::PendingSetting,
+    legacy::split_name_and_reason,
     plan::{CanarySpec, FAILED_VERSION},
     proofs::EvidenceKind,
     rollout::{DataLoss, HostStatus, RolloutState, RolloutStatus, UnverifiedRows},
@@ -151,7 +152,7 @@ fn waivers(rollout: &Rollout, timeline: &Timeline) -> Vec<Waiver> {
     if let Some(it) =
         plan.compatibility.evidence.as_ref().filter(|it| it.kind == EvidenceKind::Operator)
     {
-        let (by, reason) = it.source.split_once(": ").unwrap_or((&rollout.by, &it.source));
+        let (by, reason) = split_name_and_reason(&it.source).unwrap_or((&rollout.by, &it.source));
         add(WaiverKind::Compatibility, "", by, reason);
     }
     if let Some(it) =

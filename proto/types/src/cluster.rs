@@ -5,16 +5,9 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    ClusterId, DdbVersion, HostId, NodeAlias, RolloutId,
-    host::{NodeSpec, settings_not_reported},
-    ids::NodeRole,
-    known_problems::SettingsFacts,
-    pipelines::PipelineFacts,
-    proofs::FeaturesInUse,
-    reason::Observed,
-    rule::check_rule,
-    serving::MemoryUsage,
-    serving::ReadFacts,
+    ClusterId, DdbVersion, HostId, NodeAlias, RolloutId, host::NodeSpec, ids::NodeRole,
+    known_problems::SettingsFacts, pipelines::PipelineFacts, proofs::FeaturesInUse,
+    reason::Observed, rule::check_rule, serving::MemoryUsage, serving::ReadFacts,
 };
 
 /// A node as the DolphinDB controllers see it.
@@ -96,10 +89,10 @@ pub struct ClusterFacts {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub group_progress: Option<Vec<GroupProgress>>,
     /// What the live `cluster.cfg` says for data and compute nodes: they start with it next time.
-    #[serde(default = "settings_not_reported")]
+    #[serde(default = "crate::legacy::settings_not_reported")]
     pub settings: Observed<SettingsFacts>,
     /// The DolphinDB features that the cluster uses.
-    #[serde(default = "crate::proofs::features_not_reported")]
+    #[serde(default = "crate::legacy::features_not_reported")]
     pub uses: Observed<FeaturesInUse>,
     /// Whether data and compute nodes answer queries. Unknown if that was not asked; `None` from host agents that predate
     /// this field.

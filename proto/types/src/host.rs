@@ -292,11 +292,6 @@ pub struct Problem {
     pub detail: String,
 }
 
-/// The default for host agents that are too old to report settings.
-pub(crate) fn settings_not_reported() -> Observed<SettingsFacts> {
-    Observed::Unknown("its host agent is too old to report settings: upgrade it".to_owned())
-}
-
 /// A host agent's version, generation and ledger position (S2, S8).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AgentStatus {
@@ -365,7 +360,7 @@ pub struct HostFacts {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub partial_memory: Option<MemoryInventory>,
     /// What this host's nodes are configured with, as far as upgrades depend on it.
-    #[serde(default = "settings_not_reported")]
+    #[serde(default = "crate::legacy::settings_not_reported")]
     pub settings: Observed<SettingsFacts>,
     /// What the next start of this host's nodes would change, as of the last full probe. `None` from a host agent that
     /// is too old for a restart.
@@ -512,7 +507,7 @@ impl PendingSetting {
             return "set it to the running value. To move a node or its data, stop and start it by hand, in a `grayfin turn`".to_owned();
         };
         let prefix =
-            if self.place == LIVE_CONFIG { format!("{}.", self.node) } else { String::new() };
+            if self.is_in_live_config() { format!("{}.", self.node) } else { String::new() };
         let (line, place) = (quoted(&format!("{prefix}{}={running}", self.key)), &self.place);
         let remedy = format!("no file names it, so write {line} into {place}");
         match self.acceptance_name() {

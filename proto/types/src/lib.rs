@@ -14,6 +14,7 @@ pub mod host;
 pub mod host_sequence;
 pub mod ids;
 pub mod known_problems;
+pub mod legacy;
 pub mod lost_state;
 pub mod notices;
 pub mod packages;

@@ -554,26 +554,6 @@ impl Plan {
         min_schema(self.kind(), !self.plugins.is_empty())
     }
 
-    /// The plan without the fields that older clients would drop, so that they can check the hash of its event.
-    #[must_use]
-    pub fn for_event(&self) -> Self {
-        Self {
-            rollback: None,
-            repair: Vec::new(),
-            accepted_findings: None,
-            requested: None,
-            accepted_failure: None,
-            soak_first: Vec::new(),
-            failed_hosts: Vec::new(),
-            failed_nodes: BTreeSet::new(),
-            failed_versions: Vec::new(),
-            overridden_nodes: BTreeMap::new(),
-            changed_settings: Vec::new(),
-            host_boot_id: None,
-            ..self.clone()
-        }
-    }
-
     /// The plan as a host's agent gets it: with that host's target, and its failed nodes accepted as down. So older host
     /// agents carry it out too.
     #[must_use]

@@ -4,8 +4,6 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use crate::reason::Observed;
-
 /// What is known about a rolling upgrade between two versions.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Compatibility {
@@ -86,11 +84,4 @@ pub mod features {
     pub const MVCC_HA: &str = "mvcc-ha";
     /// Replication to or from another cluster.
     pub const REPLICATION: &str = "replication";
-}
-
-/// The default for host agents that are too old to report the features in use.
-pub(crate) fn features_not_reported() -> Observed<FeaturesInUse> {
-    Observed::Unknown(
-        "its host agent is too old to report what the cluster uses: upgrade it".to_owned(),
-    )
 }

@@ -9,9 +9,8 @@ use crate::{
     HostId, RolloutId, RolloutKind,
     plan::{
         CANARY_RATE, CanarySpec, FAILED_VERSION, HOST_CHECKS, NODES_UP, Override, PauseAfter, Plan,
-        PlanRequest, Policy, RecoveryPolicy, RequestedOptions, Schedule, UpgradeMode,
+        PlanRequest, RecoveryPolicy, RequestedOptions, Schedule, UpgradeMode,
     },
-    proofs::EvidenceKind,
     rollback::RollbackConsent,
     text::shell_quote,
 };
@@ -216,20 +215,6 @@ impl Plan {
         } else {
             Vec::new()
         })
-    }
-
-    /// What the plan of an older coordinator tells of its request. `allow` does not tell whether anybody chose it.
-    fn inferred_options(&self) -> RequestedOptions {
-        let evidence = self.compatibility.evidence.as_ref();
-        let waiver = evidence.filter(|it| it.kind == EvidenceKind::Operator);
-        let waiver = waiver.and_then(|it| it.source.split_once(": "));
-        RequestedOptions {
-            mode: Some(self.mode).filter(|mode| *mode == UpgradeMode::Script),
-            soak_ms: Some(self.policy.soak_ms).filter(|ms| *ms != Policy::default().soak_ms),
-            recovery: Some(self.policy.recovery).filter(|it| *it == RecoveryPolicy::Refuse),
-            allow_kill: self.policy.allow_kill,
-            accept_compat_risk: waiver.map(|(_, reason)| reason.to_owned()),
-        }
     }
 
     /// Names all that the override of a check covers; `None` if it covers whatever the check finds.

@@ -97,13 +97,3 @@ impl std::fmt::Display for TemporarySetting {
         }
     }
 }
-
-/// An order from older coordinators: one host agent changed a setting on every controller, or restored it. Ledgers from
-/// those versions contain it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LegacySettingOrder {
-    /// What was changed.
-    pub effect: TemporarySetting,
-    /// It was restored.
-    pub pay: bool,
-}

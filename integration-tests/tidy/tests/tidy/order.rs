@@ -74,7 +74,7 @@ fn each_module_imports_only_from_those_before_it() {
         for (path, text) in &sources {
             let Ok(inside) = path.strip_prefix(&src) else { continue };
             let own = word(inside.to_str().expect("names are UTF-8"));
-            if ["lib", "main"].contains(&own) {
+            if ["lib", "main", "legacy"].contains(&own) {
                 continue;
             }
             seen.insert(own);
@@ -105,7 +105,10 @@ fn steps_import_only_what_they_share() {
         let code = code.collect::<Vec<_>>().join("\n").replace("super::", "steps::");
         for name in code.split("steps::").skip(1).flat_map(first_words) {
             imports += 1;
-            assert!(["", own].contains(&name) || allowed.contains(&name), "{inside} uses `{name}`");
+            assert!(
+                ["", "legacy", own].contains(&name) || allowed.contains(&name),
+                "{inside} uses `{name}`"
+            );
         }
     }
     assert!(imports > 50, "only {imports} imports were found");

@@ -1,0 +1,123 @@
+//! What exists only for older documents and peers. `docs/develop/adding.md` explains the marks.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    SCHEMA_ROLLBACK,
+    host::{HostFacts, LIVE_CONFIG, PendingSetting},
+    known_problems::SettingsFacts,
+    plan::{Plan, Policy, RecoveryPolicy, RequestedOptions, UpgradeMode},
+    proofs::{EvidenceKind, FeaturesInUse},
+    reason::Observed,
+    temporary_settings::TemporarySetting,
+};
+
+/// An order from older coordinators: one host agent changed a setting on every controller, or restored it. Ledgers from
+/// those versions contain it.
+///
+/// Needed up to ledger format 4.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LegacySettingOrder {
+    /// What was changed.
+    pub effect: TemporarySetting,
+    /// It was restored.
+    pub pay: bool,
+}
+
+/// The default for host agents that are too old to report settings.
+///
+/// Needed up to format 2.
+pub(crate) fn settings_not_reported() -> Observed<SettingsFacts> {
+    Observed::Unknown("its host agent is too old to report settings: upgrade it".to_owned())
+}
+
+/// The default for host agents that are too old to report the features in use.
+///
+/// Needed up to format 8.
+pub(crate) fn features_not_reported() -> Observed<FeaturesInUse> {
+    Observed::Unknown(
+        "its host agent is too old to report what the cluster uses: upgrade it".to_owned(),
+    )
+}
+
+impl Plan {
+    /// What the plan of an older coordinator tells of its request. `allow` does not tell whether anybody chose it.
+    ///
+    /// Needed up to format 12.
+    pub(crate) fn inferred_options(&self) -> RequestedOptions {
+        let evidence = self.compatibility.evidence.as_ref();
+        let waiver = evidence.filter(|it| it.kind == EvidenceKind::Operator);
+        let waiver = waiver.and_then(|it| split_name_and_reason(&it.source));
+        RequestedOptions {
+            mode: Some(self.mode).filter(|mode| *mode == UpgradeMode::Script),
+            soak_ms: Some(self.policy.soak_ms).filter(|ms| *ms != Policy::default().soak_ms),
+            recovery: Some(self.policy.recovery).filter(|it| *it == RecoveryPolicy::Refuse),
+            allow_kill: self.policy.allow_kill,
+            accept_compat_risk: waiver.map(|(_, reason)| reason.to_owned()),
+        }
+    }
+
+    /// The plan without the fields that older clients would drop, so that they can check the hash of its event.
+    ///
+    /// Needed up to format 13.
+    #[must_use]
+    pub fn for_event(&self) -> Self {
+        Self {
+            rollback: None,
+            repair: Vec::new(),
+            accepted_findings: None,
+            requested: None,
+            accepted_failure: None,
+            soak_first: Vec::new(),
+            failed_hosts: Vec::new(),
+            failed_nodes: BTreeSet::new(),
+            failed_versions: Vec::new(),
+            overridden_nodes: BTreeMap::new(),
+            changed_settings: Vec::new(),
+            host_boot_id: None,
+            ..self.clone()
+        }
+    }
+
+    /// The plan as sent to host agents. An older agent rejects an unknown policy limit.
+    ///
+    /// Needed up to format 13.
+    #[must_use]
+    pub fn for_agent(mut self) -> Self {
+        self.policy.stage_watch_ms = Policy::default().stage_watch_ms;
+        self.policy.slow_factor = Policy::default().slow_factor;
+        let default_ms = Policy::default().job_wait_ms;
+        let job_wait_ms = std::mem::replace(&mut self.policy.job_wait_ms, default_ms);
+        self.agent_job_wait_ms = (job_wait_ms != default_ms).then_some(job_wait_ms);
+        self
+    }
+}
+
+impl HostFacts {
+    /// The comparison of an older host agent takes defaults for changes.
+    ///
+    /// Needed up to schema 2.
+    pub fn has_reliable_settings(&self) -> bool {
+        self.schema_max >= Some(SCHEMA_ROLLBACK)
+    }
+}
+
+// These documents have a fact only inside a text. Rewording it takes a new format, with a field for the fact.
+
+/// Splits a stored `NAME: REASON`.
+///
+/// Needed up to format 14.
+pub fn split_name_and_reason(text: &str) -> Option<(&str, &str)> {
+    text.split_once(": ")
+}
+
+impl PendingSetting {
+    /// Whether it belongs in the cluster's live configuration, and not in a file.
+    ///
+    /// Needed up to format 14.
+    pub(crate) fn is_in_live_config(&self) -> bool {
+        self.place == LIVE_CONFIG
+    }
+}
