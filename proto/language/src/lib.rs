@@ -6,6 +6,7 @@
 //! Unknown text is left unchanged.
 
 pub mod catalogue;
+mod legacy;
 mod parser;
 mod quotes;
 

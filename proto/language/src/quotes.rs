@@ -1,19 +1,14 @@
 //! Quoted text: an operator's reason, or the output of a log, a node or a script. It is masked while a line is parsed,
 //! so that none of it is mistaken for Grayfin's own text.
 //!
-//! A quote stands in `«…»`. Stored events and older host agents have no such marks: their quotes are found by the words
-//! before them.
+//! A quote stands in `«…»`.
 
 use std::ops::Range;
 
-/// An unmarked quote begins after these words.
-const OPENINGS: [&str; 3] = ["` says: ", "` answered: ", " said: "];
-
-/// It ends where Grayfin's own text may resume.
-const ENDS: [&str; 5] = ["; ", " (", ")", "`", "  "];
+use crate::legacy::find_unmarked;
 
 /// The mask characters, one per quote of a line: control characters that no text contains.
-const COVERS: Range<char> = '\u{e}'..'\u{18}';
+pub(crate) const COVERS: Range<char> = '\u{e}'..'\u{18}';
 
 /// A line with its foreign quotes masked, at the same length.
 pub(crate) struct MaskedLine {
@@ -36,21 +31,6 @@ fn find_marked(line: &str) -> Option<Range<usize>> {
         }
     }
     Some(begin..line.len())
-}
-
-/// Finds the first unmarked quote.
-fn find_unmarked(line: &str) -> Option<Range<usize>> {
-    let behind =
-        |opening: &'static &str| line.match_indices(*opening).map(|(at, _)| at + opening.len());
-    let quotes = OPENINGS.iter().flat_map(behind).filter_map(|begin| {
-        let from = line.get(begin..)?;
-        let length = ENDS.iter().filter_map(|end| from.find(end)).min().unwrap_or(from.len());
-        let quote = from.get(..length)?;
-        // A single word may be ours: `nothing`.
-        (quote.contains(' ') && !quote.contains(|it| COVERS.contains(&it)))
-            .then_some(begin..begin + length)
-    });
-    quotes.min_by_key(|quote| quote.start)
 }
 
 impl MaskedLine {

@@ -1,0 +1,28 @@
+//! What exists only for older events and peers. `docs/develop/adding.md` explains the marks.
+
+use std::ops::Range;
+
+use crate::quotes::COVERS;
+
+/// An unmarked quote begins after these words.
+const OPENINGS: [&str; 3] = ["` says: ", "` answered: ", " said: "];
+
+/// It ends where Grayfin's own text may resume.
+const ENDS: [&str; 5] = ["; ", " (", ")", "`", "  "];
+
+/// Finds the first quote that lacks `«…»`, by the words before it.
+///
+/// Needed up to format 11.
+pub(crate) fn find_unmarked(line: &str) -> Option<Range<usize>> {
+    let behind =
+        |opening: &'static &str| line.match_indices(*opening).map(|(at, _)| at + opening.len());
+    let quotes = OPENINGS.iter().flat_map(behind).filter_map(|begin| {
+        let from = line.get(begin..)?;
+        let length = ENDS.iter().filter_map(|end| from.find(end)).min().unwrap_or(from.len());
+        let quote = from.get(..length)?;
+        // A single word may be ours: `nothing`.
+        (quote.contains(' ') && !quote.contains(|it| COVERS.contains(&it)))
+            .then_some(begin..begin + length)
+    });
+    quotes.min_by_key(|quote| quote.start)
+}
