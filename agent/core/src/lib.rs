@@ -25,6 +25,7 @@ pub mod entries;
 pub mod fence;
 pub mod guard;
 pub mod host_sequence;
+mod legacy;
 pub mod staging;
 pub mod state;
 pub mod temporary_settings;

@@ -8,7 +8,7 @@ use grayfin_types::{
     lost_state::Readmit,
     plan::{CanaryOrder, Plan},
     rule::{check_rule, mutant_active},
-    temporary_settings::{self, TemporarySetting, TemporarySettings},
+    temporary_settings::{TemporarySetting, TemporarySettings},
 };
 use serde::{Deserialize, Serialize};
 
@@ -260,15 +260,7 @@ impl State {
             EntryBody::Temporary { cluster, asked, changed } => {
                 self.set_temporary(cluster, asked, changed)?;
             }
-            EntryBody::Effect { cluster, debt } => {
-                if !debt.pay {
-                    let cluster_state = self.clusters.entry(cluster.clone()).or_default();
-                    temporary_settings::merge_changes(
-                        &mut cluster_state.temporary.changed,
-                        [debt.effect],
-                    );
-                }
-            }
+            EntryBody::Effect { cluster, debt } => self.replay_setting_intent(cluster, debt),
             EntryBody::Sequence { token, event } => self.apply_sequence(*token, event)?,
         }
         Ok(())
@@ -510,11 +502,7 @@ impl State {
                 let cluster = self.clusters.entry(order.cluster.clone()).or_default();
                 cluster.apply_order(order);
             }
-            Task::Debt { debt } => {
-                if let Some(cluster) = self.clusters.get_mut(&order.cluster).filter(|_| debt.pay) {
-                    cluster.temporary.changed.retain(|effect| !effect.is_same_setting(debt.effect));
-                }
-            }
+            Task::Debt { debt } => self.replay_setting_order(&order.cluster, debt),
         }
     }
 
