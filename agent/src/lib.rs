@@ -17,6 +17,7 @@ pub mod host_sequence;
 pub mod io_tracker;
 pub mod joining;
 pub mod ledger;
+mod legacy;
 pub mod packages;
 pub mod probe;
 pub mod process;
@@ -25,6 +26,7 @@ mod shell;
 pub mod step_context;
 pub mod steps;
 mod terminal;
+#[cfg(feature = "testing")]
 pub mod testing;
 mod threads;
 

@@ -27,6 +27,7 @@ use tonic::Status;
 use crate::{
     coordinator_client::{ActiveSession, Link},
     files::PathExt,
+    legacy,
     packages::{FetchError, FetchedPackages, PackageToFetch, PartialDownload, local_platform},
 };
 
@@ -41,9 +42,6 @@ const LOOK_EVERY: Duration = Duration::from_secs(5);
 
 /// The minimum interval between progress reports.
 const SAY_EVERY: Duration = Duration::from_millis(500);
-
-/// The backoff after an older coordinator that does not implement the packages service.
-const OLDER_REST: Duration = Duration::from_secs(60);
 
 /// The packages on offer, and the state of their downloads.
 #[derive(Debug, Default)]
@@ -89,9 +87,8 @@ pub(super) async fn follow_offers(link: Arc<Link>) {
                 continue;
             }
         };
-        let older = ended.code() == tonic::Code::Unimplemented;
         tracing::debug!(why = ended.message(), "packages are not followed");
-        tokio::time::sleep(if older { OLDER_REST } else { SAY_EVERY }).await;
+        tokio::time::sleep(legacy::packages_backoff(&ended).unwrap_or(SAY_EVERY)).await;
     }
 }
 
@@ -279,12 +276,7 @@ async fn fetch_piece(
         answer.map_err(|_| FetchError::transient("the coordinator does not answer in time"))?;
     let piece = match answer {
         Ok(piece) => piece.into_inner(),
-        Err(status) if status.code() == tonic::Code::Unimplemented => {
-            return Err(FetchError::transient(
-                "the coordinator is older than this host agent: upgrade it, or copy the package to its directory yourself",
-            ));
-        }
-        Err(status) => return Err(FetchError::transient(status.message())),
+        Err(status) => return Err(FetchError::transient(legacy::explain_failed_fetch(&status))),
     };
     if piece.data.is_empty() {
         let again = Duration::from_millis(piece.again_ms.into());

@@ -8,7 +8,7 @@ use tokio::io::{
 };
 
 use crate::ddb::{
-    Endpoint, Error, RedirectTag, ReplyLimits, Tls,
+    CallStage, Endpoint, Error, RedirectTag, ReplyLimits, Tls,
     catalogue::{Function, PartialApplication, ResponseSchema, Script},
     codec::{self, DecodeError, Decoder},
     is_bad_credentials_message,
@@ -117,10 +117,10 @@ impl Connection {
         let until = tokio::time::Instant::now() + deadline;
         let stream = tokio::time::timeout_at(until, Self::dial(endpoint, tls))
             .await
-            .map_err(|_| timeout("accept a connection"))??;
+            .map_err(|_| timeout(CallStage::Accept))??;
         tokio::time::timeout_at(until, Self::handshake(endpoint, stream, login))
             .await
-            .map_err(|_| timeout("answer the login"))?
+            .map_err(|_| timeout(CallStage::Login))?
     }
 
     /// Opens the TCP or TLS stream.
@@ -128,15 +128,18 @@ impl Connection {
         let io = |what, source| Error::Io { endpoint: endpoint.clone(), what, source };
         let tcp = dial::connect((endpoint.host.as_str(), endpoint.port))
             .await
-            .map_err(|error| io("connect to", error))?;
-        tcp.set_nodelay(true).map_err(|error| io("connect to", error))?;
+            .map_err(|error| io(CallStage::Connect, error))?;
+        tcp.set_nodelay(true).map_err(|error| io(CallStage::Connect, error))?;
         let Some(tls) = tls else { return Ok(Box::new(tcp)) };
         let name = tls.server_name(&endpoint.host).ok_or_else(|| Error::Request {
             endpoint: endpoint.clone(),
             what: "its address cannot stand in a certificate",
         })?;
-        let stream =
-            tls.connector.connect(name, tcp).await.map_err(|error| io("start TLS with", error))?;
+        let stream = tls
+            .connector
+            .connect(name, tcp)
+            .await
+            .map_err(|error| io(CallStage::StartTls, error))?;
         Ok(Box::new(stream))
     }
 
@@ -285,7 +288,7 @@ impl Connection {
             Ok(answer) => answer,
             Err(_) => Err(Error::Timeout {
                 endpoint: self.endpoint.clone(),
-                what: "answer",
+                what: CallStage::Answer,
                 after: call.deadline,
             }),
         };
@@ -302,7 +305,7 @@ impl Connection {
             self.writer.write_all(bytes).await?;
             self.writer.flush().await
         };
-        written.await.map_err(|error| self.io_error("write to", error))
+        written.await.map_err(|error| self.io_error(CallStage::Write, error))
     }
 
     async fn read_reply(&mut self, limits: &ReplyLimits, connecting: bool) -> Result<Value, Error> {
@@ -339,7 +342,7 @@ impl Connection {
             "1" => {
                 let read = Decoder::new(&mut self.reader, little, limits).read_object(0).await;
                 read.map_err(|fault| match fault {
-                    DecodeError::Io(error) => self.io_error("read from", error),
+                    DecodeError::Io(error) => self.io_error(CallStage::Read, error),
                     DecodeError::Bad(what) => self.protocol_error(what),
                 })
             }
@@ -365,10 +368,10 @@ impl Connection {
         loop {
             let arrived = match self.reader.fill_buf().await {
                 Ok([]) => {
-                    return Err(self.io_error("read from", io::ErrorKind::UnexpectedEof.into()));
+                    return Err(self.io_error(CallStage::Read, io::ErrorKind::UnexpectedEof.into()));
                 }
                 Ok(arrived) => arrived,
-                Err(error) => return Err(self.io_error("read from", error)),
+                Err(error) => return Err(self.io_error(CallStage::Read, error)),
             };
             let end = arrived.iter().position(|&byte| byte == 0);
             let taken = end.map_or(arrived.len(), |end| end + 1);
@@ -387,10 +390,10 @@ impl Connection {
         loop {
             let arrived = match self.reader.fill_buf().await {
                 Ok([]) => {
-                    return Err(self.io_error("read from", io::ErrorKind::UnexpectedEof.into()));
+                    return Err(self.io_error(CallStage::Read, io::ErrorKind::UnexpectedEof.into()));
                 }
                 Ok(arrived) => arrived,
-                Err(error) => return Err(self.io_error("read from", error)),
+                Err(error) => return Err(self.io_error(CallStage::Read, error)),
             };
             let end = arrived.iter().position(|&byte| byte == b'\n');
             let part = arrived.get(..end.unwrap_or(arrived.len())).unwrap_or_default();
@@ -406,7 +409,7 @@ impl Connection {
         }
     }
 
-    fn io_error(&self, what: &'static str, source: io::Error) -> Error {
+    fn io_error(&self, what: CallStage, source: io::Error) -> Error {
         Error::Io { endpoint: self.endpoint.clone(), what, source }
     }
 

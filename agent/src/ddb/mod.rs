@@ -109,6 +109,41 @@ impl RedirectTag {
     }
 }
 
+/// Where a call broke off or timed out.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CallStage {
+    Connect,
+    StartTls,
+    Write,
+    Read,
+    Accept,
+    Login,
+    Answer,
+}
+
+impl CallStage {
+    const fn may_have_sent(self) -> bool {
+        match self {
+            Self::Connect | Self::StartTls | Self::Accept => false,
+            Self::Write | Self::Read | Self::Login | Self::Answer => true,
+        }
+    }
+}
+
+impl fmt::Display for CallStage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Connect => "connect to",
+            Self::StartTls => "start TLS with",
+            Self::Write => "write to",
+            Self::Read => "read from",
+            Self::Accept => "accept a connection",
+            Self::Login => "answer the login",
+            Self::Answer => "answer",
+        })
+    }
+}
+
 /// Why a call failed. After anything but [`Error::Server`] the connection is closed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -117,8 +152,7 @@ pub enum Error {
     Io {
         /// The node.
         endpoint: Endpoint,
-        /// `connect to`, `write to`, `read from`.
-        what: &'static str,
+        what: CallStage,
         /// The cause.
         #[source]
         source: std::io::Error,
@@ -127,8 +161,7 @@ pub enum Error {
     Timeout {
         /// The node.
         endpoint: Endpoint,
-        /// `accept a connection`, `answer`.
-        what: &'static str,
+        what: CallStage,
         /// The deadline.
         after: Duration,
     },
@@ -200,10 +233,7 @@ impl Error {
     /// Whether the request may have been executed although no response arrived.
     pub const fn is_outcome_unknown(&self) -> bool {
         match self {
-            Self::Io { what, .. } | Self::Timeout { what, .. } => !matches!(
-                what.as_bytes(),
-                b"connect to" | b"accept a connection" | b"start TLS with"
-            ),
+            Self::Io { what, .. } | Self::Timeout { what, .. } => what.may_have_sent(),
             Self::Protocol { .. } | Self::Form { .. } => true,
             Self::Refused { .. }
             | Self::Server { .. }

@@ -437,7 +437,7 @@ async fn a_listener_that_never_accepts_costs_the_deadline() {
     assert!(matches!(error, Error::Timeout { .. }), "{error}");
     drop(listener);
     let error = Connection::open(&here, None, None, Duration::from_secs(5)).await.unwrap_err();
-    assert!(matches!(error, Error::Io { what: "connect to", .. }), "{error}");
+    assert!(matches!(error, Error::Io { what: CallStage::Connect, .. }), "{error}");
     assert!(!error.is_outcome_unknown());
 }
 

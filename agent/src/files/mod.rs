@@ -2,7 +2,7 @@
 //! atomically, and staying within the agreed disk space.
 //!
 //! Everything that changes a disk goes through [`Disk`], so that tests can make it fail at any single operation
-//! ([`crate::testing::FaultyDisk`]). Nothing here knows what DolphinDB is.
+//! (`testing::FaultyDisk`). Nothing here knows what DolphinDB is.
 //!
 //! **This is the only gateway for root's work in directories that others can modify**: no symlink redirects an
 //! operation, and another user's file is not taken for ours. Steps, backups, the ledger's markers and `join` do not use

@@ -177,7 +177,8 @@ pub(super) fn required_dirs(node: &NodeSource) -> Vec<PathBuf> {
 pub(crate) fn state_locations(node: &NodeSource) -> BTreeMap<String, PathBuf> {
     let mut parts = Vec::new();
     add_node_parts(node, &mut parts);
-    parts.retain(|part| part.class != Optional && part.what != START_SCRIPT);
+    let scripts = start_scripts(node).map(|script| script.id);
+    parts.retain(|part| part.class != Optional && !scripts.contains(&part.id));
     let mut all: BTreeMap<_, _> = parts.iter().map(|part| (part.id.clone(), part.path())).collect();
     if node.spec.role == NodeRole::DataNode {
         let named = |kind: &'static str| move |(at, path)| (format!("{kind}{at}"), path);
@@ -328,8 +329,6 @@ fn add_state_dirs(node: &NodeSource, all: &[StateDirSpec], parts: &mut Vec<Backu
     }
 }
 
-const START_SCRIPT: &str = "script run at start";
-
 /// Keys and scripts that the configuration names.
 fn add_keys_and_scripts(node: &NodeSource, parts: &mut Vec<BackupSource>) {
     let alias = node.spec.alias.as_str();
@@ -343,14 +342,25 @@ fn add_keys_and_scripts(node: &NodeSource, parts: &mut Vec<BackupSource>) {
             &path,
         ));
     }
-    for (key, default) in
-        [("startup", "startup.dos"), ("postStart", "postStart.dos"), ("init", "dolphindb.dos")]
-    {
+    parts.extend(start_scripts(node));
+}
+
+fn start_scripts(node: &NodeSource) -> [BackupSource; 3] {
+    let settings =
+        [("startup", "startup.dos"), ("postStart", "postStart.dos"), ("init", "dolphindb.dos")];
+    settings.map(|(key, default)| {
         // A relative script may also be in the work directory or next to the executable, which are parts of the
         // installation.
         let script = dir_setting(node, key).unwrap_or_else(|| node.home.join(default));
-        parts.push(BackupSource::new(alias, key, Should, false, START_SCRIPT, &script));
-    }
+        BackupSource::new(
+            node.spec.alias.as_str(),
+            key,
+            Should,
+            false,
+            "script run at start",
+            &script,
+        )
+    })
 }
 
 /// Directories that the configuration names for data and state, with their settings.

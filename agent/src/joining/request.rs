@@ -40,6 +40,7 @@ use crate::{
         machine_id, refusal_error, restart_after_failure, store_enrollment,
     },
     ledger::{self, Locks},
+    legacy,
     process::installation::HELD,
     terminal::{AgentDirs, CliError, Prompter, load_config, print},
 };
@@ -331,11 +332,8 @@ impl<'a> AgentClient<'a> {
         let mut client = self.client(address)?;
         match timeout(GREETING_MAX, client.greet(Empty {})).await {
             Ok(Ok(answer)) => Ok(answer.into_inner()),
-            // The coordinator accepted the certificate, but predates this RPC.
-            Ok(Err(status)) if status.code() == tonic::Code::Unimplemented => {
-                Ok(Greeting::default())
-            }
-            Ok(Err(status)) => Err(GreetingError::from_status(address, &status)),
+            Ok(Err(status)) => legacy::implied_greeting(&status)
+                .ok_or_else(|| GreetingError::from_status(address, &status)),
             Err(_) => Err(GreetingError::transient(format!("`{address}` does not answer"))),
         }
     }

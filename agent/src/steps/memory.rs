@@ -20,12 +20,13 @@ use crate::{
         failed_nodes::confirm_down_nodes,
         host::HostSteps,
         inheritance::unfinished_join,
+        legacy,
         records::{DOWN, is_signalled},
     },
 };
 
-/// The list before the first stop, in the journal of `quiesce`: an undo forgets it. Older host agents captured it.
-const MEMORY: Key<Vec<MemoryObject>> = Key::new("memory");
+/// The list before the first stop, in the journal of `quiesce`: an undo forgets it.
+pub(super) const MEMORY: Key<Vec<MemoryObject>> = Key::new("memory");
 
 /// How long the query for a node's memory objects is retried: a busy node may be late.
 pub(super) const TELLS_MEMORY: Duration = Duration::from_secs(30);
@@ -164,7 +165,7 @@ pub(super) fn describe_losses(ctx: &Context) -> Result<String, StepError> {
 pub(super) fn expected_objects(ctx: &Context) -> Result<Vec<MemoryObject>, StepError> {
     let mut objects: Vec<MemoryObject> = match recorded_list(ctx)? {
         Some(objects) => objects.into_iter().filter(|it| !it.is_batch_job()).collect(),
-        None => ctx.captured(&MEMORY)?.unwrap_or_default(),
+        None => legacy::captured_memory(ctx)?,
     };
     let mut inherited = unfinished_join(ctx)?.memory;
     inherited.retain(|it| !objects.contains(it));

@@ -56,6 +56,8 @@ pub(crate) mod inheritance;
 mod interlock;
 mod join;
 mod launch_capture;
+#[path = "../legacy/locks.rs"]
+mod legacy;
 mod memory;
 mod node_accounts;
 mod node_identity;

@@ -33,7 +33,7 @@ use crate::{
 };
 
 /// The nodes' identities before they were stopped.
-const IDENTITIES: Key<IdentitySnapshot> = Key::new("same");
+pub(super) const IDENTITIES: Key<IdentitySnapshot> = Key::new("same");
 
 /// The identities that the next lock inherits.
 const LAST_IDENTITIES: Key<LastIdentities> = Key::new("identities");
@@ -87,7 +87,7 @@ impl Volume {
 
 /// The nodes' identities before the stop, to compare after the start.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct IdentitySnapshot {
+pub(super) struct IdentitySnapshot {
     nodes: Vec<NodeIdentity>,
     /// `None` if this host could not query them: then there is nothing to compare.
     groups: Option<Vec<RaftGroup>>,
@@ -97,7 +97,7 @@ struct IdentitySnapshot {
     /// The host agent that stopped them also records when data and compute nodes are told to start
     /// ([`crate::steps::start`]). Older host agents did not.
     #[serde(default)]
-    notes_start: bool,
+    pub(super) notes_start: bool,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -217,11 +217,6 @@ pub(super) fn homes_and_volumes(ctx: &Context) -> Result<Vec<PathBuf>, StepError
         .chain(volumes)
         .filter_map(|path| decode_path(path))
         .collect())
-}
-
-/// Whether this lock records when data and compute nodes are told to start.
-pub(super) fn records_start_intent(ctx: &Context) -> Result<bool, StepError> {
-    Ok(ctx.captured(&IDENTITIES)?.is_some_and(|before| before.notes_start))
 }
 
 /// Waits for what the nodes had on disk when they were stopped. After a reboot a volume may be mounted late, or

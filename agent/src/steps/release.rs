@@ -11,10 +11,8 @@ use crate::{
         host::HostSteps,
         inheritance,
         interlock::{InterlockState, installation_interlock},
-        launch_capture::save_captured_launches,
+        legacy,
         memory::expected_objects,
-        node_identity::save_captured_identities,
-        records::BACKUP_SOURCES,
         software::compare_with_backup,
         systemd::{DEPENDENT_UNITS, unmask_units},
     },
@@ -22,12 +20,7 @@ use crate::{
 
 pub(super) async fn release_host(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
     ctx.run_blocking(ensure_startable).await?;
-    // An older host agent has captured these, and saved nothing.
-    save_captured_launches(host, ctx)?;
-    save_captured_identities(host, ctx)?;
-    if let Some(sources) = ctx.captured(&BACKUP_SOURCES)? {
-        inheritance::save(host, ctx, &BACKUP_SOURCES, &sources)?;
-    }
+    legacy::save_captures(host, ctx)?;
     let mut unfinished = inheritance::unfinished_join(ctx)?;
     unfinished.units.extend(ctx.captured(&DEPENDENT_UNITS)?.unwrap_or_default());
     unfinished.memory = expected_objects(ctx)?.into_iter().filter(|it| it.provided_for).collect();

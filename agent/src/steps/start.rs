@@ -15,8 +15,8 @@ use crate::{
         copying::{engage_interlock, open_manifest},
         host::{HostStep, HostSteps, Precheck},
         interlock::{InterlockState, installation_interlock},
+        legacy::records_start_intent,
         node_accounts::ensure_same_accounts,
-        node_identity::records_start_intent,
         software::compare_with_backup,
         start_logs::{LOG_MARKS, log_excerpt, log_marks},
         starting::{

@@ -21,6 +21,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use grayfin_agent::{ledger::Ledger, testing::take_turn};
+use grayfin_agent_core::entries::VERSION as LEDGER_FORMAT;
 use grayfin_types::rollout::{HostPhase, RolloutState};
 use integration_tests::observer::Observer;
 use integration_tests::suite::{self, CANARY, FROM, NOTICE_LIMIT, RESTART_INTERVAL_S, TO};
@@ -36,6 +37,9 @@ const DOWN_AT: &str = "act.execute.upgrade.before";
 
 /// They write more than the 512 KiB after which a ledger is compacted.
 const TURNS_TO_COMPACT: usize = 100;
+
+/// The ledger format that came with `--leave-down`.
+const LEAVE_DOWN_FORMAT: u8 = 10;
 
 const AGENTS: [Target; 3] = [Target::Agent(1), Target::Agent(2), Target::Agent(3)];
 const COORDINATOR: Target = Target::Coordinator(1);
@@ -290,7 +294,9 @@ async fn an_older_part_leaves_alone_what_it_cannot_read() {
         let ledger = Ledger::open(&lab.paths().agent(host).join("state"), &host.parse()?)?;
         (0..TURNS_TO_COMPACT).try_for_each(|_| take_turn(&ledger, &plan))?;
         drop(ledger);
-        ensure!(older_refuses(lab, &agent, older).await?, "it reads a compacted ledger");
+        let is_same_format = has_leave_down(older).await? && LEDGER_FORMAT == LEAVE_DOWN_FORMAT;
+        let is_refused = older_refuses(lab, &agent, older).await?;
+        ensure!(is_refused != is_same_format, "it refuses a compacted ledger: {is_refused}");
         Ok(())
     })
     .await;
@@ -316,16 +322,24 @@ async fn a_newer_coordinator_does_not_go_on_where_an_older_one_was_killed() {
     .await;
 }
 
-/// Needs a build without `--leave-down`, such as `c7d392b7`.
+async fn has_leave_down(build: &Path) -> anyhow::Result<bool> {
+    let mut command = tokio::process::Command::new(build.join("grayfin"));
+    let output = command.args(["rollout", "abort", "--help"]).output().await?;
+    Ok(String::from_utf8(output.stdout)?.contains("--leave-down"))
+}
+
+/// A build without `--leave-down` says so. With any, this one ends the rollout that the older one has halted.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a whole lab: `cargo lab suite` runs it"]
 async fn a_host_that_an_older_build_has_trapped_is_freed() {
-    in_mixed_lab(&[&AGENTS[..], &[COORDINATOR]].concat(), async |lab, _| {
+    in_mixed_lab(&[&AGENTS[..], &[COORDINATOR]].concat(), async |lab, older| {
         let (id, host) = repair::fail_to_start(lab, Role::DataNode).await?;
         for (part, advice) in
             [(COORDINATOR, "coordinators are too old"), (Target::Agent(host), "upgrade it")]
         {
-            ensure!(repair::leave_down(lab, &id, 1).await?.contains(advice));
+            if !has_leave_down(older).await? {
+                ensure!(repair::leave_down(lab, &id, 1).await?.contains(advice));
+            }
             lab.replace(&part, &lab.paths().bin_dir()).await?;
             lab.wait_hosts_connected().await?;
         }
