@@ -7,6 +7,7 @@ use grayfin_types::{
     rollout::{HostPhase, RolloutState},
     step::Step,
     vouch::Vouch,
+    ways_out::repair_command,
 };
 
 use crate::{
@@ -56,7 +57,7 @@ impl Applier<'_> {
                 });
             let next_rollout_remedy =
                 if self.state.has_failed_hosts(&entry.cluster) && self.knows_causes() {
-                    format!("`{}`", grayfin_types::ways_out::repair_command(&entry.cluster))
+                    format!("`{}`", repair_command(&entry.cluster))
                 } else {
                     next_rollout_remedy
                 };
@@ -425,12 +426,13 @@ impl Applier<'_> {
                 ));
             }
             Some(SequenceState::Failed { .. } | SequenceState::Up) => {
-                return Response::refused(
-                    Code::UndoImpossible,
+                let why = self.former_undo_refusal(id, &host, &remains).unwrap_or_else(|| {
+                    let command = repair_command(&cluster);
                     format!(
-                        "`{host}` cannot roll back: the new version may have started there, and it rewrites the metadata. Fix the cause, then `grayfin rollout retry {id}`; or `grayfin rollout abort {id}`, which brings the host up and ends the rollout; {remains}"
-                    ),
-                );
+                        "the upgrade of `{host}` cannot be undone: the new version may have started there, and it rewrites the metadata. `{command}` offers the ways out, for a patch also a rollback; {remains}"
+                    )
+                });
+                return Response::refused(Code::UndoImpossible, why);
             }
             Some(SequenceState::Refused { .. } | SequenceState::Undone { .. }) => {
                 return wrong_state(format!("`{host}` runs the old version already"));

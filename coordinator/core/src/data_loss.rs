@@ -14,6 +14,7 @@ use grayfin_types::{
 
 use crate::{
     apply::Applier,
+    legacy,
     state::{
         CanaryRun, HostRun, OrderKind, ReadBackRound, Rollout, State,
         commands::{Control, Response, wrong_state},
@@ -229,9 +230,7 @@ pub fn blocking_losses<'a>(
 
 /// Whether a host is on the new version, but its check has failed.
 pub(crate) fn has_failed_check(rollout: &Rollout, run: &HostRun) -> bool {
-    // An earlier release recorded only the host after which the rows were read back.
-    let checked = rollout.canary.purpose.split_once(':').map(|(host, _)| host);
-    run.has_failed_check() || checked == Some(run.host.as_str()) && rollout.canary.loss().is_some()
+    run.has_failed_check() || legacy::state::lost_rows_after(rollout, run)
 }
 
 impl Applier<'_> {

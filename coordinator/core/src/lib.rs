@@ -35,6 +35,7 @@ pub mod gates;
 mod host_agents;
 mod joining;
 pub mod left_down;
+pub mod legacy;
 pub mod locks;
 pub mod lost_state;
 pub mod notices;

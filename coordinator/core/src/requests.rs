@@ -7,6 +7,7 @@ use serde::Serialize;
 use crate::{
     Hasher,
     apply::Applier,
+    legacy,
     state::{
         GroupAction, REQUESTS_KEPT, State,
         commands::{Cmd, ControlAction, Response},
@@ -81,15 +82,7 @@ pub fn is_start_id_reused(
     if let Some(first) = state.request_digests.get(id) {
         return *first != start_digest(request, hasher);
     }
-    // An earlier release recorded no digest: compare with its rollout instead.
-    let Some(Response::Started { rollout }) = state.cached_response(id) else { return false };
-    let target = request.target.parse().ok();
-    state.rollouts.get(rollout).is_none_or(|first| {
-        first.cluster != request.cluster
-            || first.plan.turn != request.turn
-            || request.schema() > grayfin_types::SCHEMA
-            || first.plan.kind().controls_nodes() && target.as_ref() != Some(&first.plan.target)
-    })
+    legacy::state::is_other_start(state, id, request)
 }
 
 impl Applier<'_> {

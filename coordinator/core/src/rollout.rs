@@ -19,6 +19,7 @@ use grayfin_types::{
 use crate::{
     apply::Applier,
     failures::unfinished_soak,
+    legacy,
     operator_actions::{fix_remedy, next_request},
     rollback,
     state::{
@@ -417,13 +418,7 @@ impl Applier<'_> {
         }
         if let Some(rollout) = self.rollout_for_report(report) {
             let by = format!("host {}", report.host);
-            let mut kept = report.clone();
-            if let ReportKind::Finished { processes, .. } = &mut kept.happened {
-                // Older clients would drop them, and then find the event's hash wrong.
-                *processes = None;
-            } else if let ReportKind::LeftDown { .. } = kept.happened {
-                kept.happened = ReportKind::State { state: SequenceState::Closed };
-            }
+            let mut kept = legacy::peers::report_for_event(report);
             if self.run_mut(&rollout, &report.host).is_some_and(|run| run.charge_report(&mut kept))
             {
                 self.emit(&rollout, &by, EventBody::Reported { report: kept });

@@ -17,8 +17,8 @@ use crate::{
     apply::Applier,
     gates::{GateInput, GatePhase},
     state::{
-        HostRun, LockStage, OrderBody, OrderEntry, OrderKind, Rollout, State,
-        commands::{ControlAction, OrderAnswered, Response, wrong_state},
+        HostRun, LockStage, OrderBody, OrderKind, Rollout, State,
+        commands::{ControlAction, Response, wrong_state},
     },
     view::View,
 };
@@ -170,19 +170,5 @@ impl Applier<'_> {
                 OrderBody::Vouch(vouch.clone()),
             );
         }
-    }
-
-    /// A host agent that is too old cannot read the order. Then the vouch does not count here either.
-    pub(crate) fn handle_vouch_response(&mut self, order: &OrderEntry, answer: &OrderAnswered) {
-        let (id, host) = (&order.rollout, &answer.host);
-        if answer.code != Some(Code::BadRequest) || !self.is_lock_in_force(id, host, order.token) {
-            return;
-        }
-        if let Some(run) = self.run_mut(id, host) {
-            run.vouches.clear();
-        }
-        let evidence = format!("the host agent did not take the order up: {}", answer.why);
-        let remedy = "upgrade Grayfin on this host, then type the command with `--override` again";
-        self.halt_by_decision(id, &Reason::new(Code::BadRequest, host.as_str(), evidence, remedy));
     }
 }

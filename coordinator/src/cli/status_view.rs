@@ -473,7 +473,12 @@ pub(super) fn fallback_explanation(explained: &Explanation) -> StatusView {
     let action =
         |command: &String| OperatorAction { command: command.clone(), effect: String::new() };
     let actions = explained.commands.iter().map(action).collect();
-    status_view::from_reasons(explained.state, &explained.waiting, actions, system_ms())
+    grayfin_coordinator_core::legacy::peers::view_from_reasons(
+        explained.state,
+        &explained.waiting,
+        actions,
+        system_ms(),
+    )
 }
 
 fn fallback_preflight(answer: &PlanResponse) -> Preflight {

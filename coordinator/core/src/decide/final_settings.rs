@@ -19,7 +19,7 @@ pub(super) fn is_probe_due(view: &View, rollout: &Rollout, host: &HostId) -> boo
         && is_restarted()
         && view.stages.get(&rollout.id).zip(view.facts(host, &rollout.cluster)).is_some_and(
             |(stage, facts)| {
-                facts.value.schema_max.is_some()
+                facts.value.has_reliable_settings()
                     && facts.value.asked_ms.is_some_and(|at_ms| at_ms < stage.at_ms)
             },
         )
@@ -41,7 +41,7 @@ impl RolloutDecider<'_> {
         let input = self.gate_input(GatePhase::End, None);
         let current = probed
             .into_iter()
-            .filter(|host| input.host_facts(host).is_ok_and(|it| it.schema_max.is_some()));
+            .filter(|host| input.host_facts(host).is_ok_and(|it| it.has_reliable_settings()));
         let pending = current.flat_map(|host| input.pending_settings(host));
         Some(pending.filter(|it| it.is_unapplied()).take(SETTINGS_MAX).cloned().collect())
     }

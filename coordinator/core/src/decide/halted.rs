@@ -43,7 +43,8 @@ impl RolloutDecider<'_> {
         let (rollout, seq) = (self.rollout.id.clone(), self.rollout.last_seq);
         let change = self.halt_cause_change();
         self.commands.extend(change.map(|cause| Cmd::RecordHaltCause { rollout, seq, cause }));
-        self.waiting.extend(self.rollout.waiting.iter().filter(|why| !is_emergency(why)).cloned());
+        self.waiting
+            .extend(self.rollout.waiting.iter().filter(|why| !is_emergency(why.code)).cloned());
         self.report_failing_clients();
         self.report_exits();
         self.report_outage();

@@ -56,12 +56,6 @@ pub(crate) fn spares_version(rollout: &Rollout, why: &Reason) -> bool {
 }
 
 impl Applier<'_> {
-    /// A command of an earlier format records no cause, no lost rows and no halt at its abort, and failures count in
-    /// their own cluster only.
-    pub(crate) const fn knows_causes(&self) -> bool {
-        self.form >= 14
-    }
-
     /// Records what has halted a rollout. Other nodes that fail their probes are among its waits.
     pub(crate) fn record_halt_failures(&mut self, id: &RolloutId, why: &Reason) {
         if let Some(rollout) = self.state.rollouts.get_mut(id).filter(|it| it.keeps_verdicts()) {

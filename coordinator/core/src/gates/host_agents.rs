@@ -20,7 +20,7 @@ use crate::{
         Gate, GateInput, GatePhase, GateResult, GateVerdict, has_unavailable_chunks,
         last_copy_warning,
     },
-    locks,
+    legacy, locks,
     operator_actions::{self, start_agent_remedy},
     state::{Enrolment, HostRun, Rollout, StagingProgress},
     turns,
@@ -368,8 +368,7 @@ fn staging_problem(input: &GateInput<'_>, host: &HostId) -> Option<Problem> {
         else {
             return None;
         };
-        // The first sentence is the finding; the rest was its remedy.
-        let finding = message.split_once(". ").map_or(message.as_str(), |(finding, _)| finding);
+        let finding = legacy::text::staging_finding(message);
         let detail = format!("rollout {} found: {finding}", rollout.id);
         Some(Problem { code: Code::MayNotRestart, subject: C_LIBRARY.to_owned(), detail })
     })

@@ -14,6 +14,7 @@ use crate::gates::{
     GateInput, GateResult, GateVerdict, check_each_host, host_version,
     software::{added_packages, check_package, package_of, transfer_state, version_numbers},
 };
+use crate::legacy::text::plugin_dir_name;
 
 fn cluster_platform(input: &GateInput<'_>) -> Platform {
     let facts = input.hosts.iter().filter_map(|host| input.host_facts(host).ok());
@@ -143,11 +144,6 @@ pub(crate) fn mismatched_plugins<'a>(
     installed.filter(stays_mismatched).map(|(name, version)| (name.as_str(), version.as_str()))
 }
 
-/// Outside the installation's own `plugins`, a place follows the name.
-fn dir_name(plugin: &str) -> &str {
-    plugin.split(' ').next().unwrap_or(plugin)
-}
-
 /// A restart installs nothing. But a plugin may have been replaced on disk, or be preloaded from now on.
 fn restarted_plugins(input: &GateInput<'_>) -> GateVerdict {
     check_each_host(input, |host, facts, verdict| {
@@ -158,11 +154,12 @@ fn restarted_plugins(input: &GateInput<'_>) -> GateVerdict {
         let used: Vec<&str> = preloaded.chain(loaded).collect();
         let installed = || facts.plugins.known().into_iter().flatten();
         let fits = |version: &str| version.is_empty() || is_of_release(version, target.release());
-        for (name, version) in installed().filter(|(name, _)| used.contains(&dir_name(name))) {
+        for (name, version) in installed().filter(|(name, _)| used.contains(&plugin_dir_name(name)))
+        {
             // A node's own directory may have another copy.
-            if !installed()
-                .any(|(other, version)| dir_name(other) == dir_name(name) && fits(version))
-            {
+            if !installed().any(|(other, version)| {
+                plugin_dir_name(other) == plugin_dir_name(name) && fits(version)
+            }) {
                 let evidence = format!(
                     "a node would load it, but it is for {version}, and the server is {target}"
                 );

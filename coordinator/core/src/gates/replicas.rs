@@ -15,6 +15,7 @@ use grayfin_types::{
 
 use crate::{
     gates::{GateInput, GatePhase, GateResult, GateVerdict},
+    legacy,
     operator_actions::start_agent_remedy,
     state::Rollout,
     view::{exceeds_baseline_max, under_replicated},
@@ -122,14 +123,8 @@ fn check_before_baseline(
     let listed = short_chunks.len() as u64;
     let all = chunks.short.as_ref().map_or(listed, |it| it.chunks.max(listed));
     if chunks.short.is_none() && exceeds_baseline_max(chunks, factor, max) {
-        verdict.block(Reason::new(
-            Code::BaselineTooLarge,
-            short_chunks.first().map_or_else(String::new, |c| c.path.clone()),
-            format!(
-                "at least {all} chunks have fewer than {factor} replicas, and an older host agent cannot keep a list of more than {max}"
-            ),
-            "upgrade Grayfin's host agents; `grayfin hosts` shows their versions",
-        ));
+        let first = short_chunks.first().map_or("", |chunk| &chunk.path);
+        verdict.block(legacy::peers::too_old_for_chunk_list(first, all, factor, max));
     } else if all > 0 {
         let (verb, they) = if all == 1 { ("has", "it needs") } else { ("have", "they need") };
         let has = if all == 1 { "it has" } else { "they have" };

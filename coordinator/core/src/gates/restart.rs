@@ -11,6 +11,7 @@ use grayfin_types::{
 use crate::{
     failures::finish_upgrade_remedy,
     gates::{GateInput, GateResult, GateVerdict, check_each_host, host_version, is_target},
+    legacy,
     operator_actions::start_agent_remedy,
     state::State,
     view::View,
@@ -70,9 +71,7 @@ pub(super) fn same_nodes(input: &GateInput<'_>) -> GateResult {
     let mut uncompared = Vec::new();
     let mut verdict = check_each_host(input, |host, facts, verdict| {
         let Some(pending) = &facts.pending_settings else {
-            let evidence = "its host agent is too old for a restart";
-            let remedy = "upgrade Grayfin's host agents; `grayfin hosts` shows their versions";
-            verdict.block(Reason::new(Code::BadRequest, host.as_str(), evidence, remedy));
+            verdict.block(legacy::peers::too_old_for_restart(host));
             return Ok(());
         };
         let version = input.target_of(host);
@@ -110,11 +109,11 @@ pub(super) fn same_nodes(input: &GateInput<'_>) -> GateResult {
     Ok(verdict)
 }
 
-/// In an upgrade or a rollback. The comparison of an older host agent takes defaults for changes.
+/// In an upgrade or a rollback.
 fn same_nodes_if_known(input: &GateInput<'_>) -> GateVerdict {
     let (mut verdict, mut uncompared) = (GateVerdict::default(), Vec::new());
     for host in input.hosts {
-        let facts = input.host_facts(host).ok().filter(|it| it.schema_max.is_some());
+        let facts = input.host_facts(host).ok().filter(|it| it.has_reliable_settings());
         match facts.and_then(|it| it.pending_settings.as_ref()?.known()) {
             Some(pending) => block_identity_changes(input, pending, &mut verdict),
             None => uncompared.push(host.as_str()),

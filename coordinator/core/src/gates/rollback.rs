@@ -6,6 +6,7 @@ use grayfin_types::{
 
 use crate::{
     gates::{Gate, GateInput, GateResult, check_each_host, host_version},
+    legacy,
     rollback::is_same_release,
     state::{FleetRollout, State, UpgradeRecord},
 };
@@ -33,9 +34,7 @@ pub(super) fn rollback(input: &GateInput<'_>) -> GateResult {
                 UPGRADE_INSTEAD,
             ));
         } else if facts.schema_max < Some(SCHEMA_ROLLBACK) {
-            let evidence = "its host agent is too old for a rollback";
-            let remedy = "upgrade Grayfin's host agents; `grayfin hosts` shows their versions";
-            verdict.block(Reason::new(Code::RollbackRefused, host.as_str(), evidence, remedy));
+            verdict.block(legacy::peers::too_old_for_rollback(host));
         }
         Ok(())
     });

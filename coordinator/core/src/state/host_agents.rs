@@ -12,8 +12,7 @@ use grayfin_types::{
     lost_state::{LedgerMark, Readmit},
     plan::CanaryOrder,
 };
-use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error};
-use serde_json::Value;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::state::SharedMap;
 
@@ -92,15 +91,8 @@ pub struct Outbox {
     /// The last order number assigned.
     pub last: OrderNumber,
     /// Unanswered orders, oldest first. Each is resent until it is answered.
-    #[serde(deserialize_with = "deserialize_orders")]
+    #[serde(deserialize_with = "crate::legacy::state::deserialize_orders")]
     pub pending: Vec<OrderEntry>,
-}
-
-/// Deserializes orders, dropping those about debts: older coordinators issued them, and no host agent accepts them.
-fn deserialize_orders<'de, D: Deserializer<'de>>(stored: D) -> Result<Vec<OrderEntry>, D::Error> {
-    let mut orders = Vec::<Value>::deserialize(stored)?;
-    orders.retain(|order| order.get("kind").is_none_or(|kind| kind != "debt"));
-    serde_json::from_value(Value::Array(orders)).map_err(D::Error::custom)
 }
 
 /// An order that awaits its response.

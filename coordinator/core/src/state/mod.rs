@@ -19,11 +19,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use grayfin_types::{
     ClusterId, Code, DdbVersion, HostId, Incarnation, NodeAlias, RolloutId, Term, Token,
-    notices::Notice,
-    plan::MaintenanceTurn,
-    temporary_settings::{TemporarySetting, TemporarySettings, merge_changes},
+    notices::Notice, plan::MaintenanceTurn, temporary_settings::TemporarySettings,
 };
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Serialize};
 
 use self::commands::Response;
 
@@ -95,7 +93,11 @@ pub struct State {
     /// Locks that an operator broke and whose host agent has not closed them yet (S3).
     pub broken: Vec<BrokenLock>,
     /// Temporary settings of DolphinDB's controllers (S10). Older coordinators stored debts in their place.
-    #[serde(default, rename = "debts", deserialize_with = "deserialize_temporary")]
+    #[serde(
+        default,
+        rename = "debts",
+        deserialize_with = "crate::legacy::state::deserialize_temporary"
+    )]
     pub temporary: BTreeMap<ClusterId, DesiredTemporarySettings>,
     pub rollouts: SharedMap<RolloutId, Rollout>,
     /// Packages that operators added, by file name.
@@ -409,38 +411,6 @@ pub struct DesiredTemporarySettings {
     pub asked: TemporarySettings,
     /// The rollout that needed the last change.
     pub rollout: Option<RolloutId>,
-}
-
-/// Deserializes the temporary settings. Older coordinators had one host agent change a setting on every controller, and
-/// stored a debt for it. Open debts are migrated, and every host agent restores its own controller. Version 1 means
-/// that nothing was changed before.
-fn deserialize_temporary<'de, D: Deserializer<'de>>(
-    stored: D,
-) -> Result<BTreeMap<ClusterId, DesiredTemporarySettings>, D::Error> {
-    #[derive(Deserialize)]
-    struct LegacySettingChange {
-        cluster: ClusterId,
-        rollout: RolloutId,
-        token: Token,
-        effect: TemporarySetting,
-    }
-    #[derive(Deserialize)]
-    #[serde(untagged)]
-    enum StoredTemporarySettings {
-        Now(BTreeMap<ClusterId, DesiredTemporarySettings>),
-        Before(Vec<LegacySettingChange>),
-    }
-    let debts = match StoredTemporarySettings::deserialize(stored)? {
-        StoredTemporarySettings::Now(temporary) => return Ok(temporary),
-        StoredTemporarySettings::Before(debts) => debts,
-    };
-    let mut out = BTreeMap::<ClusterId, DesiredTemporarySettings>::new();
-    for debt in debts {
-        let DesiredTemporarySettings { asked, rollout } = out.entry(debt.cluster).or_default();
-        (asked.version, asked.lock, *rollout) = (2, Some(debt.token), Some(debt.rollout));
-        merge_changes(&mut asked.changes, [debt.effect]);
-    }
-    Ok(out)
 }
 
 /// An added package; its file name is the key.

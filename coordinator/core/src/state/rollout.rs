@@ -138,8 +138,8 @@ pub enum HaltCause {
     Gone,
 }
 
-pub(crate) const fn is_emergency(why: &Reason) -> bool {
-    matches!(why.code, Code::SecondHostDown | Code::HaltWorsened)
+pub const fn is_emergency(code: Code) -> bool {
+    matches!(code, Code::SecondHostDown | Code::HaltWorsened)
 }
 
 impl Rollout {
@@ -218,8 +218,8 @@ impl Rollout {
 
     /// Whether its verdicts outlive it. Not for a turn, nor for the rollout of an older coordinator, whose log is applied
     /// as it was then.
-    pub(crate) const fn keeps_verdicts(&self) -> bool {
-        self.plan.requested.is_some()
+    pub(crate) fn keeps_verdicts(&self) -> bool {
+        self.format().is_some_and(|format| format >= 13)
     }
 
     /// Whether a node failed queries before this rollout stopped any host. That does not count where a failed version was
@@ -287,7 +287,7 @@ impl Rollout {
 
     /// The first thing that has gone wrong while a host is down or the rollout is halted. It cannot wait.
     pub fn emergency(&self) -> Option<&Reason> {
-        self.waiting.iter().find(|why| is_emergency(why))
+        self.waiting.iter().find(|why| is_emergency(why.code))
     }
 
     /// What a result of the site check must be about to count now; `None` without a check, while a host is down,

@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use grayfin_types::{ClusterId, DdbVersion, HostId, plan::Plan};
 use serde::{Deserialize, Serialize};
 
-use crate::state::{FailureCause, HostRun, Rollout, State};
+use crate::legacy;
+use crate::state::{FailureCause, State};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UpgradeRecord {
@@ -57,18 +58,11 @@ impl UpgradeRecord {
 }
 
 impl State {
-    /// Older coordinators kept no record: there it follows from their last upgrade.
     pub fn upgrade_record(&self, cluster: &ClusterId) -> Option<UpgradeRecord> {
-        self.upgrades.get(cluster).cloned().or_else(|| {
-            let has_upgraded = |it: &&Rollout| {
-                it.cluster == *cluster
-                    && it.plan.kind().is_upgrade()
-                    && it.hosts.iter().any(HostRun::has_started_target)
-            };
-            let last =
-                self.rollouts.values().filter(has_upgraded).max_by_key(|it| it.started_ms)?;
-            UpgradeRecord::after(self, None, &last.plan)
-        })
+        self.upgrades
+            .get(cluster)
+            .cloned()
+            .or_else(|| legacy::state::infer_upgrade_record(self, cluster))
     }
 
     pub(crate) fn unsoaked_rollbacks(

@@ -169,7 +169,7 @@ fn display_phase(rollout: &Rollout, run: &HostRun) -> HostPhase {
 fn wait_reasons(rollout: &Rollout, now: &BTreeMap<RolloutId, Vec<Reason>>) -> Vec<Reason> {
     let mut stops = data_loss::open_findings(rollout);
     if !stops.is_empty() {
-        stops.extend(rollout.waiting.iter().filter(|why| is_emergency(why)).cloned());
+        stops.extend(rollout.waiting.iter().filter(|why| is_emergency(why.code)).cloned());
         return stops;
     }
     let newer = now.get(&rollout.id).filter(|newer| are_same_reasons(newer, &rollout.waiting));

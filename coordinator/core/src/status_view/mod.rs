@@ -63,7 +63,7 @@ pub fn build(
     let seen = LeadersView { state, view, rollout, now_ms, wall_ms };
     let mut reasons = status.waiting.clone();
     hosts::add_obstacles(state, view, rollout, &mut reasons, now_ms);
-    reasons.sort_by_key(|why| !is_emergency(why));
+    reasons.sort_by_key(|why| !is_emergency(why.code));
     now.waits = group_waits(
         &reasons,
         |reason, alike| seen.wait_progress(reason, alike),
@@ -133,7 +133,7 @@ pub fn describe_waits(reasons: &[Reason]) -> Vec<Wait> {
 
 /// Describes what a rollout waits for. A reason that stopped it does not clear automatically, whatever else its code is
 /// used for.
-fn rollout_waits(state: RolloutState, reasons: &[Reason]) -> Vec<Wait> {
+pub(crate) fn rollout_waits(state: RolloutState, reasons: &[Reason]) -> Vec<Wait> {
     let stopped =
         matches!(state, RolloutState::Halted | RolloutState::Incomplete | RolloutState::Failed);
     let clears =
@@ -143,40 +143,6 @@ fn rollout_waits(state: RolloutState, reasons: &[Reason]) -> Vec<Wait> {
 
 const fn require_person(who: Responsible) -> Responsible {
     if matches!(who, Responsible::Automatic) { Responsible::You } else { who }
-}
-
-/// Builds the view for an explanation, which names neither hosts nor the canary.
-pub fn from_reasons(
-    state: RolloutState,
-    reasons: &[Reason],
-    actions: Vec<OperatorAction>,
-    wall_ms: u64,
-) -> StatusView {
-    let standing = if state == RolloutState::Halted {
-        RolloutHealth::Halted
-    } else if state.is_final() {
-        RolloutHealth::Ended
-    } else if reasons.is_empty() {
-        RolloutHealth::Working
-    } else {
-        RolloutHealth::Waiting
-    };
-    StatusView {
-        at_ms: wall_ms,
-        standing,
-        now: state.to_string(),
-        since_ms: None,
-        limit_ms: None,
-        left: None,
-        hosts: Vec::new(),
-        leader: None,
-        canary: String::new(),
-        waits: rollout_waits(state, reasons),
-        actions,
-        unsent: Vec::new(),
-        traffic: Vec::new(),
-        comparison: None,
-    }
 }
 
 fn rollout_health(status: &RolloutStatus, waits: &[Wait]) -> RolloutHealth {
@@ -567,7 +533,7 @@ fn group_waits(
     let mut waits: Vec<Wait> = Vec::new();
     // Each node that has gone down has its own start command.
     let shares_line = |one: &Reason, other: &Reason| {
-        one.code == other.code && (!is_emergency(one) || one.remedy == other.remedy)
+        one.code == other.code && (!is_emergency(one.code) || one.remedy == other.remedy)
     };
     for (at, reason) in reasons.iter().enumerate() {
         if reasons.iter().take(at).any(|earlier| shares_line(earlier, reason)) {

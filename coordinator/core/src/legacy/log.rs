@@ -1,0 +1,32 @@
+//! A command in an older log has the effect that it had then. Its response is stored, and so is a part of that effect.
+
+use grayfin_types::{HostId, RolloutId};
+
+use crate::apply::Applier;
+
+impl Applier<'_> {
+    /// A command of an earlier format records no cause, no lost rows and no halt at its abort, and failures count in
+    /// their own cluster only.
+    ///
+    /// Needed up to format 13.
+    pub(crate) const fn knows_causes(&self) -> bool {
+        self.form >= 14
+    }
+
+    /// The refusal of `rollback-host` after the first start. `None` for a command of a later format.
+    ///
+    /// Needed up to format 13.
+    pub(crate) fn former_undo_refusal(
+        &self,
+        id: &RolloutId,
+        host: &HostId,
+        remains: &str,
+    ) -> Option<String> {
+        if self.form > 13 {
+            return None;
+        }
+        Some(format!(
+            "`{host}` cannot roll back: the new version may have started there, and it rewrites the metadata. Fix the cause, then `grayfin rollout retry {id}`; or `grayfin rollout abort {id}`, which brings the host up and ends the rollout; {remains}"
+        ))
+    }
+}

@@ -1,0 +1,104 @@
+//! Serves older host agents and clients, and reads the answers of older coordinators.
+
+use grayfin_types::{
+    Code, HostId,
+    host_sequence::{Report, ReportKind, SequenceState},
+    reason::Reason,
+    rollout::RolloutState,
+    status_view::{OperatorAction, RolloutHealth, StatusView},
+};
+
+use crate::{
+    apply::Applier,
+    state::{OrderEntry, commands::OrderAnswered},
+    status_view::rollout_waits,
+};
+
+const UPGRADE_AGENTS: &str = "upgrade Grayfin's host agents; `grayfin hosts` shows their versions";
+
+/// Builds the view for an explanation, which names neither hosts nor the canary.
+///
+/// Needed up to format 2.
+pub fn view_from_reasons(
+    state: RolloutState,
+    reasons: &[Reason],
+    actions: Vec<OperatorAction>,
+    wall_ms: u64,
+) -> StatusView {
+    let standing = if state == RolloutState::Halted {
+        RolloutHealth::Halted
+    } else if state.is_final() {
+        RolloutHealth::Ended
+    } else if reasons.is_empty() {
+        RolloutHealth::Working
+    } else {
+        RolloutHealth::Waiting
+    };
+    StatusView {
+        at_ms: wall_ms,
+        standing,
+        now: state.to_string(),
+        since_ms: None,
+        limit_ms: None,
+        left: None,
+        hosts: Vec::new(),
+        leader: None,
+        canary: String::new(),
+        waits: rollout_waits(state, reasons),
+        actions,
+        unsent: Vec::new(),
+        traffic: Vec::new(),
+        comparison: None,
+    }
+}
+
+/// Needed up to format 8.
+pub(crate) fn too_old_for_chunk_list(chunk: &str, all: u64, factor: u32, max: u32) -> Reason {
+    let evidence = format!(
+        "at least {all} chunks have fewer than {factor} replicas, and an older host agent cannot keep a list of more than {max}"
+    );
+    Reason::new(Code::BaselineTooLarge, chunk, evidence, UPGRADE_AGENTS)
+}
+
+/// Needed up to schema 1.
+pub(crate) fn too_old_for_restart(host: &HostId) -> Reason {
+    let evidence = "its host agent is too old for a restart";
+    Reason::new(Code::BadRequest, host.as_str(), evidence, UPGRADE_AGENTS)
+}
+
+/// Needed up to schema 2.
+pub(crate) fn too_old_for_rollback(host: &HostId) -> Reason {
+    let evidence = "its host agent is too old for a rollback";
+    Reason::new(Code::RollbackRefused, host.as_str(), evidence, UPGRADE_AGENTS)
+}
+
+/// The report without what older clients would drop or refuse. They would find its event's hash wrong.
+///
+/// Needed up to format 12.
+pub(crate) fn report_for_event(report: &Report) -> Report {
+    let mut kept = report.clone();
+    if let ReportKind::Finished { processes, .. } = &mut kept.happened {
+        *processes = None;
+    } else if let ReportKind::LeftDown { .. } = kept.happened {
+        kept.happened = ReportKind::State { state: SequenceState::Closed };
+    }
+    kept
+}
+
+impl Applier<'_> {
+    /// A host agent that is too old cannot read the order. Then the vouch does not count here either.
+    ///
+    /// Needed up to format 10.
+    pub(crate) fn handle_vouch_response(&mut self, order: &OrderEntry, answer: &OrderAnswered) {
+        let (id, host) = (&order.rollout, &answer.host);
+        if answer.code != Some(Code::BadRequest) || !self.is_lock_in_force(id, host, order.token) {
+            return;
+        }
+        if let Some(run) = self.run_mut(id, host) {
+            run.vouches.clear();
+        }
+        let evidence = format!("the host agent did not take the order up: {}", answer.why);
+        let remedy = "upgrade Grayfin on this host, then type the command with `--override` again";
+        self.halt_by_decision(id, &Reason::new(Code::BadRequest, host.as_str(), evidence, remedy));
+    }
+}

@@ -1,0 +1,107 @@
+//! Reads what older coordinators stored.
+
+use std::collections::BTreeMap;
+
+use grayfin_types::{
+    ClusterId, RolloutId, Token,
+    plan::PlanRequest,
+    temporary_settings::{TemporarySetting, merge_changes},
+};
+use serde::{Deserialize, Deserializer, de::Error};
+use serde_json::Value;
+
+use crate::state::{
+    DesiredTemporarySettings, HostRun, OrderEntry, Rollout, State, UpgradeRecord,
+    commands::Response,
+};
+
+/// Deserializes orders, dropping those about debts: older coordinators issued them, and no host agent accepts them.
+///
+/// Needed up to format 3.
+pub(crate) fn deserialize_orders<'de, D: Deserializer<'de>>(
+    stored: D,
+) -> Result<Vec<OrderEntry>, D::Error> {
+    let mut orders = Vec::<Value>::deserialize(stored)?;
+    orders.retain(|order| order.get("kind").is_none_or(|kind| kind != "debt"));
+    serde_json::from_value(Value::Array(orders)).map_err(D::Error::custom)
+}
+
+/// Deserializes the temporary settings. Older coordinators had one host agent change a setting on every controller, and
+/// stored a debt for it. Open debts are migrated, and every host agent restores its own controller. Version 1 means
+/// that nothing was changed before.
+///
+/// Needed up to format 3.
+pub(crate) fn deserialize_temporary<'de, D: Deserializer<'de>>(
+    stored: D,
+) -> Result<BTreeMap<ClusterId, DesiredTemporarySettings>, D::Error> {
+    #[derive(Deserialize)]
+    struct LegacySettingChange {
+        cluster: ClusterId,
+        rollout: RolloutId,
+        token: Token,
+        effect: TemporarySetting,
+    }
+    #[derive(Deserialize)]
+    #[serde(untagged)]
+    enum StoredTemporarySettings {
+        Now(BTreeMap<ClusterId, DesiredTemporarySettings>),
+        Before(Vec<LegacySettingChange>),
+    }
+    let debts = match StoredTemporarySettings::deserialize(stored)? {
+        StoredTemporarySettings::Now(temporary) => return Ok(temporary),
+        StoredTemporarySettings::Before(debts) => debts,
+    };
+    let mut out = BTreeMap::<ClusterId, DesiredTemporarySettings>::new();
+    for debt in debts {
+        let DesiredTemporarySettings { asked, rollout } = out.entry(debt.cluster).or_default();
+        (asked.version, asked.lock, *rollout) = (2, Some(debt.token), Some(debt.rollout));
+        merge_changes(&mut asked.changes, [debt.effect]);
+    }
+    Ok(out)
+}
+
+/// Whether a request ID without a digest has started another rollout than this request would.
+///
+/// Needed up to format 10.
+pub(crate) fn is_other_start(state: &State, id: &str, request: &PlanRequest) -> bool {
+    let Some(Response::Started { rollout }) = state.cached_response(id) else { return false };
+    let target = request.target.parse().ok();
+    state.rollouts.get(rollout).is_none_or(|first| {
+        first.cluster != request.cluster
+            || first.plan.turn != request.turn
+            || request.schema() > grayfin_types::SCHEMA
+            || first.plan.kind().controls_nodes() && target.as_ref() != Some(&first.plan.target)
+    })
+}
+
+/// Only the purpose of the last read-back names the host after which rows were lost.
+///
+/// Needed up to format 10.
+pub(crate) fn lost_rows_after(rollout: &Rollout, run: &HostRun) -> bool {
+    let checked = rollout.canary.purpose.split_once(':').map(|(host, _)| host);
+    checked == Some(run.host.as_str()) && rollout.canary.loss().is_some()
+}
+
+/// Without a stored record, it follows from the last upgrade.
+///
+/// Needed up to format 12.
+pub(crate) fn infer_upgrade_record(state: &State, cluster: &ClusterId) -> Option<UpgradeRecord> {
+    let has_upgraded = |it: &&Rollout| {
+        it.cluster == *cluster
+            && it.plan.kind().is_upgrade()
+            && it.hosts.iter().any(HostRun::has_started_target)
+    };
+    let last = state.rollouts.values().filter(has_upgraded).max_by_key(|it| it.started_ms)?;
+    UpgradeRecord::after(state, None, &last.plan)
+}
+
+impl Rollout {
+    /// The format in which it was started, as far as rollouts differ: 12 stands for all before it, 13 for all after it.
+    /// A stored rollout has no number, but plans keep their request from format 13 on. `None` for a turn, which never does.
+    ///
+    /// Needed up to format 12.
+    pub(crate) fn format(&self) -> Option<u8> {
+        let format = if self.plan.requested.is_some() { 13 } else { 12 };
+        self.plan.kind().controls_nodes().then_some(format)
+    }
+}
