@@ -1,9 +1,8 @@
 //! Renders the coordinator's status view of a rollout on a terminal.
 
-use grayfin_coordinator_core::{
-    status_view::{self, lists},
-    verdicts::verdict,
-};
+mod halt;
+
+use grayfin_coordinator_core::status_view::{self, lists};
 use grayfin_proto::clock::system_ms;
 use grayfin_types::{
     Code, RolloutId, RolloutKind,
@@ -18,6 +17,7 @@ use grayfin_types::{
     ways_out::WaysOut,
 };
 
+use self::halt::HaltScreen;
 use crate::cli::{
     output::WIDTH,
     text::{TableRow, Text, Tone},
@@ -60,9 +60,7 @@ pub(crate) fn draw_rollout(status: &RolloutStatus, layout: StatusLayout) -> Text
     let now = &from_status(status);
     let layout = StatusLayout { width: layout.width.min(WIDTH), ..layout };
     let now_ms = now.at_ms.saturating_add(layout.later_ms);
-    let mut out = Text::default();
     let title = format!("{}: {}", rollout_title(status), now.now);
-    out.paragraph(title_tone(status, now), "", &title, layout.width);
     let took = format_duration(status.ended_ms.unwrap_or(now_ms).saturating_sub(status.started_ms));
     let left = now.left.as_ref().map(|left| left.ms.saturating_sub(layout.later_ms));
     let left = left.map_or_else(String::new, |ms| format!(", about {} left", format_estimate(ms)));
@@ -74,12 +72,13 @@ pub(crate) fn draw_rollout(status: &RolloutStatus, layout: StatusLayout) -> Text
         }
     };
     let is_halted = now.standing == RolloutHealth::Halted;
-    if let Some(found) = status.ways_out.as_ref().filter(|it| is_halted && it.abort.is_some()) {
+    if let Some(found) = status.ways_out.as_ref().filter(|it| is_halted && it.is_repair()) {
         let times = [Some(begun), describe_elapsed(now, now_ms)].into_iter().flatten();
-        out.paragraph(Tone::Plain, "", &Vec::from_iter(times).join("; "), layout.width);
-        draw_failure(&mut out, now, found, now_ms, layout);
-        return out;
+        let times = Vec::from_iter(times).join("; ");
+        return HaltScreen { id, title, times, view: now, ways_out: found, now_ms }.draw(layout);
     }
+    let mut out = Text::default();
+    out.paragraph(title_tone(status, now), "", &title, layout.width);
     out.paragraph(Tone::Plain, "", &begun, layout.width);
     if let Some(lasts) = describe_elapsed(now, now_ms) {
         out.line(Tone::Plain, lasts);
@@ -121,43 +120,6 @@ pub(crate) fn draw_rollout(status: &RolloutStatus, layout: StatusLayout) -> Text
         out.paragraph(Tone::Faint, "", &fallback_note(&status.id), layout.width);
     }
     out
-}
-
-/// Draws the halt of a failed host, which must fit one small terminal. `explain` has the rest.
-fn draw_failure(
-    out: &mut Text,
-    now: &StatusView,
-    found: &WaysOut,
-    now_ms: u64,
-    layout: StatusLayout,
-) {
-    ways_out::draw(out, found, false, layout.width);
-    let mut table = now.clone();
-    table.hosts.iter_mut().for_each(|host| host.leads = false);
-    draw_host_table(out, &table, now_ms, layout);
-    // The canary avoids a node that fails its clients, so its line would only mislead.
-    if now.waits.iter().all(|it| it.code != Code::ClientsAffected) {
-        out.paragraph(Tone::Plain, "canary: ", &now.canary, layout.width);
-    }
-    draw_traffic(out, now, layout.width);
-    out.paragraph(Tone::Plain, "", &found.urgency, layout.width);
-    let mut waits = now.waits.clone();
-    waits.retain(|it| it.who != Responsible::Automatic);
-    // The ways out answer what a failed node asks. What must be done first keeps its remedy.
-    let is_answered = |code: Code| verdict(code).fails_clients() || code == Code::NodeExited;
-    waits.iter_mut().filter(|it| is_answered(it.code)).for_each(|it| it.remedy.clear());
-    for wait in &waits {
-        draw_wait(out, wait, layout);
-    }
-    draw_failed_notifications(out, now, layout.width);
-    let vouches = now.actions.iter().filter(|it| it.command.contains("--override"));
-    for OperatorAction { command, effect } in vouches {
-        out.paragraph(Tone::Plain, "", &format!("{effect}: `{command}`"), layout.width);
-    }
-    if let Some((id, wait)) = found.rollout.as_ref().zip(waits.first()) {
-        let more = format!("`grayfin explain {id}` and `grayfin help {}` say more.", wait.code);
-        out.paragraph(Tone::Faint, "", &more, layout.width);
-    }
 }
 
 /// Draws the ways out, and the commands that they do not name.
@@ -336,14 +298,19 @@ pub(super) fn draw_waits(out: &mut Text, waits: &[Wait], layout: StatusLayout) {
         out.blank_line();
     }
     for wait in waits {
-        draw_wait(out, wait, layout);
+        draw_wait(out, wait, &translate_cause(wait), usize::MAX, layout);
     }
 }
 
-fn draw_wait(out: &mut Text, wait: &Wait, layout: StatusLayout) {
+fn translate_cause(wait: &Wait) -> String {
+    grayfin_language::translate(&format!("{} ({})", wait.text, wait.code)).into_owned()
+}
+
+/// Only its cause is shortened to `lines_max`: half a remedy could lack its warning.
+fn draw_wait(out: &mut Text, wait: &Wait, cause: &str, lines_max: usize, layout: StatusLayout) {
     let itself = wait.who == Responsible::Automatic;
     let tone = if itself { Tone::Wait } else { Tone::Bad };
-    out.paragraph(tone, "", &format!("{} ({})", wait.text, wait.code), layout.width);
+    out.abridged_paragraph(tone, cause, lines_max, layout.width);
     if !wait.remedy.is_empty() && (layout.full || !itself) {
         let label = format!("  {}: ", responsible_label(wait.who));
         out.paragraph(Tone::Plain, &label, &wait.remedy, layout.width);

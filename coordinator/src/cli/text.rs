@@ -15,6 +15,9 @@ const ROOM_MIN: usize = 20;
 /// The indent of a text that does not fit after its label.
 const INDENT: usize = 4;
 
+/// Stands for the omitted part of a text.
+const GAP: &str = " […]";
+
 /// Headers of columns that hold only names, commands or operators' reasons, which are never translated.
 const NAMES: [&str; 11] =
     ["BY", "CHECK", "CLUSTER", "HOST", "ID", "LABELS", "NODE", "WAVE", "WHO", "WHY", "YOU CAN"];
@@ -101,6 +104,29 @@ impl Text {
     /// Adds a label followed by a text, wrapped to `width` columns.
     pub(crate) fn paragraph(&mut self, tone: Tone, label: &str, text: &str, width: usize) {
         self.paragraph_of_names(tone, label, &translate(text), width);
+    }
+
+    /// Adds a translated text in at most `lines_max` lines. A longer one keeps its beginning and its end.
+    pub(crate) fn abridged_paragraph(
+        &mut self,
+        tone: Tone,
+        text: &str,
+        lines_max: usize,
+        width: usize,
+    ) {
+        let mut lines = wrap(text, width);
+        if lines.len() > lines_max {
+            lines = wrap(text, width.saturating_sub(GAP.width()));
+            let tail = lines.split_off(lines.len().saturating_sub(lines_max / 2));
+            lines.truncate(lines_max.div_ceil(2));
+            if let Some(last) = lines.last_mut() {
+                last.push_str(GAP);
+            }
+            lines.extend(tail);
+        }
+        for line in lines {
+            self.push(tone, line);
+        }
     }
 
     /// Like `paragraph`, but the text consists of names and is not translated.
@@ -232,6 +258,11 @@ impl Text {
     pub(crate) fn terminal_rows(&self, columns: usize) -> usize {
         let rows = |line: &str| if has_command(line) { count_rows(line, columns) } else { 1 };
         self.lines.iter().map(|(_, line)| rows(line)).sum()
+    }
+
+    /// Returns how many rows it takes if the terminal wraps every long line.
+    pub(crate) fn wrapped_rows(&self, columns: usize) -> usize {
+        self.lines.iter().map(|(_, line)| count_rows(line, columns)).sum()
     }
 
     /// Returns how many columns its longest line takes.

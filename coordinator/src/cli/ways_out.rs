@@ -24,7 +24,18 @@ pub(super) fn draw(out: &mut Text, found: &WaysOut, remedies: bool, width: usize
     }
 }
 
-/// The same below something else.
+/// Draws the list without its commands, and with only the code of what a way lacks.
+pub(super) fn draw_titles(out: &mut Text, found: &WaysOut, width: usize) {
+    out.paragraph(Tone::Title, "", &found.heading(), width);
+    for (number, way) in (1..).zip(&found.ways) {
+        out.paragraph(Tone::Plain, &format!("{number}. "), &way.title, width);
+        if let Some(why) = way.lacks.first() {
+            out.paragraph(Tone::Wait, "   ", &format!("not possible yet ({})", why.code), width);
+        }
+    }
+}
+
+/// Draws the whole list below something else.
 pub(super) fn append(out: &mut Text, found: &WaysOut, width: usize) {
     out.blank_line();
     draw(out, found, true, width);

@@ -3,6 +3,7 @@
 mod as_typed;
 mod events;
 pub(crate) mod fleets;
+mod halts;
 pub(crate) mod plans;
 mod rollouts;
 
