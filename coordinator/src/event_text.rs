@@ -79,14 +79,6 @@ fn log_event(event: &Event, cluster: &grayfin_types::ClusterId) {
     }
 }
 
-/// An operator's reason is stored with the name after it: ``REASON (`NAME`)``. Any other is Grayfin's own.
-fn quote_skip_reason(stored: &str) -> String {
-    match stored.rsplit_once(" (`").filter(|_| stored.ends_with("`)")) {
-        Some((reason, name)) => format!("{} (`{name}", quoted(reason)),
-        None => stored.to_owned(),
-    }
-}
-
 /// Describes an event, for the log and for watchers.
 pub(crate) fn describe_event(event: &Event) -> String {
     if let Some(finding) = event.body.site_check() {
@@ -142,7 +134,7 @@ pub(crate) fn describe_event(event: &Event) -> String {
             format!("{host}: lock released, fencing token {token}")
         }
         EventBody::Skipped { host, reason } => {
-            format!("{host}: left out, {}", quote_skip_reason(reason))
+            format!("{host}: left out, {}", crate::legacy::text::quote_skip_reason(reason))
         }
         EventBody::Operator { action, reason } if reason.is_empty() => {
             format!("{}: {action}", event.by)

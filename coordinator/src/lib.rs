@@ -16,6 +16,7 @@ pub mod fleet;
 pub mod host_agents;
 mod http;
 pub mod joining;
+mod legacy;
 mod metrics;
 pub mod notifications;
 pub mod notifiers;

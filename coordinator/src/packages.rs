@@ -2,9 +2,6 @@
 
 use std::{
     collections::BTreeMap,
-    fs,
-    io::{self, Read},
-    path::PathBuf,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -12,7 +9,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use data_encoding::HEXLOWER;
 use grayfin_coordinator_core::{
     Cmd,
     packages::{offers_for, package_lines},
@@ -27,17 +23,16 @@ use grayfin_proto::{
     documents,
     server::CallSlot,
     v1::{
-        ControlAnswer, Document, Empty, FetchPackageRequest, PackageChunk, PackageFile, PackageGet,
-        PackageHeld, PackagePiece, PackagePut, PackageReceived, PackageWanted, PackageWish,
-        PackagesHeld, PackagesWanted, packages_client::PackagesClient, packages_server::Packages,
+        ControlAnswer, Document, Empty, PackageFile, PackageGet, PackageHeld, PackagePiece,
+        PackagePut, PackageReceived, PackageWanted, PackageWish, PackagesHeld, PackagesWanted,
+        packages_client::PackagesClient, packages_server::Packages,
     },
 };
 use grayfin_types::{
     Code, HostId,
-    packages::{CoordinatorCopy, PackageLine, PackageTransfer, parse_added_name},
+    packages::{CoordinatorCopy, PackageLine, PackageTransfer},
     text::millis,
 };
-use sha2::{Digest, Sha256};
 use tokio::{
     sync::mpsc,
     task::JoinSet,
@@ -646,102 +641,6 @@ async fn with_store_blocking<T: Send + 'static>(
     let (package_store, package) = (Arc::clone(package_store), package.clone());
     let done = tokio::task::spawn_blocking(move || work(&package_store, &package)).await;
     done.unwrap_or_else(|e| Err(Error::Bad(format!("the work broke off: {e}"))))
-}
-
-// Packages for host agents that are too old to fetch them chunk by chunk: from the coordinator's `package_dir`, and
-// those that were added by command.
-
-/// The chunk size, as the protocol allows.
-const PIECE: usize = 1 << 20;
-
-/// Chunks buffered for the host agent: 4 MiB of memory per transfer.
-const AHEAD: usize = 4;
-
-/// Streams a package. The digest that the plan pins is checked while reading: a mismatch ends the stream with an error,
-/// and the host agent checks it again anyway. The slot `counted` is held until then.
-pub(crate) async fn send_to_host(
-    host: &HostId,
-    ctx: &CoordinatorContext,
-    request: &FetchPackageRequest,
-    counted: Option<Arc<CallSlot>>,
-) -> Result<ReceiverStream<Result<PackageChunk, Status>>, Status> {
-    let missing = |why: &str| auth::status_with(Code::PackageMissing, tonic::Code::NotFound, why);
-    // The directory is the site's: other files in it must not be served.
-    if parse_added_name(&request.file).is_none() {
-        return Err(auth::bad_request(
-            "a package is asked for by the name that the vendor gave it",
-        ));
-    }
-    let by_hand = ctx.config.package_dir.as_ref().map(|dir| dir.join(&request.file));
-    let paths = [ctx.package_store.path_by_digest(&request.file, &request.sha256), by_hand];
-    let opened = tokio::task::spawn_blocking(move || open_first(paths.into_iter().flatten()));
-    let opened = opened.await.map_err(|e| Status::internal(e.to_string()))?;
-    let file = opened.map_err(|e| {
-        missing(&format!(
-            "this coordinator does not have `{}` ({e}): bring it with `grayfin package add`",
-            request.file
-        ))
-    })?;
-    tracing::info!(%host, package = request.file, "package is fetched");
-    let (out, stream) = mpsc::channel(AHEAD);
-    let wanted = request.sha256.clone();
-    tokio::spawn(async move {
-        if let Err(end) = send_file(file, &wanted, &out).await {
-            // A closed stream needs no error.
-            drop(out.send(Err(end)).await);
-        }
-        drop(counted);
-    });
-    Ok(ReceiverStream::new(stream))
-}
-
-/// Opens the first path that can be opened.
-fn open_first(paths: impl Iterator<Item = PathBuf>) -> io::Result<fs::File> {
-    let mut last = io::Error::from(io::ErrorKind::NotFound);
-    for path in paths {
-        match fs::File::open(path) {
-            Ok(file) => return Ok(file),
-            Err(error) => last = error,
-        }
-    }
-    Err(last)
-}
-
-/// Sends a file in chunks. A slow host agent holds no blocking thread meanwhile: there are only a few hundred in total.
-async fn send_file(
-    mut file: fs::File,
-    wanted: &str,
-    out: &mpsc::Sender<Result<PackageChunk, Status>>,
-) -> Result<(), Status> {
-    let mut digest = Sha256::new();
-    loop {
-        let read = tokio::task::spawn_blocking(move || read_chunk(file, digest)).await;
-        let read = read.map_err(|e| Status::internal(e.to_string()))?;
-        let (rest, so_far, data) =
-            read.map_err(|e| Status::data_loss(format!("read the package: {e}")))?;
-        (file, digest) = (rest, so_far);
-        if data.is_empty() {
-            break;
-        }
-        if out.send(Ok(PackageChunk { data })).await.is_err() {
-            return Ok(());
-        }
-    }
-    let found = HEXLOWER.encode(&digest.finalize());
-    if found == wanted {
-        return Ok(());
-    }
-    let why = format!("the coordinator's package has SHA-256 {found}, the plan pins {wanted}");
-    Err(auth::status_with(Code::PackageDiffers, tonic::Code::FailedPrecondition, &why))
-}
-
-/// Reads the next chunk, and adds it to the digest; an empty one marks the end.
-fn read_chunk(mut file: fs::File, mut digest: Sha256) -> io::Result<(fs::File, Sha256, Vec<u8>)> {
-    let mut data = vec![0; PIECE];
-    let count = file.read(&mut data)?;
-    data.truncate(count);
-    digest.update(&data);
-    Ok((file, digest, data))
 }
 
 #[cfg(test)]

@@ -495,7 +495,7 @@ const fn role_advice(role: NodeRole) -> &'static str {
 }
 
 /// Describes how to bring back a disconnected host agent.
-pub(crate) fn start_agent_remedy(host: &HostId) -> String {
+pub fn start_agent_remedy(host: &HostId) -> String {
     format!(
         "`systemctl start grayfin-agent` on {host}; if it ends again or is not let in, `sudo grayfin-agent check-config` there says why"
     )

@@ -12,7 +12,7 @@ mod joining;
 mod lost_state;
 mod names;
 mod notices;
-mod output;
+pub(crate) mod output;
 mod packages;
 mod placeholders;
 mod plan;

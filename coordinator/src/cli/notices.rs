@@ -12,6 +12,7 @@ use crate::cli::{
     output::{Error, Exit, Output},
     show::READ_MAX,
 };
+use crate::legacy::text::is_command_notifier;
 
 /// The longest timeout that can be configured, plus a few seconds.
 const TEST_MAX: Duration = Duration::from_secs(310);
@@ -61,7 +62,7 @@ fn failure_hints(tried: &[(String, Result<NoticesTried, String>)]) -> Vec<&'stat
     let answers = || tried.iter().filter_map(|(_, one)| one.as_ref().ok());
     let failed = |is_command: bool| {
         let mut ways = answers().flat_map(|one| &one.ways);
-        ways.any(|way| !way.problem.is_empty() && way.way.starts_with("command ") == is_command)
+        ways.any(|way| !way.problem.is_empty() && is_command_notifier(&way.way) == is_command)
     };
     let all = [
         (

@@ -38,6 +38,7 @@ use crate::cli::{
     text::{TableRow, Text, Tone},
     watch,
 };
+use crate::legacy::coordinators::{NO_TIMES, explain_old_coordinator};
 
 /// The coordinator takes up to 45 s to reply (it hashes and scans a package).
 pub(super) const PLAN_MAX: Duration = Duration::from_secs(75);
@@ -264,16 +265,6 @@ pub(crate) async fn send_start(
         .map_err(explain_old_coordinator)
 }
 
-/// An older coordinator says of a newer request only that its schema is too high.
-fn explain_old_coordinator(mut error: Error) -> Error {
-    if error.message.contains("`PlanRequest` document has schema") {
-        "nothing was started: the coordinators are too old for this command or one of its options"
-            .clone_into(&mut error.message);
-        error.hints = vec!["upgrade them: `grayfin help migration`".to_owned()];
-    }
-    error
-}
-
 /// Has the coordinator inspect the cluster and evaluate the request.
 async fn fetch_plan(
     client: &Client,
@@ -374,7 +365,7 @@ pub(crate) fn draw_plan(answer: &PlanResponse, verbose: bool, width: usize) -> T
         }
         out.paragraph(Tone::Title, "fallback        ", plan.fallback(), width);
         if answer.preflight.is_none() {
-            out.paragraph(Tone::Faint, "", status_view::NO_TIMES, width);
+            out.paragraph(Tone::Faint, "", NO_TIMES, width);
         }
         out.blank_line();
     }
@@ -527,8 +518,8 @@ fn draw_settings(out: &mut Text, plan: &Plan, verbose: bool, width: usize) {
         line("replaced by", &describe_mode(plan, &script));
     }
     let sigkill = describe_sigkill(plan);
-    if verbose || sigkill != NEVER {
-        line("SIGKILL", &sigkill);
+    if verbose || sigkill.is_some() {
+        line("SIGKILL", sigkill.as_deref().unwrap_or("never"));
     }
     for one in &plan.overrides {
         line("ignored check", &format!("{}: {} ({})", one.gate, quoted(&one.reason), one.by));
@@ -573,15 +564,14 @@ fn draw_host_details(out: &mut Text, host: &HostPlan, width: usize) {
     }
 }
 
-const NEVER: &str = "never";
-
-fn describe_sigkill(plan: &Plan) -> String {
+/// `None` if no node may be killed.
+fn describe_sigkill(plan: &Plan) -> Option<String> {
     let named: Vec<&str> =
         plan.hosts.iter().flat_map(|host| &host.may_kill).map(NodeAlias::as_str).collect();
     match (plan.policy.allow_kill, named.as_slice()) {
-        (true, _) => "allowed".to_owned(),
-        (false, []) => NEVER.to_owned(),
-        (false, named) => format!("only {}, which may not end without it", named.join(", ")),
+        (true, _) => Some("allowed".to_owned()),
+        (false, []) => None,
+        (false, named) => Some(format!("only {}, which may not end without it", named.join(", "))),
     }
 }
 

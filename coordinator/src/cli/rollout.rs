@@ -17,6 +17,7 @@ use crate::cli::{
     repair::{self, RepairArgs},
     show, watch, web,
 };
+use crate::legacy::coordinators::explain_unknown_action;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum RolloutCommand {
@@ -342,19 +343,6 @@ pub(crate) async fn send_control(
     }
     output.print_json_or_text(&document, || describe_outcome(&request) + "\n")?;
     Ok(Exit::Done)
-}
-
-/// Released coordinators tell that they lack an action only in words.
-fn explain_unknown_action(status: tonic::Status) -> tonic::Status {
-    if !status.message().contains("the action is missing or unknown") {
-        return status;
-    }
-    too_old_status()
-}
-
-pub(super) fn too_old_status() -> tonic::Status {
-    let why = "nothing was changed: the coordinators are too old for this. Upgrade them: `grayfin help migration`";
-    crate::auth::status_with(Code::BadRequest, tonic::Code::InvalidArgument, why)
 }
 
 /// Describes the effect of an accepted request.

@@ -27,6 +27,7 @@ use crate::cli::{
     text::{TableRow, Text, Tone, format_day_time},
 };
 use crate::event_text::format_timestamp;
+use crate::legacy::coordinators::fallback_explanation;
 
 /// A read is confirmed by a quorum, which takes 2 s at most.
 pub(crate) const READ_MAX: Duration = Duration::from_secs(6);
@@ -319,7 +320,7 @@ fn describe_versions(status: &RolloutStatus) -> String {
 }
 
 pub(crate) fn draw_explanation(explained: &Explanation, width: usize) -> Text {
-    let older = explained.situation.is_none().then(|| status_view::fallback_explanation(explained));
+    let older = explained.situation.is_none().then(|| fallback_explanation(explained));
     let Some(now) = explained.situation.as_ref().or(older.as_ref()) else {
         return Text::default();
     };

@@ -2,16 +2,15 @@
 
 mod halt;
 
-use grayfin_coordinator_core::status_view::{self, lists};
-use grayfin_proto::clock::system_ms;
+use grayfin_coordinator_core::status_view::lists;
 use grayfin_types::{
-    Code, RolloutId, RolloutKind,
+    Code, RolloutKind,
     plan::PlanResponse,
     reason::{Finding, Responsible},
-    rollout::{Explanation, RolloutState, RolloutStatus},
+    rollout::{RolloutState, RolloutStatus},
     status_view::{
-        Check, CheckResult, HostGroup, HostSummary, OperatorAction, Preflight, PreflightOutcome,
-        RolloutHealth, StatusView, Wait,
+        Check, CheckResult, HostGroup, HostSummary, Preflight, PreflightOutcome, RolloutHealth,
+        StatusView, Wait,
     },
     text::{format_duration, format_estimate, pluralize},
     ways_out::WaysOut,
@@ -24,6 +23,8 @@ use crate::cli::{
     ways_out,
 };
 use crate::event_text::rollout_title;
+use crate::legacy::coordinators::{fallback_note, fallback_preflight, fallback_status};
+use crate::legacy::text::is_watch;
 
 /// Wide enough for most steps with their progress.
 const STEP_WIDTH: usize = 30;
@@ -337,8 +338,7 @@ pub(super) fn draw_failed_notifications(out: &mut Text, now: &StatusView, width:
 /// Draws the available actions. The live view omits the `watch` command.
 fn draw_actions(out: &mut Text, now: &StatusView, layout: StatusLayout) {
     let mut rows = vec![TableRow::new(Tone::Title, ["YOU CAN", ""])];
-    let watches = |command: &str| !layout.full && command.starts_with("grayfin rollout watch ");
-    for action in now.actions.iter().filter(|action| !watches(&action.command)) {
+    for action in now.actions.iter().filter(|action| layout.full || !is_watch(action)) {
         rows.push(TableRow::new(Tone::Plain, [&format!("  {}", action.command), &action.effect]));
     }
     if let Some(wait) = now.waits.iter().find(|wait| wait.who != Responsible::Automatic) {
@@ -428,37 +428,3 @@ fn draw_checks(out: &mut Text, checks: &[Check], width: usize) {
     }
     out.table(&rows, 2, width);
 }
-
-// Fallbacks for coordinators older than this client: their responses lack the status text, so it is derived from the
-// fields they do send.
-
-fn fallback_status(status: &RolloutStatus) -> StatusView {
-    status_view::from_status(status, system_ms())
-}
-
-pub(super) fn fallback_explanation(explained: &Explanation) -> StatusView {
-    let action =
-        |command: &String| OperatorAction { command: command.clone(), effect: String::new() };
-    let actions = explained.commands.iter().map(action).collect();
-    grayfin_coordinator_core::legacy::peers::view_from_reasons(
-        explained.state,
-        &explained.waiting,
-        actions,
-        system_ms(),
-    )
-}
-
-fn fallback_preflight(answer: &PlanResponse) -> Preflight {
-    lists::preflight_summary(answer)
-}
-
-/// The note on what a fallback view lacks.
-fn fallback_note(rollout: &RolloutId) -> String {
-    format!(
-        "The coordinator is older than this program, so this view lacks progress and times. `grayfin explain {rollout}` names the commands."
-    )
-}
-
-/// The note on what an older coordinator's plan lacks.
-pub(super) const NO_TIMES: &str =
-    "The coordinator is older than this program: it does not say how long a rollout takes.";

@@ -36,6 +36,7 @@ use crate::cli::{
     plan,
     show::{self, READ_MAX},
 };
+use crate::legacy::coordinators::can_keep_turn;
 
 /// The poll interval while waiting for the host to be lent. Each poll renews the request.
 const ASK_AGAIN: Duration = Duration::from_millis(250);
@@ -244,14 +245,13 @@ impl TurnContext<'_> {
         Ok(error)
     }
 
-    /// Older coordinators drop `renews` and `reboots` from the plan. They would end the turn too early.
+    /// Gives the turn back if the coordinators cannot keep it.
     async fn check_support(
         &self,
         id: RolloutId,
         answer: &PlanResponse,
     ) -> Result<RolloutId, Error> {
-        let planned = answer.plan.as_ref().and_then(|plan| plan.turn.as_ref());
-        if planned.is_some_and(|it| it.renews && it.reboots == self.turn.reboots) {
+        if can_keep_turn(answer, self.turn) {
             return Ok(id);
         }
         let message = "the command was not run: the coordinators are too old to keep its turn";

@@ -10,15 +10,14 @@ use grayfin_proto::{
 };
 use grayfin_types::{Code, RolloutId};
 use serde_json::json;
-use tonic::Status;
 
 use crate::{
-    auth,
     cli::{
         client::Client,
         output::{Error, Exit, Output},
         show::{self, READ_MAX},
     },
+    legacy::coordinators::explain_missing_pages,
     web::{DRAW_MAX, Page},
 };
 
@@ -28,17 +27,10 @@ pub(crate) enum WebCommand {
     Login,
 }
 
-fn map_unimplemented(status: Status) -> Status {
-    if status.code() != tonic::Code::Unimplemented {
-        return status;
-    }
-    let why = "the coordinators are too old to draw pages: upgrade them";
-    auth::status_with(Code::BadRequest, tonic::Code::InvalidArgument, why)
-}
-
 pub(crate) async fn login(client: &Client, output: Output) -> Result<Exit, Error> {
-    let call =
-        async |channel| WebClient::new(channel).login(Empty {}).await.map_err(map_unimplemented);
+    let call = async |channel| {
+        WebClient::new(channel).login(Empty {}).await.map_err(explain_missing_pages)
+    };
     let link = client.call(READ_MAX, call).await?;
     let minutes = link.valid_ms / 60_000;
     output.print_note(&format!(
@@ -62,7 +54,7 @@ pub(crate) async fn report(
     let language_option = PageWish { path: format!("/report/{id}"), for_operator: false, language };
     let call = async |channel| {
         let mut pages = WebClient::new(channel).max_decoding_message_size(MESSAGE_MAX);
-        pages.draw(language_option.clone()).await.map_err(map_unimplemented)
+        pages.draw(language_option.clone()).await.map_err(explain_missing_pages)
     };
     let page: Page = client.fetch_document("Page", DRAW_MAX, call).await?;
     if page.is_missing {

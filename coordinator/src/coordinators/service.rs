@@ -25,6 +25,7 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::{
     auth,
     coordinators::{probe_members, query_removal, revoked_certificates},
+    legacy::coordinators::is_restored_group,
     raft::{Member, NodeInfo, Raft, ReplicatedStore, Store, TypeConfig, is_restored, network},
 };
 
@@ -93,13 +94,13 @@ impl GroupService {
         if is_restored(state.incarnation) {
             return;
         }
-        // An older build reports only its group. Members that descend from no restore all have the same one.
-        let is_other =
-            |group: &str| !group.is_empty() && !state.group.is_empty() && group != state.group;
         let reached = probe_members(&self.tls, &self.store, &self.store.members()).await;
         let mut peers = reached.into_iter().filter_map(|reached| reached.who);
         if peers.any(|who| {
-            who.incarnation.map_or_else(|| is_other(&who.group), |it| is_restored(Incarnation(it)))
+            who.incarnation.map_or_else(
+                || is_restored_group(&who.group, &state.group),
+                |it| is_restored(Incarnation(it)),
+            )
         }) && let Err(error) = self.store.record_restored_peer().await
         {
             tracing::error!(error = error_chain(&error), "record that the state is diverged");

@@ -36,7 +36,7 @@ use crate::{
         CoordinatorContext,
         host_agents::{Outgoing, ping_after, reconnect_window, to_host},
     },
-    packages,
+    legacy,
     raft::monotonic_ms,
     windows,
 };
@@ -86,7 +86,7 @@ impl HostAgentLink for HostAgentLinkService {
     ) -> Result<Response<Self::FetchPackageStream>, Status> {
         let (host, _) = auth::require_current_agent(&request, &self.ctx.store.state())?;
         let counted = slot_of(&request);
-        packages::send_to_host(&host, &self.ctx, request.get_ref(), counted)
+        legacy::package_stream::send_to_host(&host, &self.ctx, request.get_ref(), counted)
             .await
             .map(Response::new)
     }

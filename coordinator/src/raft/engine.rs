@@ -129,7 +129,7 @@ impl ReplicatedStore {
             let (log, machine, instance) = Self::open_files(&dir)?;
             let own = NodeInfo { address, instance };
             startup::purge_first_entry(&log, &machine, (id, own.clone()))?;
-            startup::resign_if_diverged(&log, &machine, id)?;
+            super::log::legacy::resign_if_diverged(&log, &machine, id)?;
             Ok((log, machine, own))
         })
         .await?;

@@ -1,5 +1,7 @@
 //! The Raft log and vote. Nothing is acknowledged before it is on disk.
 
+#[path = "../legacy/raft_log.rs"]
+pub(super) mod legacy;
 mod open_marker;
 
 use std::{
@@ -20,7 +22,7 @@ pub(crate) use self::open_marker::{OpenMarker, remove_mark};
 use crate::raft::{
     EngineError, Entry, Error, LogId, TypeConfig,
     database::{Durability, SqliteFile, seal},
-    run_blocking, startup,
+    run_blocking,
     state_machine::StateMachine,
 };
 
@@ -52,30 +54,8 @@ impl LogStore {
         let mark = Arc::new(OpenMarker::open(dir, file.instance(), term, end)?);
         let log = Self { file, mark, machine };
         log.roll_back_interrupted_install()?;
-        startup::detect_divergence(&log, &log.machine)?;
+        legacy::detect_divergence(&log, &log.machine)?;
         Ok(log)
-    }
-
-    /// Older builds purged the log before the snapshot that replaces it was installed, so a crash could leave a gap
-    /// between state and log. The log is cut back to the state, and the leader sends the rest again.
-    fn roll_back_interrupted_install(&self) -> Result<(), Error> {
-        let applied = self.machine.applied();
-        let LogState { last_purged_log_id, last_log_id } = self.log_state()?;
-        let Some(last) = last_log_id.filter(|_| last_purged_log_id > applied) else {
-            return Ok(());
-        };
-        let saved = self.file.save_copy()?;
-        self.mark.record_truncation(applied.map_or(0, |id| id.index + 1))?;
-        self.machine.roll_back(last, |c| {
-            c.execute("DELETE FROM log", []).map_err(|e| self.file.sql_error(e))?;
-            self.file.put_meta(c, COMMITTED, &applied)?;
-            match applied {
-                Some(applied) => self.file.put_meta(c, PURGED, &applied),
-                None => self.file.delete_meta(c, PURGED),
-            }
-        })?;
-        tracing::warn!(saved = %saved.display(), "a snapshot was not installed to its end: the leader sends it again");
-        Ok(())
     }
 
     /// Returns where the log begins and ends.

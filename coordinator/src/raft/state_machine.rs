@@ -5,7 +5,8 @@
 //! rebuild it is purged). After a crash openraft replays the log from the stored state up to the last entry known to be
 //! committed. That yields the events that are already stored, because `apply` is deterministic.
 
-mod repair;
+#[path = "../legacy/raft_state.rs"]
+mod legacy;
 
 use std::{io::Cursor, sync::Arc};
 

@@ -7,6 +7,7 @@ mod consents;
 use std::time::Duration;
 
 use clap::{Args, builder::TypedValueParser};
+use grayfin_coordinator_core::operator_actions::start_agent_remedy;
 use grayfin_proto::{
     documents,
     v1::{ControlAction, ControlRequest},
@@ -30,12 +31,16 @@ use crate::cli::{
     text::{Text, Tone},
     watch, ways_out,
 };
+use crate::legacy::coordinators::explain_missing_call;
 
 /// How long a package may take to arrive, and a check that waits to pass.
 const WAIT_MAX: Duration = Duration::from_mins(5);
 
 /// An abort may have to start nodes, and to read rows back.
 const ABORT_MAX: Duration = Duration::from_mins(30);
+
+/// A host agent that is connected confirms an acknowledgement at once.
+const CONFIRMATION_MAX: Duration = Duration::from_secs(20);
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -138,6 +143,21 @@ impl Repair<'_> {
             let Some(found) = self.fetch_ways().await?.filter(WaysOut::is_repair) else {
                 return Ok(None);
             };
+            // The acknowledgement stands, even if the host agent of a left-down host is lost before it confirms.
+            if let Some(WayStep::AcknowledgeHost { host, .. }) = &last_sent
+                && found.failed_hosts.contains(host)
+            {
+                if Instant::now() > deadline {
+                    let message = format!("{host} stays failed until its host agent confirms");
+                    let error = Error::refused(Code::AgentMissing, message);
+                    return Err(Error {
+                        exit: Exit::Waiting,
+                        ..error.hint(start_agent_remedy(host))
+                    });
+                }
+                sleep(POLL_INTERVAL).await;
+                continue;
+            }
             let way = self.judged_way(first, &found)?;
             if let Some(why) = &way.package_wait {
                 if Instant::now() > deadline {
@@ -150,9 +170,8 @@ impl Repair<'_> {
             }
             self.consents.obtain(&found.cluster, way)?;
             let Some(step) = way.steps.first() else { return Ok(None) };
-            let is_repeated = last_sent.replace(step.clone()).as_ref() == Some(step)
-                && matches!(step, WayStep::AcknowledgeHost { .. });
-            if let Some(request) = self.control_request(step).filter(|_| !is_repeated) {
+            last_sent = Some(step.clone());
+            if let Some(request) = self.control_request(step) {
                 rollout::request_control(self.client, &request).await?;
             }
             match step {
@@ -167,18 +186,8 @@ impl Repair<'_> {
                     }
                     started => return started.map(Some),
                 },
-                // The host agent of a left-down host takes a moment.
-                WayStep::AcknowledgeHost { .. } if Instant::now() < deadline => {
-                    sleep(POLL_INTERVAL).await;
-                }
+                WayStep::AcknowledgeHost { .. } => deadline = Instant::now() + CONFIRMATION_MAX,
                 WayStep::AcknowledgeLoss { .. } => {}
-                WayStep::AcknowledgeHost { host, .. } => {
-                    let error = Error::refused(
-                        Code::AgentMissing,
-                        format!("{host} stays failed until its host agent confirms"),
-                    );
-                    return Err(Error { exit: Exit::Waiting, ..error });
-                }
                 WayStep::AddPackage => return Ok(None),
             }
         }
@@ -328,13 +337,6 @@ impl Repair<'_> {
 
     async fn fetch_ways(&self) -> Result<Option<WaysOut>, Error> {
         let request = documents::to_document(&self.request);
-        let explain_missing_call = |status: tonic::Status| {
-            if status.code() == tonic::Code::Unimplemented {
-                rollout::too_old_status()
-            } else {
-                status
-            }
-        };
         self.client
             .fetch_document("WaysOut", plan::PLAN_MAX, async |channel| {
                 operator_client(channel)

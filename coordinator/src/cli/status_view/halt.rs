@@ -19,6 +19,7 @@ use crate::cli::{
     text::{Text, Tone},
     ways_out,
 };
+use crate::legacy::text::is_vouch;
 
 /// Rows of a terminal of [`WIDTH`] columns, apart from the table of hosts.
 const ROWS_MAX: usize = 24;
@@ -118,8 +119,7 @@ impl HaltScreen<'_> {
     /// What the ways out do not name. Those of a failed host lack only the vouches.
     fn other_actions(&self) -> impl Iterator<Item = &OperatorAction> {
         self.view.actions.iter().filter(|it| {
-            !self.ways_out.has_command(&it.command)
-                && (!self.has_failed_host() || it.command.contains("--override"))
+            !self.ways_out.has_command(&it.command) && (!self.has_failed_host() || is_vouch(it))
         })
     }
 

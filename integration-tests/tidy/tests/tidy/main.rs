@@ -4,6 +4,7 @@ mod blocking;
 mod catalogue;
 mod dependencies;
 mod door;
+mod legacy;
 mod manual;
 mod order;
 mod source;

@@ -16,6 +16,8 @@ use crate::raft::{Error, LogId, LogStore, NodeInfo, database::Durability, is_res
 
 impl StateMachine {
     /// Saves a copy of the whole store before its state is overwritten.
+    ///
+    /// Needed up to format 10.
     pub(crate) fn save_copy(&self) -> Result<(), Error> {
         let saved = self.file.save_copy()?;
         tracing::warn!(saved = %saved.display(), "the diverged state of this coordinator is saved before it is replaced");
@@ -24,6 +26,8 @@ impl StateMachine {
 
     /// Whether the state would be diverged if its group began with a restore, and is not marked so yet. False for a new
     /// member that has applied nothing: it gets a snapshot.
+    ///
+    /// Needed up to format 10.
     pub(crate) fn may_be_diverged(&self) -> bool {
         let marked = self.health.borrow().diverged;
         let shown = self.read_published();
@@ -31,6 +35,8 @@ impl StateMachine {
     }
 
     /// Records that the group began with a restore. Unless the state descends from that, it is diverged from now on.
+    ///
+    /// Needed up to format 10.
     pub(crate) fn mark_diverged(&self) -> Result<(), Error> {
         let mut live = self.lock_live();
         if !live.diverged && !is_restored(live.state.incarnation) {
@@ -42,6 +48,8 @@ impl StateMachine {
     }
 
     /// Replaces a diverged state with a healthy member's snapshot, plus the entries that were applied here since.
+    ///
+    /// Needed up to format 10.
     pub(crate) fn repair(
         &self,
         log: &LogStore,
@@ -96,6 +104,8 @@ impl StateMachine {
 
     /// Runs `cut`, which truncates the log from `last` back to the state. A quorum may have counted on those entries,
     /// so their last id is persisted: no candidate with a shorter log gets this coordinator's vote.
+    ///
+    /// Needed up to format 10.
     pub(crate) fn roll_back(
         &self,
         last: LogId,
