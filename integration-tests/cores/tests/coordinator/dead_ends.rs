@@ -287,6 +287,32 @@ fn assert_healthy(world: &World, case: &str) {
     assert!(is_well && problems(world).is_empty(), "{case}: {:?}", problems(world));
 }
 
+fn is_at_rest(world: &World) -> bool {
+    world.rollout_state().is_some_and(|it| it.is_final() || it == RolloutState::Paused)
+}
+
+/// Types the commands of the way `kind`, or of the one that finishes. Returns whether any way was left.
+fn take_printed_way(
+    world: &mut World,
+    kind: WayKind,
+    case: &str,
+    settle: impl Fn(&mut World),
+) -> bool {
+    let Some(found) = world.status().ways_out else { return false };
+    let way = found.ways.iter().find(|it| [kind, WayKind::Finish].contains(&it.kind));
+    let commands = &way.unwrap_or_else(|| panic!("{case}: {found:?}")).commands;
+    for command in commands.iter().filter(|it| !it.contains("package add")) {
+        assert_eq!(type_command(world, command, FIX), [], "{case}: {command}");
+        settle(world);
+    }
+    if world.rollout_state() == Some(RolloutState::Paused) {
+        world.control(ControlAction::Resume);
+        settle(world);
+        assert_eq!(world.rollout_state(), Some(RolloutState::Succeeded), "{case}");
+    }
+    true
+}
+
 /// The host fails once, with each code that fails a host. The circumstances and the chosen way go round.
 #[test]
 fn the_printed_commands_lead_out_of_every_row_of_the_table() {
@@ -324,18 +350,8 @@ fn the_printed_commands_lead_out_of_every_row_of_the_table() {
             }
         }
         for _ in 0..4 {
-            let Some(found) = world.status().ways_out else { break };
-            let way = found.ways.iter().find(|it| [kind, WayKind::Finish].contains(&it.kind));
-            let commands = &way.unwrap_or_else(|| panic!("{case}: {found:?}")).commands;
-            for command in commands.iter().filter(|it| !it.contains("package add")) {
-                assert_eq!(type_command(&mut world, command, FIX), [], "{case}: {command}");
-                world.until(&case, |it| {
-                    it.rollout_state().is_some_and(|it| it.is_final() || it == RolloutState::Paused)
-                });
-            }
-            if world.rollout_state() == Some(RolloutState::Paused) {
-                world.control(ControlAction::Resume);
-                world.finish(RolloutState::Succeeded);
+            if !take_printed_way(&mut world, kind, &case, |world| world.until(&case, is_at_rest)) {
+                break;
             }
             // The repair has not waited for the window. The healthy hosts do.
             assert_eq!(records(&world).0, [], "{case}");
@@ -365,11 +381,7 @@ fn so_they_do_after_lost_rows_and_a_failed_site_check() {
                 });
                 assert!(is_reached, "{case}: {:?}", world.screen().waits);
             };
-        let rests = |it: &World| {
-            it.rollout_state().is_some_and(|it| {
-                it.is_final() || [RolloutState::Paused, RolloutState::Halted].contains(&it)
-            })
-        };
+        let rests = |it: &World| is_at_rest(it) || it.rollout_state() == Some(RolloutState::Halted);
         run_until(&mut world, CheckVerdict::Pass, &|it| it.phase(number) == HostPhase::Recovering);
         let is_loss = code == Code::CanaryLoss;
         world.agents.values_mut().for_each(|agent| agent.rows_lost = is_loss.into());
@@ -380,17 +392,12 @@ fn so_they_do_after_lost_rows_and_a_failed_site_check() {
         );
         assert_eq!(world.until_halted().code, code);
         for _ in 0..4 {
-            let Some(found) = world.status().ways_out else { break };
-            let way = found.ways.iter().find(|it| [kind, WayKind::Finish].contains(&it.kind));
-            let commands = &way.unwrap_or_else(|| panic!("{case}: {found:?}")).commands;
-            for command in commands.iter().filter(|it| !it.contains("package add")) {
-                assert_eq!(type_command(&mut world, command, FIX), [], "{case}: {command}");
-                run_until(&mut world, CheckVerdict::Pass, &rests);
+            let settle = |world: &mut World| {
+                run_until(world, CheckVerdict::Pass, &rests);
                 world.agents.values_mut().for_each(|agent| agent.rows_lost = 0);
-            }
-            if world.rollout_state() == Some(RolloutState::Paused) {
-                world.control(ControlAction::Resume);
-                run_until(&mut world, CheckVerdict::Pass, &rests);
+            };
+            if !take_printed_way(&mut world, kind, &case, settle) {
+                break;
             }
             world.steps(10);
         }
