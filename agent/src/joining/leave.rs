@@ -85,6 +85,13 @@ pub(crate) fn run(args: &LeaveArgs) -> Result<(), CliError> {
     let kept = remove_files(&settings)?;
     print(|out| {
         writeln!(out, "`{}` has left. DolphinDB is as it was, and continues.", settings.host)?;
+        // A clone leaves alone, and its original stays.
+        if !args.alone {
+            writeln!(
+                out,
+                "While DolphinDB lists its nodes, no rollout of its cluster can start until it has joined again."
+            )?;
+        }
         print_leftovers(out, &settings, &kept, args.alone)
     })
 }

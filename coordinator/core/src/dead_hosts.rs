@@ -7,6 +7,7 @@ use grayfin_types::{
     ids::NodeRole,
     reason::{Observed, Reason},
     text::{join_names, quoted},
+    ways_out::repair_command,
 };
 
 use crate::{
@@ -87,19 +88,45 @@ fn unaccounted_nodes(
     (addresses.len() == 1).then(|| unclaimed().map(|it| it.alias.clone()).collect())
 }
 
-/// Refuses to forget a host whose nodes DolphinDB lists as down: no rollout could start afterwards. Nodes that run can be
-/// claimed again with `join`.
+/// Refuses to forget a host while DolphinDB lists one of its nodes as down: no rollout could start afterwards, not even
+/// its repair. A host whose nodes all run may leave, or Grayfin could not be uninstalled; `join` claims them again.
 pub fn review_removal(state: &State, view: &View, host: &HostId) -> Option<Response> {
     let enrolment = state.hosts.get(host)?;
-    let stranded = nodes_of(state, view, host).into_iter().find_map(|(cluster, nodes)| {
-        let listed = view.clusters.get(&cluster)?.facts.as_ref()?.value.nodes.known()?;
-        let own: Vec<_> = listed.iter().filter(|it| nodes.contains(&it.spec.alias)).collect();
-        let is_down = own.iter().all(|it| !it.up && it.answers != Observed::Known(true));
-        (is_down && !own.is_empty()).then(|| join_names(own.iter().map(|it| &it.spec.alias)))
-    })?;
+    let (mut down, mut has_running_node) = (Vec::new(), false);
+    for (cluster, nodes) in nodes_of(state, view, host) {
+        let facts = view.clusters.get(&cluster).and_then(|it| it.facts.as_ref());
+        let listed = facts.and_then(|it| it.value.nodes.known());
+        let running = listed.into_iter().flatten().filter(|it| it.up).map(|it| &it.spec.alias);
+        if is_being_uninstalled(state, view, &cluster, running) {
+            continue;
+        }
+        for node in listed.into_iter().flatten().filter(|it| nodes.contains(&it.spec.alias)) {
+            if node.up || node.answers == Observed::Known(true) {
+                has_running_node = true;
+            } else {
+                down.push(&node.spec.alias);
+            }
+        }
+    }
+    if down.is_empty() {
+        return None;
+    }
+    let stranded = join_names(down);
     let why = if enrolment.gone.is_some() {
         format!(
             "DolphinDB still lists `{stranded}`, so the host stays recorded as dead: {REPLACE_OR_REMOVE}"
+        )
+    } else if has_running_node {
+        let failed_in = enrolment.clusters.iter().find(|it| state.failed_host(it, host).is_some());
+        let remedy = failed_in.map_or_else(
+            || {
+                "start each node that is down, or remove it from DolphinDB's configuration"
+                    .to_owned()
+            },
+            |cluster| format!("`{}`", repair_command(cluster)),
+        );
+        format!(
+            "DolphinDB lists `{stranded}` as down, and no rollout could start without this host. First: {remedy}"
         )
     } else {
         let command = declare_dead_command(state, host);
@@ -108,6 +135,24 @@ pub fn review_removal(state: &State, view: &View, host: &HostId) -> Option<Respo
         )
     };
     Some(Response::refused(Code::NodeUnclaimed, why))
+}
+
+/// Whether a host with a running node has left, and no host agent is connected. Nobody would read DolphinDB's list again,
+/// so a refusal would never end.
+fn is_being_uninstalled<'a>(
+    state: &State,
+    view: &View,
+    cluster: &ClusterId,
+    mut running: impl Iterator<Item = &'a NodeAlias>,
+) -> bool {
+    if state.hosts_of(cluster).any(|it| view.is_connected(&it.host)) {
+        return false;
+    }
+    let claimed: BTreeSet<NodeAlias> = state
+        .hosts_of(cluster)
+        .flat_map(|it| nodes_in(state, view, cluster, &it.host, true))
+        .collect();
+    running.any(|node| !claimed.contains(node))
 }
 
 /// The way out for a site that has removed a host whose nodes are down.

@@ -5,7 +5,7 @@
 use grayfin_types::{
     ClusterId, Code, HostId, RolloutId, Token,
     host_sequence::{LeaveDownStatus, LeftDown, SequenceState},
-    reason::Observed,
+    reason::{Observed, Reason},
     rollout::{HostPhase, LossAcknowledgement, RolloutState},
     text::truncate_foreign,
     ways_out::repair_command,
@@ -79,9 +79,24 @@ pub fn review_acknowledgement(
 ) -> Option<Response> {
     let mut named = state.failures.keys().filter(|cluster| only.is_none_or(|it| it == *cluster));
     let cluster = named.find(|cluster| state.is_left_down(cluster, host))?;
-    (!view.is_connected(host))
-        .then(|| refuse_without_agent(host))
-        .or_else(|| refuse_read_only(state, cluster, host))
+    let why = acknowledgement_blocker(state, view, cluster, host)?;
+    Some(Response::refused(why.code, format!("{}: {}", why.evidence, why.remedy)))
+}
+
+pub(crate) fn acknowledgement_blocker(
+    state: &State,
+    view: &View,
+    cluster: &ClusterId,
+    host: &HostId,
+) -> Option<Reason> {
+    if !state.is_left_down(cluster, host) {
+        return None;
+    }
+    if view.is_connected(host) {
+        return read_only_reason(state, cluster, host, true);
+    }
+    let evidence = "its host agent is not connected";
+    Some(Reason::new(Code::AgentMissing, host.as_str(), evidence, start_agent_remedy(host)))
 }
 
 fn refuse_without_agent(host: &HostId) -> Response {

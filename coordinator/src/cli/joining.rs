@@ -126,6 +126,7 @@ pub(crate) async fn remove_host(
     output.print_json_or_text(&json!({ "removed": host }), || {
         format!("{host} is removed. To add it again, run `grayfin-agent join` there.\n")
     })?;
+    output.print_note("While DolphinDB lists its nodes, no rollout of its cluster can start until it has joined again.");
     Ok(Exit::Done)
 }
 

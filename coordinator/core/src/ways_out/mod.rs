@@ -24,6 +24,7 @@ use crate::{
     data_loss,
     failures::{self, shares_machine},
     gates::{host_version, is_target},
+    left_down::acknowledgement_blocker,
     operator_actions::{RolloutAction, possible_actions},
     rollback::is_same_release,
     state::{Failure, Rollout, State},
@@ -283,7 +284,10 @@ fn acknowledge(judge: &Judge<'_>, hosts: &[HostId], is_down: bool) -> WayOut {
     } else {
         format!("clear {names}, only after a false alarm")
     };
-    judge.after_abort(WayKind::Acknowledge, title, hosts.iter().map(step).collect())
+    let lacks =
+        hosts.iter().filter_map(|host| acknowledgement_blocker(state, judge.view, cluster, host));
+    let way = judge.after_abort(WayKind::Acknowledge, title, hosts.iter().map(step).collect());
+    WayOut { lacks: lacks.collect(), ..way }
 }
 
 /// The rollouts whose lost rows keep any other from starting.

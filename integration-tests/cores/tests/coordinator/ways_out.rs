@@ -1,7 +1,7 @@
 //! The list of ways out, and a machine that is gone. The order of hosts is db2, db3, db1.
 
 use grayfin_coordinator_core::{
-    Cmd, Response, dead_hosts,
+    Cmd, Response, StampedCmd, apply, dead_hosts,
     gates::failures,
     state::{commands::ControlAction, joining::Admission},
     status_view::{hosts::explain, lists},
@@ -139,6 +139,34 @@ fn a_rollback_starts_with_the_hash_of_a_plan_that_had_no_consent() {
     assert_eq!(planned, started);
 }
 
+#[test]
+fn the_refusal_of_rollback_host_names_the_repair_and_an_older_log_keeps_its_own() {
+    let mut world = halt(World::new(3));
+    let mut before = world.state.clone();
+    let refusal = format!("{:?}", world.control(ControlAction::RollbackHost));
+    assert!(refusal.contains("`grayfin rollout repair trade`"), "{refusal}");
+
+    let older =
+        StampedCmd { form: 0, ..serde_json::from_str(world.stored.last().unwrap()).unwrap() };
+    let refusal = format!("{:?}", apply(&mut before, &older, &|_| String::new()).response);
+    assert!(
+        refusal.contains("ends the rollout; ") && !refusal.contains("rollout repair"),
+        "{refusal}"
+    );
+}
+
+#[test]
+fn without_the_agent_of_a_left_down_host_every_way_says_what_it_lacks() {
+    for mut world in [halt(World::new(3)), leave_down(World::new(3))] {
+        world.disconnect(&host(2));
+        let ways = world.status().ways_out.unwrap().ways;
+        assert!(ways.iter().any(|it| it.kind == WayKind::Acknowledge), "{ways:?}");
+        for way in ways.iter().filter(|it| it.kind != WayKind::Retry) {
+            assert!(way.lacks.iter().any(|it| it.code == Code::AgentMissing), "{way:?}");
+        }
+    }
+}
+
 fn switch_off(world: &mut World, number: usize) {
     for role in ["ctl", "agent", "node"] {
         let name = alias(&format!("{role}{number}"));
@@ -185,6 +213,43 @@ fn a_host_whose_nodes_are_down_is_not_removed_and_one_that_was_can_be_declared_d
     assert!(reasons[0].remedy.contains("`grayfin host declare-dead db5 --token"), "{reasons:?}");
     declare_dead(&mut world, 5);
     succeed(&mut world, &request(CANARY));
+}
+
+fn removal_refusal(world: &World, number: usize) -> String {
+    format!("{:?}", dead_hosts::review_removal(&world.state, &world.view, &host(number)))
+}
+
+#[test]
+fn one_node_that_is_down_keeps_its_host_until_it_runs_or_the_others_have_left() {
+    let mut world = World::started(3, CANARY);
+    world.finish(RolloutState::Succeeded);
+    for is_up in [false, true, false] {
+        world.model.set_up(&alias("node2"), is_up, world.now_ms);
+        world.look_around(NEW);
+        let refusal = removal_refusal(&world, 2);
+        assert_eq!(refusal.contains("`node2` as down"), !is_up, "{refusal}");
+        assert!(!refusal.contains("declare-dead"), "its machine runs: {refusal}");
+        assert_eq!(removal_refusal(&world, 3), "None");
+    }
+    (1..=3).for_each(|number| world.disconnect(&host(number)));
+    assert_ne!(removal_refusal(&world, 2), "None", "an outage changes nothing");
+    for host in [1, 3].map(host) {
+        world.apply(Cmd::Admission(Admission::Leave {
+            host,
+            reason: String::new(),
+            by: "ann".to_owned(),
+        }));
+    }
+    assert_eq!(removal_refusal(&world, 2), "None");
+}
+
+#[test]
+fn a_failed_host_with_a_node_down_is_repaired_before_it_leaves() {
+    let mut world = aborted_after(Code::NotServing);
+    world.model.set_up(&alias("node2"), false, world.now_ms);
+    world.look_around(NEW);
+    let refusal = removal_refusal(&world, 2);
+    assert!(refusal.contains("`grayfin rollout repair trade`"), "{refusal}");
 }
 
 #[test]

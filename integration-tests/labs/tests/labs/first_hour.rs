@@ -15,9 +15,9 @@ use grayfin_proto::certificates::{self, Identity};
 use integration_tests::ddb::{PASSWORD, USER};
 use integration_tests::hostns::Finished;
 use integration_tests::suite::{self, FROM, NOTICE_LIMIT, ROLLOUT_LIMIT, TO, print_line};
-use integration_tests::{Lab, Options, wait};
+use integration_tests::{Lab, Options, Target, wait};
 use serde_json::Value;
-use standin::package::Release;
+use standin::{config::Role, package::Release};
 
 use crate::package::packed;
 
@@ -349,7 +349,47 @@ async fn without_a_terminal_hosts_join_are_refused_with_reasons_and_leave() {
         join_without_root(lab, 3, &address, &accounts).await?;
         wait_connected(lab, &["host43", "host44", "host45"]).await?;
         ensure!(nodes(lab)? == before, "a node was restarted: {before:?}, {:?}", nodes(lab)?);
-        Ok(())
+        leave_with_nodes_down(lab, &join, &accounts).await
     })
     .await;
+}
+
+async fn kill_and_wait_offline(lab: &Lab, alias: &str) -> anyhow::Result<()> {
+    lab.kill(&Target::Node(alias.to_owned())).await?;
+    let offline = async || {
+        let leader = lab.ddb(lab.leader(lab.cluster()).await?.alias())?;
+        anyhow::Ok(leader.texts("exec name from getClusterPerf(true) where state = 0").await?)
+    };
+    wait::until_true(&format!("DolphinDB to list `{alias}` as down"), NOTICE_LIMIT, || async {
+        offline().await.is_ok_and(|names| names.iter().any(|name| name == alias))
+    })
+    .await
+}
+
+/// `leave` strands no node that is down, and a host that left alone gets back in.
+async fn leave_with_nodes_down(lab: &Lab, join: &str, accounts: &str) -> anyhow::Result<()> {
+    let (leave, all) = ("grayfin-agent leave --yes", ["host43", "host44", "host45"]);
+    let node = |role| lab.alias(2, role).map(Target::Node);
+    kill_and_wait_offline(lab, &lab.alias(2, Role::DataNode)?).await?;
+    refused(lab, 2, leave, "", "start each node that is down").await?;
+    wait_connected(lab, &all).await?;
+    for role in [Role::DdbAgent, Role::Controller] {
+        kill_and_wait_offline(lab, &lab.alias(2, role)?).await?;
+    }
+    refused(lab, 2, leave, "", "declare-dead").await?;
+    works(lab, 2, &format!("{leave} --alone"), "").await?;
+    refused(lab, 1, "grayfin host remove host44 --reason retired", "", "declare-dead").await?;
+
+    for role in [Role::Controller, Role::DdbAgent] {
+        lab.restart(&node(role)?).await?;
+    }
+    put(lab, 2, "accounts.toml", accounts.as_bytes())?;
+    print_line(&works(lab, 2, &format!("{join} --replace"), &token(lab, 2).await?).await?);
+    wait_connected(lab, &all).await?;
+    lab.restart(&node(Role::DataNode)?).await?;
+    wait::until("a rollout to be possible", NOTICE_LIMIT, || async {
+        works(lab, 1, "grayfin preflight --restart", "").await.map_err(|error| format!("{error:#}"))
+    })
+    .await
+    .map(drop)
 }

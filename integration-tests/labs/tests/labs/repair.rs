@@ -316,6 +316,63 @@ async fn after_a_fix_that_fails_too_a_restart_accepts_the_repair_by_hand() {
     .await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn typed_again_after_its_retry_it_watches_the_rollout_to_its_end() {
+    suite::in_lab(&options(), async |lab| {
+        let (id, host) = fail_to_start(lab, Role::DataNode).await?;
+        let refusal = run(lab, &["rollout", "rollback-host", &id], 1).await?;
+        ensure!(refusal.contains("`grayfin rollout repair trade`"));
+        lab.cluster()
+            .with_role(Role::DataNode)
+            .try_for_each(|node| lab.clear_fault(node.alias(), Kind::RefuseStartVersion))?;
+        let command = ["rollout", "repair", "--way", "retry", "--reason", "mended", "--yes"];
+        tokio::select! {
+            output = run(lab, &command, 0) => anyhow::bail!("it was not interrupted: {output:?}"),
+            status = lab.wait_state(&id, RolloutState::Running) => status?,
+        };
+        let output = run(lab, &command, 0).await?;
+        ensure!(output.contains("is under way") && output.contains("Nothing is left to do"));
+        ensure!(lab.rollout_ids().await? == [id], "another rollout was started");
+        lab.wait_host_version(host, TO).await?;
+        lab.wait_healthy().await.map(drop)
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn without_its_host_agent_a_left_down_host_is_neither_removed_nor_cleared() {
+    suite::in_lab(&options(), async |lab| {
+        let (id, host) = fail_to_start(lab, Role::DataNode).await?;
+        leave_down(lab, &id, 0).await?;
+        lab.kill(&Target::Agent(host)).await?;
+        let removal = ["host", "remove", &lab.host(host)?.name, "--reason", "retired"];
+        ensure!(run(lab, &removal, 1).await?.contains("`grayfin rollout repair trade`"));
+
+        lab.cluster()
+            .with_role(Role::DataNode)
+            .try_for_each(|node| lab.clear_fault(node.alias(), Kind::RefuseStartVersion))?;
+        lab.restart(&Target::Node(lab.alias(host, Role::DataNode)?)).await?;
+        lab.wait_healthy().await?;
+        let command = ["rollout", "repair", "--way", "acknowledge", "--reason", "mended", "--yes"];
+        ensure!(run(lab, &command, 1).await?.contains("not possible yet"));
+
+        // The host agent is back, and hangs before it confirms.
+        lab.restart_agent_with_stops(host, &["ledger.ordered.acknowledge.before".to_owned()])
+            .await?;
+        lab.wait_hosts_connected().await?;
+        ensure!(
+            run(lab, &command, 3).await?.contains("stays failed until its host agent confirms")
+        );
+        lab.resume_agent(host).await?;
+        lab.wait_hosts_connected().await?;
+        ensure!(run(lab, &command, 0).await?.contains("No host of trade needs a repair"));
+        roll_out_fix(lab).await
+    })
+    .await;
+}
+
 /// `texts` are in the language's list of ways, in its risks, and in what is left to do.
 async fn repair_last_host_at_terminal(language: &str, reason: &str, texts: [&str; 3]) {
     let Some(python) = python() else { return };
