@@ -8,7 +8,6 @@ use std::{
     os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
-    time::Duration,
 };
 
 use anyhow::{Context, ensure};
@@ -18,6 +17,7 @@ use integration_tests::suite::{self, CANARY, NOTICE_LIMIT, TO};
 use integration_tests::{Lab, Options, Target, wait};
 use rustix::process::{Pid, Signal, kill_process};
 use standin::{config::Role, faults::Kind};
+use tokio::io::AsyncBufReadExt;
 
 use crate::{
     official_client::python,
@@ -27,6 +27,8 @@ use crate::{
 
 const BAD: &str = "2.00.9.4";
 const QUERY: &str = "select part from loadTable(\"dfs://site\", \"rows\")";
+/// The client also sees the state in which a rollout has ended, for longer than nginx avoids a node.
+const ROUNDS_AFTER: usize = 200;
 
 fn repository(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(path)
@@ -150,7 +152,7 @@ fn serve_ssh(lab: &Lab) -> anyhow::Result<String> {
     Ok(script)
 }
 
-/// Counts the client's rounds by their lines, such as `failed node43`, until `work` has ended.
+/// Counts the client's rounds by their lines, such as `failed node43`, during `work` and [`ROUNDS_AFTER`] it.
 async fn count_queries(
     python: &Path,
     port: u16,
@@ -167,18 +169,21 @@ async fn count_queries(
         .stderr(Stdio::null())
         .kill_on_drop(true)
         .spawn()?;
-    let stdin = client.stdin.take();
-    let output = tokio::spawn(client.wait_with_output());
-    work.await?;
-    // The client also sees the state in which the work has ended.
-    tokio::time::sleep(Duration::from_secs(6)).await;
-    drop(stdin);
-    let mut counts = BTreeMap::new();
-    for line in String::from_utf8(output.await??.stdout)?
-        .lines()
-        .filter(|it| it.starts_with("ok ") || it.starts_with("failed "))
-    {
-        *counts.entry(line.to_owned()).or_default() += 1;
+    let stdout = client.stdout.take().context("the client's output")?;
+    let mut lines = tokio::io::BufReader::new(stdout).lines();
+    let (mut counts, mut rounds_left) = (BTreeMap::new(), None);
+    let mut work = std::pin::pin!(work);
+    while rounds_left != Some(0) {
+        tokio::select! {
+            result = &mut work, if rounds_left.is_none() => rounds_left = Some(result.map(|()| ROUNDS_AFTER)?),
+            line = tokio::time::timeout(NOTICE_LIMIT, lines.next_line()) => {
+                let line = line??.context("the client has ended")?;
+                if line.starts_with("ok ") || line.starts_with("failed ") {
+                    *counts.entry(line).or_default() += 1;
+                    rounds_left = rounds_left.map(|left| left - 1);
+                }
+            }
+        }
     }
     suite::print_line(&format!("{title}: {counts:?}"));
     Ok(counts)
@@ -224,11 +229,7 @@ async fn upgrade_behind(start: fn(&Lab, u16) -> anyhow::Result<Balancer>, has_ho
         nodes().try_for_each(|it| lab.clear_fault(it.alias(), Kind::StrangeAnswer))?;
         run(lab, &["rollout", "repair", "--way", "restart", "--reason", "mended", "--yes"], 0)
             .await?;
-        let counts = count_queries(&python, port, "after the repair", async {
-            tokio::time::sleep(Duration::from_secs(6)).await;
-            Ok(())
-        })
-        .await?;
+        let counts = count_queries(&python, port, "after the repair", async { Ok(()) }).await?;
         ensure!(
             nodes().all(|it| counts.contains_key(&format!("ok {}", it.alias()))),
             "a host is left out"
