@@ -153,7 +153,7 @@ fn installs_and_leaves() -> anyhow::Result<()> {
     for (name, content) in &expected {
         let found = first.get(name).with_context(|| format!("`{name}` is not installed"))?;
         let program = ["/bin/", "/init.d/grayfin"].iter().any(|part| name.contains(part))
-            || ["/manage", ".py"].iter().any(|end| name.ends_with(end));
+            || ["/manage", ".py", ".sh"].iter().any(|end| name.ends_with(end));
         let mode = match (content.starts_with("->"), program) {
             (true, _) => "777",
             (false, true) => "755",

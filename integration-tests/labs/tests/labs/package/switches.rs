@@ -14,6 +14,9 @@ use super::{released, report};
 
 const NO_TARBALL: &str = "there is no tarball in target/package; `deploy/package` makes it";
 
+/// `grayfin help` has this page, which names a switch.
+const SIMULATION_PAGE: &str = include_str!("../../../../../docs/develop/simulation.md");
+
 const YEAR_MS: u64 = 365 * 24 * 3_600_000;
 
 #[test]
@@ -26,7 +29,7 @@ fn the_released_programs_do_not_even_contain_their_names() {
         };
         for name in ["grayfin", "grayfin-agent"] {
             let bytes = fs::read(programs.join(name))?;
-            let text = String::from_utf8_lossy(&bytes);
+            let text = String::from_utf8_lossy(&bytes).replace(SIMULATION_PAGE, "");
             ensure!(text.contains("GRAYFIN_LOG"), "names cannot be found in `{name}` at all");
             for variable in TestSwitch::ALL.map(TestSwitch::env_var) {
                 ensure!(!text.contains(variable), "`{name}` knows {variable}");
