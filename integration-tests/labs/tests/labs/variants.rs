@@ -46,7 +46,7 @@ async fn a_jit_build_takes_no_plain_package_and_the_traps_of_the_path_are_named(
         let said = suite::combined_output(&assessed);
         suite::print_line(&said);
         ensure!(assessed.code == Some(0), "something must be mended first: {said}");
-        for trap in ["RISK", "users and rights", "the rollback", "do "] {
+        for trap in ["RISK", "users and rights", "no rollback", "do "] {
             ensure!(said.contains(trap), "`{trap}` is not named: {said}");
         }
 
