@@ -129,13 +129,16 @@ impl RolloutDecider<'_> {
             input.require_known(&facts.replication_factor, "dfsReplicationFactor")
         });
         match (factor, input.chunks()) {
+            // A scan cannot tell the replicas of a down host from those that never existed.
+            (Ok(_), Ok(_)) if input.has_accepted_down_replicas() => {
+                let source = gates::replicas::recent_baseline_source(self.state, self.rollout)
+                    .filter(|it| it.has_under_replicated_baseline());
+                self.commands.push(self.copy_baseline(source));
+            }
             (Ok(factor), Ok(chunks)) => {
                 let mut lacking_replicas = under_replicated(chunks, *factor);
                 let mut lists = BTreeMap::new();
-                if input.has_accepted_down_replicas() {
-                    // Chunks that only lack the replicas of a down host have all of them afterwards.
-                    lacking_replicas.clear();
-                } else if !lacking_replicas.is_empty() {
+                if !lacking_replicas.is_empty() {
                     // A chunk that is being recovered is not on the list, though it may still lack replicas afterwards.
                     let unsettled =
                         gates::failures(&gates::evaluate_gates([Gate::ChunksSettled], &input));
@@ -189,17 +192,19 @@ impl RolloutDecider<'_> {
             .values()
             .filter(|it| it.cluster == *cluster && it.started_ms >= since_ms);
         // Host agents keep only the newest lists.
-        let source = earlier
-            .filter(|it| {
-                !it.lists.is_empty() || it.baseline.iter().any(|chunks| !chunks.is_empty())
-            })
-            .max_by_key(|it| it.started_ms);
-        self.commands.push(Cmd::SetBaseline {
+        let source =
+            earlier.filter(|it| it.has_under_replicated_baseline()).max_by_key(|it| it.started_ms);
+        self.commands.push(self.copy_baseline(source));
+    }
+
+    /// Without a source, every chunk needs all of its replicas.
+    fn copy_baseline(&self, source: Option<&Rollout>) -> Cmd {
+        Cmd::SetBaseline {
             rollout: self.rollout.id.clone(),
             chunks: source.and_then(|it| it.baseline.clone()).unwrap_or_default(),
             lists: source.map(|it| it.lists.clone()).unwrap_or_default(),
             lists_of: source.map(|it| it.lists_id().clone()),
-        });
+        }
     }
 
     /// With a fencing token allocated: waits for promises, runs the checks again, and grants the lock.

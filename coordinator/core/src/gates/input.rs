@@ -166,7 +166,7 @@ impl<'a> GateInput<'a> {
     }
 
     /// The rollout, if its plan is for this cluster: a turn is also checked against the other clusters of its host.
-    fn cluster_rollout(&self) -> Option<&'a Rollout> {
+    pub(super) fn cluster_rollout(&self) -> Option<&'a Rollout> {
         self.rollout.filter(|rollout| rollout.cluster == *self.cluster)
     }
 

@@ -18,7 +18,7 @@ pub(crate) mod pipelines;
 pub(crate) mod plugins;
 pub mod proofs;
 pub(crate) mod repair;
-mod replicas;
+pub(crate) mod replicas;
 pub(crate) mod restart;
 pub(crate) mod rollback;
 mod schedule;

@@ -8,16 +8,18 @@
 use grayfin_types::{
     Code,
     cluster::{BaselineComparison, ChunkFacts, UnsettledChunk},
+    ids::NodeRole,
     reason::{Observed, Reason},
     rule::check_rule,
+    scheduled_jobs::DAY_MS,
     text::pluralize,
 };
 
 use crate::{
-    gates::{GateInput, GatePhase, GateResult, GateVerdict},
+    gates::{Gate, GateInput, GatePhase, GateResult, GateVerdict},
     legacy,
     operator_actions::start_agent_remedy,
-    state::Rollout,
+    state::{Rollout, State},
     view::{exceeds_baseline_max, under_replicated},
 };
 
@@ -51,6 +53,7 @@ pub(super) fn replicas_complete(input: &GateInput<'_>) -> GateResult {
         check_before_baseline(input, chunks, factor, &mut verdict);
         return Ok(verdict);
     };
+    let remedy = remedy(input);
     let is_within_baseline = |chunk: &UnsettledChunk| {
         baseline.iter().any(|b| b.id == chunk.id && b.replica_count <= chunk.replica_count)
     };
@@ -62,6 +65,7 @@ pub(super) fn replicas_complete(input: &GateInput<'_>) -> GateResult {
                 &chunk.id,
                 chunk.replicas,
                 chunk.needed,
+                &remedy,
             ));
         }
         let example_count = comparison.examples.len();
@@ -75,7 +79,7 @@ pub(super) fn replicas_complete(input: &GateInput<'_>) -> GateResult {
             let before = baseline.iter().find(|b| b.id == chunk.id);
             let needed = before.map_or(factor, |b| b.replica_count);
             let (id, replica_count) = (&chunk.id, chunk.replica_count);
-            verdict.wait(missing_replicas_reason(&chunk.path, id, replica_count, needed));
+            verdict.wait(missing_replicas_reason(&chunk.path, id, replica_count, needed, &remedy));
         }
         short_chunks.iter().filter(|c| c.state == "COMPLETE" && is_within_baseline(c)).count()
             as u64
@@ -97,18 +101,56 @@ pub(super) fn replicas_complete(input: &GateInput<'_>) -> GateResult {
             format!(
                 "{found} chunk(s) have fewer than {factor} current replicas on live nodes; {given} had so before", found = short_count, given = accounted
             ),
-            REMEDY,
+            remedy,
         ));
     }
     Ok(verdict)
 }
 
-fn missing_replicas_reason(path: &str, id: &str, has: u32, needed: u32) -> Reason {
+/// The cluster's previous rollout with a baseline, if it ended within a day. Chunks may have gained replicas since an
+/// older one, which would hide their loss.
+pub(crate) fn recent_baseline_source<'a>(
+    state: &'a State,
+    rollout: &Rollout,
+) -> Option<&'a Rollout> {
+    let earlier = state
+        .rollouts
+        .values()
+        .filter(|it| it.cluster == rollout.cluster && it.started_ms < rollout.started_ms);
+    let previous = earlier.filter(|it| it.baseline.is_some()).max_by_key(|it| it.started_ms)?;
+    (rollout.started_ms.abs_diff(previous.ended_ms?) <= DAY_MS).then_some(previous)
+}
+
+/// Whether the baseline is empty only because a data node was down, in this rollout or in one that it continues.
+fn is_baseline_unknown(state: &State, rollout: &Rollout) -> bool {
+    let plan = &rollout.plan;
+    let was_data_node_down = plan.down.iter().flatten().any(|alias| {
+        let mut nodes = plan.hosts.iter().flat_map(|host| &host.nodes);
+        nodes.any(|it| it.alias == *alias && it.role == NodeRole::DataNode)
+    });
+    let is_inherited = was_data_node_down || !plan.soak_first.is_empty();
+    is_inherited
+        && !rollout.has_under_replicated_baseline()
+        && recent_baseline_source(state, rollout)
+            .map_or(was_data_node_down, |source| is_baseline_unknown(state, source))
+}
+
+fn remedy(input: &GateInput<'_>) -> String {
+    if !input.cluster_rollout().is_some_and(|it| is_baseline_unknown(input.state, it)) {
+        return REMEDY.to_owned();
+    }
+    let commands = input.override_commands(Gate::ReplicasWhole);
+    format!(
+        "wait for recovery: see getRecoveryTaskStatus(). A data node was down at the start, so the earlier replica counts are unknown. Only if the replication factor was raised after these chunks were created: {commands}"
+    )
+}
+
+fn missing_replicas_reason(path: &str, id: &str, has: u32, needed: u32, remedy: &str) -> Reason {
     Reason::new(
         Code::ReplicasMissing,
         path,
         format!("chunk {id} has {has} replica(s); {needed} are needed"),
-        REMEDY,
+        remedy,
     )
 }
 

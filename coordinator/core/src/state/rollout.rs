@@ -347,6 +347,11 @@ impl Rollout {
         self.workloads.values().flat_map(|workload| &workload.missed).cloned().collect()
     }
 
+    /// Returns whether its baseline lets any chunk have fewer replicas than the factor.
+    pub(crate) fn has_under_replicated_baseline(&self) -> bool {
+        !self.lists.is_empty() || self.baseline.iter().any(|chunks| !chunks.is_empty())
+    }
+
     /// Returns whether any host has been locked in this rollout.
     pub fn has_begun(&self) -> bool {
         self.hosts.iter().any(|run| run.started_ms.is_some())

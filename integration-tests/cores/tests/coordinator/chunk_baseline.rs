@@ -11,12 +11,15 @@ use grayfin_types::{
     events::EventBody,
     plan::{CanarySpec, Policy},
     reason::Observed,
-    rollout::RolloutState,
+    rollout::{HostPhase, RolloutState},
+    scheduled_jobs::DAY_MS,
 };
 
 use crate::{
+    dead_host::dies,
     faults::codes,
     model::{alias, cluster, host},
+    printed_commands::overriding,
     world::{World, hasher, policy, request},
 };
 
@@ -167,4 +170,77 @@ fn chunks_in_construction_never_wait_for_being_too_many_to_be_listed() {
     let seen = world.view.clusters.get_mut(&cluster()).unwrap().chunks.as_mut().unwrap();
     std::sync::Arc::make_mut(&mut seen.facts).truncated = true;
     assert_eq!(codes(&world), [Code::Soaking]);
+}
+
+/// A rollout is aborted after db2. After `gap_ms`, the next one starts with a host down.
+fn restarted_without(number: usize, baseline_max: u32, gap_ms: u64) -> World {
+    let mut world = raised();
+    world.policy.baseline_max = baseline_max;
+    let mut world = begun(world);
+    world.until_phase(2, HostPhase::Done);
+    world.abort();
+    world.now_ms += gap_ms;
+    world.model.leader = Some(alias("ctl2"));
+    start_without(&mut world, number);
+    world
+}
+
+fn start_without(world: &mut World, number: usize) {
+    dies(world, number);
+    let response = world.start_next(&overriding("nodes-up", request(CanarySpec::Off)));
+    assert!(response.ready, "{:?}", response.findings);
+    world.until_phase(number, HostPhase::Recovering);
+}
+
+#[test]
+fn a_start_with_a_host_down_inherits_the_baseline_and_still_detects_a_loss() {
+    for (number, baseline_max) in [(1, 100), (1, 2), (3, 2), (4, 2)] {
+        let mut world = restarted_without(number, baseline_max, 0);
+        let replicas = world.model.chunks[2].current_on.clone();
+        world.model.chunks[2].current_on.truncate(1);
+        world.steps(100);
+        assert_eq!(world.phase(number), HostPhase::Recovering);
+        let reason = world.until_waiting(Code::ReplicasMissing);
+        assert!(reason.evidence.ends_with("1 replica(s); 2 are needed"), "{reason:?}");
+        assert!(!reason.remedy.contains("--override"), "{reason:?}");
+        world.model.chunks[2].current_on = replicas;
+        world.finish(RolloutState::Succeeded);
+    }
+}
+
+#[test]
+fn an_inherited_baseline_survives_another_abort() {
+    for baseline_max in [100, 2] {
+        let mut world = restarted_without(4, baseline_max, 0);
+        world.abort();
+        assert!(world.start_next(&request(CanarySpec::Off)).ready);
+        world.finish(RolloutState::Succeeded);
+    }
+}
+
+#[test]
+fn without_a_recent_baseline_every_replica_is_needed_and_the_remedy_names_the_override() {
+    let mut first_rollout = raised();
+    start_without(&mut first_rollout, 4);
+    let mut aborted_again = restarted_without(4, 100, 2 * DAY_MS);
+    aborted_again.abort();
+    assert!(aborted_again.start_next(&request(CanarySpec::Off)).ready);
+    for mut world in [first_rollout, aborted_again, restarted_without(4, 100, 2 * DAY_MS)] {
+        world.steps(100);
+        let reason = world.until_waiting(Code::ReplicasMissing);
+        assert!(reason.evidence.ends_with("2 replica(s); 3 are needed"), "{reason:?}");
+        world.follow_override(&reason);
+        world.finish(RolloutState::Succeeded);
+    }
+}
+
+#[test]
+fn the_override_is_not_offered_if_the_last_rollout_saw_every_replica() {
+    let mut world = World::started(4, CanarySpec::Off);
+    world.until_phase(2, HostPhase::Done);
+    world.abort();
+    start_without(&mut world, 4);
+    world.model.chunks[2].current_on.truncate(1);
+    let reason = world.until_waiting(Code::ReplicasMissing);
+    assert!(!reason.remedy.contains("--override"), "{reason:?}");
 }

@@ -25,7 +25,7 @@ const AT_STAKE: &str =
     "`db1` may have the only one. Once 2.00.8.12 has started there, there is no rollback";
 
 /// Every node of a host ends.
-fn dies(world: &mut World, number: usize) {
+pub(crate) fn dies(world: &mut World, number: usize) {
     let nodes: Vec<_> = world.model.of_host(&host(number)).map(|n| n.spec.alias.clone()).collect();
     for node in nodes {
         let now_ms = world.now_ms;
