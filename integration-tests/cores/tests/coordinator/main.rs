@@ -51,6 +51,7 @@ mod proofs;
 mod properties;
 mod raft_groups;
 mod readmit;
+mod released;
 mod repair;
 mod repair_alone;
 mod reports;
