@@ -16,30 +16,93 @@ pub(super) use labels::DayKind;
 /// The number of a line, and what is wrong there.
 type LineError = (usize, String);
 
+const RANGE: &str = "it gives a range of days: write each day in a line of its own";
+const RANGE_SEPARATORS: [&str; 10] = ["-", "–", "—", "－", "~", "～", "至", "到", "..", " to "];
+const YEAR_DIGITS: usize = 4;
+
 pub(super) fn parse(text: &str, kind: DayKind) -> Result<BTreeSet<Date>, LineError> {
     let mut rows = read_rows(text)?;
-    // A mistyped first date is no header.
-    let is_label = |field: &String| !field.starts_with(char::is_numeric);
-    let has_header =
-        rows.len() > 1 && rows.first().is_some_and(|(_, fields)| fields.iter().all(is_label));
-    let (header_line, header) = if has_header { rows.remove(0) } else { Default::default() };
-    let is_date = |field: &String| parse_date(field).is_ok();
-    let column = rows.iter().find_map(|(_, fields)| fields.iter().position(is_date)).unwrap_or(0);
-    if let Some(title) = header.get(column)
-        && labels::header_kind(title).is_some_and(|it| it != kind)
+    let mut headings = Vec::from_iter(rows.drain(..count_headings(&rows)));
+    let (header_line, header) = headings.pop().unwrap_or_default();
+    let column = date_column(&header, &rows, kind).map_err(|why| (header_line, why))?;
+    let mut titles = headings.iter().filter_map(|(line, fields)| Some((*line, fields.first()?)));
+    if header.get(column).and_then(|it| labels::header_kind(it)).is_none()
+        && let Some((line, title)) =
+            titles.find(|(_, it)| labels::title_kind(it).is_some_and(|it| it != kind))
     {
-        return Err((header_line, describe_header(title, kind)));
+        return Err((line, describe_header(title, kind)));
+    }
+    if let Some((line, _)) =
+        rows.iter().find(|(_, fields)| fields.get(column).is_some_and(|it| is_range(it)))
+    {
+        return Err((*line, RANGE.to_owned()));
     }
     if let Some((line, value)) = first_contradiction(&header, &rows, kind) {
         return Err((line, describe_mark(value, kind)));
     }
     let day = |(line, fields): &(usize, Vec<String>)| {
-        if !has_header && fields.iter().filter(|it| is_date(it)).count() > 1 {
+        let is_titled = |at: usize| header.get(at).is_some_and(|title| !title.is_empty());
+        let dates = Vec::from_iter((0..).zip(fields).filter(|(_, it)| is_date(it)).map(|it| it.0));
+        if dates.len() > 1 && !dates.into_iter().skip(1).all(is_titled) {
             return Err((*line, "it has several dates: write one in each line".to_owned()));
         }
         parse_date(fields.get(column).map_or("", String::as_str)).map_err(|why| (*line, why))
     };
     rows.iter().map(day).collect()
+}
+
+fn is_date(field: &str) -> bool {
+    parse_date(field).is_ok()
+}
+
+/// A day, a separator, and all or a part of another day.
+fn is_range(field: &str) -> bool {
+    let is_split_at = |at: usize| {
+        let (first, rest) = field.split_at(at);
+        is_date(first) && rest.contains(char::is_numeric)
+    };
+    let mut separators = RANGE_SEPARATORS.iter().flat_map(|it| field.match_indices(it));
+    !is_date(field) && separators.any(|(at, _)| is_split_at(at))
+}
+
+/// How many rows are titles or the header. A mistyped date is neither.
+fn count_headings(rows: &Rows) -> usize {
+    // A title may begin with its year, and with no more of a date.
+    let is_label = |field: &String| {
+        !field.starts_with(char::is_numeric)
+            || field.chars().filter(|it| it.is_numeric()).count() <= YEAR_DIGITS
+                && field.chars().take(YEAR_DIGITS).all(char::is_numeric)
+                && field.contains(char::is_alphabetic)
+    };
+    let candidates = rows.iter().take(rows.len().saturating_sub(1));
+    let labels = Vec::from_iter(
+        candidates.map(|(_, fields)| fields).take_while(|it| it.iter().all(is_label)),
+    );
+    // What follows the header is data, however it is spelt.
+    let is_header = |fields: &&Vec<String>| !fields.concat().contains(char::is_numeric);
+    let names_dates = |fields: &&Vec<String>| fields.iter().any(|it| labels::names_dates(it));
+    let header =
+        labels.iter().rposition(names_dates).or_else(|| labels.iter().rposition(is_header));
+    header.map_or_else(|| labels.len().min(1), |at| at + 1)
+}
+
+/// The first column of dates; among holidays, rather the one that is titled so.
+fn date_column(header: &[String], rows: &Rows, kind: DayKind) -> Result<usize, String> {
+    let cells = rows.iter().flat_map(|(_, fields)| fields.iter().enumerate());
+    let columns: BTreeSet<usize> =
+        cells.filter(|(_, it)| is_date(it) || is_range(it)).map(|it| it.0).collect();
+    let title = |column: &usize| header.get(*column).map_or("", String::as_str);
+    let first = columns.first().copied().unwrap_or(0);
+    if labels::header_kind(title(&first)).is_some_and(|it| it != kind) {
+        return Err(describe_header(title(&first), kind));
+    }
+    if labels::are_bounds(&Vec::from_iter(columns.iter().map(title)), kind) {
+        return Err(RANGE.to_owned());
+    }
+    Ok(columns
+        .into_iter()
+        .find(|it| kind == DayKind::Closed && labels::header_kind(title(it)) == Some(kind))
+        .unwrap_or(first))
 }
 
 fn describe_header(title: &str, expected: DayKind) -> String {
@@ -123,6 +186,7 @@ mod tests {
             "2026-01-05 # Monday\n\n2026.01.06\n",
             "日期\r\n\"2026/1/5\"\r\n\"2026/1/6\"\r\n",
             "sep=;\nmarket;date;open;before\n\"Shanghai, main\";20260105;1;20251231\nSSE;20260106;1;20260105\n;;;\n",
+            "日期,夜盘日期\n2026-01-05,2026-01-02\n2026-01-06,2026-01-05\n",
             "date,is_holiday\n2026-01-05,0\n2026-01-06,false\n",
             "2026-01-05\t周一\n2026-01-06\t周二\n",
         ] {
@@ -139,6 +203,8 @@ mod tests {
         for (text, line) in [
             ("2026-13-05\n2026-01-06\n", 1),
             ("2026-01-05,2026-01-06\n", 1),
+            ("date\nJan 5 2026\n2026-01-06\n", 2),
+            ("市场,日期\n上海,待定\n上海,2026-01-06\n", 2),
             ("date\n2026-01-05\ntomorrow\n", 3),
             ("2026-01-09,半日\n2026-01-10,休市\n", 2),
             ("date,is_open\n2026-01-09,1\n2026-01-10,0\n", 3),

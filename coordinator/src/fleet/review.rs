@@ -44,7 +44,8 @@ pub fn review(new: &FleetConfig, now: &FleetOverview) -> Review {
     reviewer.check_selectors();
     reviewer.check_label_case();
     for (name, calendar) in &new.calendars {
-        reviewer.found.warnings.extend(calendar_gaps(name, calendar));
+        reviewer.found.warnings.extend(missing_years(name, calendar));
+        reviewer.found.warnings.extend(long_closures(name, calendar));
     }
     reviewer.found
 }
@@ -261,28 +262,39 @@ fn describe_window(window: &MaintenanceWindow) -> String {
         .to_owned()
 }
 
-/// A mistyped year makes every day up to it a closed one; among holidays, it leaves years out.
-fn calendar_gaps(name: &str, calendar: &Calendar) -> Vec<String> {
-    if !calendar.years.is_empty() {
-        let pairs = calendar.years.iter().zip(calendar.years.iter().skip(1));
-        let warning = |(from, to): (&i16, &i16)| {
-            format!(
-                "the calendar `{name}` has no holiday between the years {from} and {to}, so no window that needs it opens in between"
-            )
-        };
-        return pairs.filter(|(from, to)| *to - *from > 1).map(warning).collect();
-    }
+/// A mistyped year among holidays leaves years out.
+fn missing_years(name: &str, calendar: &Calendar) -> Vec<String> {
+    let pairs = calendar.years.iter().zip(calendar.years.iter().skip(1));
+    let warning = |(from, to): (&i16, &i16)| {
+        format!(
+            "the calendar `{name}` has no holiday between the years {from} and {to}, so no window that needs it opens in between"
+        )
+    };
+    pairs.filter(|(from, to)| *to - *from > 1).map(warning).collect()
+}
+
+/// They come from a mistyped year, or from trading days that were given as holidays. Those of years long past do no harm.
+fn long_closures(name: &str, calendar: &Calendar) -> Vec<String> {
     if calendar.mostly_closed {
         return Vec::new();
     }
-    let days: Vec<Date> = calendar.trading_days.iter().filter_map(|day| day.parse().ok()).collect();
-    let gaps = days
-        .iter()
-        .zip(days.iter().skip(1))
-        .filter(|(from, to)| (**to - **from).get_days() > GAP_DAYS_MAX);
+    let mut days: BTreeSet<Date> =
+        calendar.trading_days.iter().filter_map(|day| day.parse().ok()).collect();
+    let years = &calendar.years;
+    let firsts =
+        years.iter().filter(|it| !years.contains(&(*it - 1))).map(|it| Date::new(*it, 1, 1));
+    let lasts =
+        years.iter().filter(|it| !years.contains(&(*it + 1))).map(|it| Date::new(*it, 12, 31));
+    days.extend(firsts.chain(lasts).flatten());
+    let this_year = jiff::Timestamp::now().to_zoned(jiff::tz::TimeZone::UTC).year();
+    let since = days.last().map_or(this_year, |last| last.year().min(this_year)) - 1;
+    let gaps = days.iter().zip(days.iter().skip(1)).filter(|(from, to)| {
+        let is_covered = years.is_empty() || (from.year()..to.year()).all(|it| years.contains(&it));
+        is_covered && to.year() >= since && (**to - **from).get_days() > GAP_DAYS_MAX
+    });
     let warning = |(from, to): (&Date, &Date)| {
         format!(
-            "the calendar `{name}` has no trading day between {from} and {to}, so all those days count as `closed`: is a date mistyped?"
+            "the calendar `{name}` has no trading day between {from} and {to}, so all those days count as `closed`: is a date mistyped, or are trading days given as holidays?"
         )
     };
     gaps.map(warning).collect()

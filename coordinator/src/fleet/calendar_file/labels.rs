@@ -31,6 +31,10 @@ const PARTIAL: &str = "half|early|afternoon|night|半日|半天|提前|上午|�
 /// The text is about another day, or denies what follows.
 const ELSEWHERE: &str = "before|after|eve|next|prev|previous|last|pre|post|to|until|since|non|not|no|excluding|without|\
     前|后|次|明日|明天|昨|上一|下一|距|非|不含|补班";
+const START: &str = "start|startdate|begin|from|first|开始|起|首日";
+const END: &str = "end|enddate|to|until|through|last day|last date|结束|止|末日|最后一天";
+const DATES: &str = "date|dates|tradedate|tradingdate|holidaydate|日期";
+const TRADING_DAYS: &str = "trading days|trading dates|交易日";
 const FESTIVAL: &str = "festival|new year|christmas|easter|good friday|thanksgiving|national day|labour day|labor day|\
     independence day|memorial day|节|元旦|国庆|清明|端午|中秋|除夕";
 
@@ -89,6 +93,26 @@ fn parse_flag(value: &str) -> Option<bool> {
 /// The kind of days that a column of dates is said to hold.
 pub(super) fn header_kind(title: &str) -> Option<DayKind> {
     Words::new(title).kind()
+}
+
+/// Whether columns of dates with these titles give the first and the last day of ranges. Beside a trading day, an end
+/// alone may be that of its month.
+pub(super) fn are_bounds(titles: &[&str], expected: DayKind) -> bool {
+    let has = |list| titles.iter().any(|title| Words::new(title).has(list));
+    let is_first_a_start = titles.first().is_some_and(|title| Words::new(title).has(START));
+    titles.len() > 1 && has(END) && (expected == DayKind::Closed || is_first_a_start)
+}
+
+pub(super) fn names_dates(title: &str) -> bool {
+    Words::new(title).has(DATES)
+}
+
+/// What a title above the header says. The name of an exchange or of its calendar may speak of trading.
+pub(super) fn title_kind(title: &str) -> Option<DayKind> {
+    let words = Words::new(title);
+    words
+        .kind()
+        .filter(|it| *it == DayKind::Closed || words.has(TRADING_DAYS) && !words.has("日历"))
 }
 
 /// What each value of a column says about its day. `rows` counts also those that leave it empty, and `expected` is what

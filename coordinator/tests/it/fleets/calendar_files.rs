@@ -1,10 +1,13 @@
 //! A calendar's file is never read as its opposite.
 
-use std::{collections::BTreeMap, fs, path::Path};
+use std::{collections::BTreeMap, fs, ops::RangeInclusive, path::Path};
 
 use grayfin_coordinator::{fleet::file, windows::cluster_windows};
 use grayfin_coordinator_core::fleet::{find_strategy, plan};
-use grayfin_types::fleet::RolloutOptions;
+use grayfin_types::{
+    calendar::weekdays_of,
+    fleet::{FleetConfig, RolloutOptions},
+};
 use jiff::Timestamp;
 
 use super::world::{World, cluster, target};
@@ -73,6 +76,8 @@ fn trading_days_are_refused_as_holidays() {
     for (days, line) in [
         ("tradingDate\n2026.01.05\n", 1),
         ("交易日\n2026.01.05\n", 1),
+        ("2026年交易日\n日期\n2026.01.05\n", 1),
+        ("trade_date\n2026年\n2026.01.05\n", 1),
         ("date,is_open\n2026-01-04,0\n2026-01-05,1\n", 3),
         ("date,is_holiday\n2026-01-01,1\n2026-01-05,0\n", 3),
         ("2026-01-04,0\n2026-01-05,1\n", 2),
@@ -125,5 +130,64 @@ fn a_stored_calendar_keeps_its_meaning_and_a_fleet_plan_says_if_it_looks_inverte
         let plan = plan(state, view, ("", &strategy), (&target(), &options), &BTreeMap::new());
         let document = serde_json::to_string(&plan).unwrap();
         assert_eq!(document.contains("looks like a list of holidays"), warns, "{document}");
+    }
+}
+
+fn read(key: &str, days: &str) -> FleetConfig {
+    let dir = tempfile::tempdir().unwrap();
+    file::parse(Path::new("fleet.toml"), &settings(dir.path(), key, days)).unwrap()
+}
+
+#[test]
+fn a_title_is_skipped_and_the_column_of_closed_days_counts() {
+    for days in [
+        "节日,最后交易日,休市日期\n国庆节,2026-09-30,2026-10-01\n",
+        "2026年休市安排,,\n\n节日,休市日期,备注\n国庆节,2026-10-01,\n",
+        "上海证券交易所\nCalendar 2026\ndate\n2026-10-01\n",
+        "Holidays,as of 2025-12-01\nholiday,date\nNational Day,2026-10-01\n",
+        "2026年休市安排\n2026-10-01\n",
+    ] {
+        assert!(read("holidays_file", days) == read("holidays_file", "2026-10-01"), "{days}");
+    }
+    let error = refusal("file", "2026年休市安排\n日期\n2026-10-01\n").unwrap();
+    assert!(error.contains("line 1") && error.contains("`holidays_file`"), "{error}");
+}
+
+#[test]
+fn a_range_of_days_is_refused_as_such() {
+    for (days, line) in [
+        ("节日,开始日期,结束日期\n国庆节,2026-10-01,2026-10-07\n", 1),
+        ("休市首日,休市末日\n2026-10-01,2026-10-07\n", 1),
+        ("from,to\n2026-10-01,2026-10-07\n", 1),
+        ("date,endDate\n2026-01-01,\n2026-10-01,2026-10-07\n", 1),
+        ("date\n2026-01-01\n2026-10-01 ~ 2026-10-07\n", 3),
+        ("节日,日期\n国庆节,2026年10月1日至7日\n", 2),
+        ("2026.10.01-2026.10.07\n2026.01.01\n", 1),
+    ] {
+        let error = refusal("holidays_file", days).unwrap_or_default();
+        assert!(
+            error.contains(&format!("line {line}")) && error.contains("range"),
+            "{days}: {error}"
+        );
+    }
+}
+
+#[test]
+fn a_long_closure_is_a_warning_unless_it_is_history() {
+    let weekdays = |year, months: RangeInclusive<i8>| {
+        let days = weekdays_of(year).filter(|day| months.contains(&day.month()));
+        String::from_iter(days.map(|day| format!("{day}\n")))
+    };
+    let history = String::from_iter((2020..=2026).map(|year| weekdays(year, 1..=12)));
+    for (key, days, count) in [
+        ("holidays_file", weekdays(2026, 1..=6), 1),
+        ("holidays_file", weekdays(2026, 12..=12), 1),
+        ("holidays_file", "2026-01-01\n2026-01-02".to_owned(), 0),
+        ("file", weekdays(2019, 1..=11) + &history, 0),
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        let (_, warnings) = super::review::review(&settings(dir.path(), key, &days));
+        let gaps = warnings.iter().filter(|it| it.contains("no trading day"));
+        assert_eq!(gaps.count(), count, "{warnings:?}");
     }
 }

@@ -21,7 +21,7 @@ waves = [{ name = "prod", select = "env=prod", approval = true }, { name = "othe
 "#;
 
 /// The changes, those that remove protection marked with `!`, and the warnings.
-fn review(text: &str) -> (Vec<String>, Vec<String>) {
+pub(super) fn review(text: &str) -> (Vec<String>, Vec<String>) {
     let path = Path::new("fleet.toml");
     let line = |name: &str| ClusterLine {
         cluster: name.parse().unwrap(),
