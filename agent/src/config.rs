@@ -514,6 +514,8 @@ const TIMEOUT_RANGE_MS: std::ops::RangeInclusive<u64> = 1_000..=600_000;
 pub struct Hooks {
     /// Runs before the first node goes down; empty for no hook.
     pub before_stop: Vec<String>,
+    /// Runs next, when the running queries have been awaited; empty for no hook.
+    pub after_drain: Vec<String>,
     /// Runs when every node is up again; empty for no hook.
     pub after_join: Vec<String>,
     /// Runs when the host works; empty for no hook.
@@ -527,9 +529,10 @@ pub struct Hooks {
 impl Hooks {
     /// The hooks that are configured, by their keys.
     pub fn configured(&self) -> impl Iterator<Item = (&'static str, &[String])> {
-        let Self { before_stop, after_join, admit, withdraw, limit: _ } = self;
+        let Self { before_stop, after_drain, after_join, admit, withdraw, limit: _ } = self;
         let all = [
             ("before_stop", before_stop),
+            ("after_drain", after_drain),
             ("after_join", after_join),
             ("admit", admit),
             ("withdraw", withdraw),
@@ -547,6 +550,8 @@ struct RawHooks {
     #[serde(default)]
     before_stop: Vec<String>,
     #[serde(default)]
+    after_drain: Vec<String>,
+    #[serde(default)]
     after_join: Vec<String>,
     #[serde(default)]
     admit: Vec<String>,
@@ -563,9 +568,10 @@ const fn timeout_ms() -> u64 {
 impl RawHooks {
     /// Validates the hooks. An error names the key and what is wrong with it.
     fn validate(self) -> Result<Hooks, (&'static str, String)> {
-        let Self { before_stop, after_join, admit, withdraw, timeout_ms } = self;
+        let Self { before_stop, after_drain, after_join, admit, withdraw, timeout_ms } = self;
         let hooks = Hooks {
             before_stop,
+            after_drain,
             after_join,
             admit,
             withdraw,

@@ -13,7 +13,7 @@ use grayfin_types::{
     host_sequence::{Report, ReportKind, SequenceState},
     plan::{HostPlan, Plan, with_change},
     proofs::EvidenceKind,
-    reason::Reason,
+    reason::{Finding, Reason},
     rollout::{RolloutState, RolloutStatus},
     status_view::Wait,
     text::{format_duration, format_progress, pluralize, quoted},
@@ -89,13 +89,22 @@ pub(crate) fn describe_event(event: &Event) -> String {
         EventBody::Started { plan } => {
             with_change(describe_start(&event.by, plan), plan.schedule.change.as_deref())
         }
+        EventBody::Gates { findings, .. } if event.body.has_only_unjudged() => {
+            let describe = |it: &Finding| {
+                Some(format!("`{check}` is {note}", check = it.gate, note = it.note.as_ref()?))
+            };
+            Vec::from_iter(findings.iter().filter_map(describe)).join("; ")
+        }
         EventBody::Gates { host, findings } => {
-            let pass = findings.iter().filter(|f| f.decision.is_pass()).count();
+            let pass = findings.iter().filter(|f| f.decision.is_pass() && !f.is_unjudged()).count();
             let aside = findings.iter().filter(|f| f.overridden.is_some()).count();
             let about = host.as_ref().map_or("the cluster", |h| h.as_str());
             let mut text = format!("checks for {about}: {pass} of {} pass", findings.len());
             if aside > 0 {
                 text.push_str(&format!(", {aside} ignored"));
+            }
+            for finding in findings.iter().filter(|it| it.is_unjudged()) {
+                text.push_str(&format!("; `{check}` is not judged", check = finding.gate));
             }
             text
         }

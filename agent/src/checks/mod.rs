@@ -37,7 +37,7 @@ use crate::{
         RunningNode, started_ms,
         state_dirs::{BackupSource, NodeSource},
     },
-    process,
+    process::{self, installation::HELD},
 };
 
 pub use account::LoginSwitch;
@@ -91,7 +91,11 @@ pub fn find_blockers(
 ) -> StartFindings {
     let (mut found, mut perhaps) = (Vec::new(), Vec::new());
     if !nodes.is_empty() {
-        found.extend(files::check_required_parts(parts));
+        // Nobody is to put back an executable that the interlock holds. The guard refuses that state by itself.
+        let held = installation.server_dir.join(HELD).join(&installation.executable);
+        let is_held = |part: &&BackupSource| part.id == "executable" && held.entry_exists();
+        let expected = Vec::from_iter(parts.iter().filter(|it| !is_held(it)).cloned());
+        found.extend(files::check_required_parts(&expected));
     }
     found.extend(account::check_root_scripts(installation, nodes));
     found.extend(stop_script::check_stop_script(installation, nodes));

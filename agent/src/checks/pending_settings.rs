@@ -24,6 +24,9 @@ use crate::{
 /// The longest value that is reported.
 const VALUE_MAX: usize = 200;
 
+/// The same for a list of volumes, which a remedy must print whole.
+const VOLUMES_MAX: usize = 8_000;
+
 const MASKED: &str = "***";
 
 /// `getConfig` hides these even from administrators.
@@ -179,7 +182,7 @@ fn masked(key: &str, value: &str) -> String {
     if is_named || is_secret(&key) || key.ends_with("key") || value.contains('@') {
         MASKED.to_owned()
     } else {
-        value.chars().take(VALUE_MAX).collect()
+        value.chars().take(if key == "volumes" { VOLUMES_MAX } else { VALUE_MAX }).collect()
     }
 }
 
@@ -280,6 +283,12 @@ mod tests {
             pending(NodeRole::DataNode, running, "workerNum=1 workerNum=2", "")[0].is_unapplied()
         };
         assert_eq!(["workerNum=1", "workerNum=2"].map(is_unapplied), [true, false]);
+    }
+
+    #[test]
+    fn the_remedy_has_every_volume() {
+        let line = format!("volumes={}", ["/hdd/hdd1/volumes/n1"; 24].join(","));
+        assert!(pending(NodeRole::DataNode, &line, "", "")[0].remedy().contains(&line));
     }
 
     #[test]

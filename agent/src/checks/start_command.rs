@@ -18,6 +18,7 @@ use crate::{
     host::{
         RunningNode,
         config_files::{FILE_MAX, Properties, is_secret},
+        software::SYSTEM_LIBRARY_DIRS,
     },
     process::{
         self, Owner, installation::option_value, launch::read_interpreter,
@@ -449,9 +450,6 @@ pub(super) fn limit_shortfall(has: Option<u64>, could_get: Option<u64>) -> Optio
     }
 }
 
-/// The directories in which distributions keep the dynamic loader.
-const LOADERS: [&str; 4] = ["/lib/", "/lib64/", "/usr/lib/", "/usr/lib64/"];
-
 /// On old systems some sites patch the executable to use their own, newer C library. A package's executable lacks that
 /// patch.
 pub(super) fn check_loader(node: &RunningNode) -> Option<Problem> {
@@ -461,7 +459,7 @@ pub(super) fn check_loader(node: &RunningNode) -> Option<Problem> {
 
 /// Reports a non-system loader, which a package's executable would not use.
 pub(super) fn loader_problem(node: &RunningNode, loader: &str) -> Option<Problem> {
-    if LOADERS.iter().any(|folder| loader.starts_with(folder)) {
+    if SYSTEM_LIBRARY_DIRS.iter().any(|folder| loader.starts_with(folder)) {
         return None;
     }
     let detail = format!(
@@ -498,7 +496,9 @@ pub(super) fn deleted_libraries(maps: &str) -> BTreeSet<PathBuf> {
     names
         .map(|name| format!("/{name}"))
         .filter(|name| name.contains(".so"))
-        .filter(|name| !LOADERS.iter().chain(&PASSING).any(|other| name.starts_with(other)))
+        .filter(|name| {
+            !SYSTEM_LIBRARY_DIRS.iter().chain(&PASSING).any(|other| name.starts_with(other))
+        })
         .map(PathBuf::from)
         .collect()
 }

@@ -257,6 +257,7 @@ impl<L: FactSource> ProbeScheduler<L> {
         facts.boot_id.clone_from(&self.link.boot_id);
         facts.problems.extend(self.double.problem(&self.link.settings.tls.cert));
         facts.temporary = self.link.said.borrow().get(&facts.cluster).map(|(_, said)| said.clone());
+        facts.problems.extend(self.link.admission_problem(&facts.cluster));
         facts.traffic = self.link.traffic_facts(&facts.cluster);
         ProbeResult::Host(Box::new(facts))
     }

@@ -239,6 +239,7 @@ impl<'a, L: FactSource> Session<'a, L> {
             Ok(is_new) => is_new,
             Err(refusal) => return Err(send_refusal(&to, &mut from, refusal).await),
         };
+        self.link.traffic.set_leader_requests_admit(welcome.requests_admit);
         let interval_ms = match welcome.look_interval_ms {
             0 => millis(self.link.settings.look_interval),
             told => u64::from(told),

@@ -93,6 +93,7 @@ async fn every_call_of_the_catalogue_that_only_reads_is_made_and_has_a_row() {
     let graphs = [("fqn", Vector::strings(["g"])), ("status", Vector::strings(["running"]))];
     node.set_reply("getStreamGraphMeta", Value::table(graphs).unwrap());
     node.set_reply("getOrcaCheckpointConfig", Value::dictionary([("enable", Value::bool(false))]));
+    node.set_reply("getOrcaCheckpointJobInfo", one_column("status", Vector::strings(["SUCCESS"])));
     node.set_reply("getOrcaStreamEngineMeta", one_column("type", Vector::strings(["t"])));
     let standbys = [
         ("connectedController", Vector::strings(["a:1"])),

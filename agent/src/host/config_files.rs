@@ -404,16 +404,8 @@ impl ConfiguredNodes {
 
     /// The list that a file with these nodes would give.
     pub(crate) fn from_specs(source: &str, nodes: &[NodeSpec]) -> Result<Self, BadLine> {
-        let line = |NodeSpec { alias, role, address, port, compute_group }: &NodeSpec| {
-            let mode = match role {
-                NodeRole::Controller => "controller",
-                NodeRole::DdbAgent => "agent",
-                NodeRole::DataNode => "datanode",
-                NodeRole::ComputeNode => "computenode",
-            };
-            format!("{address}:{port}:{alias},{mode},{compute_group}\n")
-        };
-        Self::from_lines(source, nodes.iter().map(line).collect::<String>().lines())
+        let lines = Vec::from_iter(nodes.iter().map(|node| node.config_line("")));
+        Self::from_lines(source, lines.iter().map(String::as_str))
     }
 
     fn parse_lines<'a>(

@@ -6,8 +6,10 @@
 pub mod config_files;
 pub(crate) mod homes;
 pub mod logs;
+pub(crate) mod moved;
 pub(crate) mod other_tools;
 pub(crate) mod ports;
+pub(crate) mod software;
 pub mod state_dirs;
 
 use std::path::{Path, PathBuf};

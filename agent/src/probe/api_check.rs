@@ -232,9 +232,11 @@ impl ApiChecker<'_> {
         if function.name == catalogue::GET_STREAM_GRAPH_META.name {
             let mut tried = Vec::new();
             let graph = answer.table().and_then(|it| it.column("fqn")?.str(0));
-            for function in
-                [&catalogue::GET_ORCA_CHECKPOINT_CONFIG, &catalogue::GET_ORCA_STREAM_ENGINE_META]
-            {
+            for function in [
+                &catalogue::GET_ORCA_CHECKPOINT_CONFIG,
+                &catalogue::GET_ORCA_CHECKPOINT_JOB_INFO,
+                &catalogue::GET_ORCA_STREAM_ENGINE_META,
+            ] {
                 let Some(name) = graph else { break };
                 tried.push(ApiCheckResult::new(
                     self.spec,

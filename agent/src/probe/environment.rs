@@ -2,7 +2,6 @@
 
 use std::{
     collections::HashMap,
-    os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -21,6 +20,7 @@ use crate::{
     config::Installation,
     files::{DiskSpace, HangGuard, IoControl, RealDisk, find_untrusted_dir},
     host::config_files::{DdbConfig, Properties, effective_settings},
+    host::software::{FileId, file_id},
     packages::{self, Inspection, PackageFile, Plugin},
     probe::node::NodeSettings,
 };
@@ -36,15 +36,8 @@ pub(super) const PACKAGES: &str = "package";
 /// The purpose of the volume with the backups.
 pub(super) const BACKUPS: &str = "backup";
 
-/// Identifies a file, so that a cached result is not used for another one.
-pub(super) type FileId = (u64, u64, u64, i64, i64);
 /// The result of verifying a package, or an error code and message.
 type PackageVerification = Result<Inspection, (Code, String)>;
-
-pub(super) fn file_id(path: &Path) -> std::io::Result<FileId> {
-    let m = std::fs::metadata(path)?;
-    Ok((m.dev(), m.ino(), m.size(), m.mtime(), m.mtime_nsec()))
-}
 
 /// Hang guards for the volumes that each probe checks. A network volume may hang for hours.
 #[derive(Debug, Default)]

@@ -1,7 +1,7 @@
 //! Probes this host: all the facts that coordinators receive about it.
 
 use std::{
-    collections::HashMap,
+    collections::{BTreeSet, HashMap},
     fs,
     path::Path,
     sync::Arc,
@@ -28,7 +28,8 @@ use crate::{
     host::{
         NodeProcess, RunningNode,
         config_files::{BadLine, DdbConfig, shared_host_problem},
-        logs, other_tools,
+        logs, moved, other_tools,
+        software::FileId,
         state_dirs::{BackupSource, measure_sizes},
     },
     probe::pending_settings::NextConfig,
@@ -40,7 +41,7 @@ use crate::{
         licence::Licence,
         memory::{self, HiddenSubscriptions},
         node::{self, BackupParts, NodeResponse, NodeSettings},
-        run_blocking,
+        run_blocking, software,
     },
     process::{
         Helper, Scope,
@@ -84,7 +85,8 @@ pub(crate) struct HostCache {
     /// Accounts that root could switch to with `su`, with the modification times of the account files at that time.
     pub(crate) logins: HashMap<LoginSwitch, (Instant, AccountFileMtimes)>,
     /// The executable, with the version that a process running it reported.
-    pub(crate) installed: Option<(environment::FileId, DdbVersion)>,
+    pub(crate) installed: Option<(FileId, DdbVersion)>,
+    pub(super) software: software::Comparison,
     /// Cached, because every plugin has its own description to read.
     plugins: Option<(Instant, Plugins)>,
 }
@@ -107,6 +109,7 @@ struct FileSystemFacts {
     /// From each local node's log: whether a controller's start marker is there, and the error that a node exited with.
     logs: Vec<(Option<Observed<bool>>, String)>,
     installed: Observed<DdbVersion>,
+    replaced_files: BTreeSet<String>,
     volumes: Vec<grayfin_types::host::VolumeFacts>,
     packages: Vec<grayfin_types::host::PackageFacts>,
     backup: Vec<BackupPart>,
@@ -121,11 +124,13 @@ impl Prober {
     /// what was appended to the controllers' logs; all else comes from the cache. A full probe also measures the backup
     /// and verifies the package.
     pub async fn host_facts(&self, depth: &ProbeDepth, standing: AgentStatus) -> HostFacts {
-        let local = self.0.probe_local().await;
+        let mut local = self.0.probe_local().await;
         let topology = self.topology(&local).await;
+        self.find_moved_nodes(&mut local, &topology).await;
         let full = *depth != ProbeDepth::Cheap;
         if full {
             self.drop_idle_connections(&topology);
+            self.refresh_volumes(&local, &topology).await;
         }
         let answers = self.probe_local_nodes(&local, &topology).await;
         let settings = self.probe_settings(&local, &topology).await;
@@ -158,7 +163,8 @@ impl Prober {
         problems.extend(rights);
         problems.extend(licence.problems);
         problems.extend(topology.strangers.iter().map(unclaimed_process_problem));
-        if topology.own.is_empty() {
+        problems.extend(moved::problems(&self.0.installation, &local.moved));
+        if topology.own.is_empty() && local.moved.is_empty() {
             problems.push(no_local_nodes_problem(&self.0.installation.server_dir));
         }
         problems.extend(blocking.problems);
@@ -171,7 +177,7 @@ impl Prober {
             .zip(blocking.logs)
             .map(|((spec, answer), (start_marker, last_words))| NodeFacts {
                 spec: spec.clone(),
-                process: local.processes.state(spec),
+                process: local.process_state(spec),
                 version: answer.version,
                 ready: answer.ready,
                 leader: answer.leader,
@@ -181,6 +187,7 @@ impl Prober {
                 last_words,
             })
             .collect();
+        let has_nodes_file = local.configured.nodes.known().is_some_and(Option::is_some);
         let facts = HostFacts {
             cluster: self.0.installation.cluster.clone(),
             host: self.0.host.clone(),
@@ -191,12 +198,15 @@ impl Prober {
             standing,
             server_dir: self.0.installation.server_dir.display().to_string(),
             installed: blocking.installed,
+            replaced_files: Some(blocking.replaced_files),
             upgrade_mode: match self.0.installation.upgrade_mode {
                 UpgradeMode::Native => "native".to_owned(),
                 UpgradeMode::Script => "script".to_owned(),
             },
             nodes,
             configured: topology.all,
+            nodes_file: has_nodes_file
+                .then(|| self.0.lock_cache().places.nodes.display().to_string()),
             nodes_digest: topology.digest,
             volumes: blocking.volumes,
             packages: blocking.packages,
@@ -209,6 +219,7 @@ impl Prober {
             pending_settings: Some(config.pending),
             uncompared_nodes: config.uncompared,
             preloaded_plugins: config.preloaded.into_iter().collect(),
+            orca_settings: config.orca,
             schema_max: Some(grayfin_types::SCHEMA_MAX),
             problems,
             notes: blocking.notes,
@@ -226,6 +237,39 @@ impl Prober {
         HostFacts { workload: Some(workload), ..facts }
     }
 
+    async fn find_moved_nodes(&self, local: &mut LocalFacts, topology: &Topology) {
+        let is_absent = |spec: &&NodeSpec| local.processes.for_node(spec).is_none();
+        let mut absent = Vec::from_iter(topology.own.iter().filter(is_absent).cloned());
+        if topology.own.is_empty() {
+            // The files that name them have moved too.
+            let seen = self.0.lock_cache().seen.clone();
+            absent.extend(seen.into_iter().filter_map(|(role, site)| Some(site?.to_spec(role))));
+        }
+        if !absent.is_empty() {
+            let installation = Arc::clone(&self.0.installation);
+            local.moved = run_blocking(move || moved::find(&installation, &absent)).await;
+        }
+    }
+
+    /// Settings are cached for the life of a process. But `addVolumes` changes where its data lie.
+    async fn refresh_volumes(&self, local: &LocalFacts, topology: &Topology) {
+        const KEY: &str = "volumes";
+        let data_nodes = topology.own.iter().filter(|spec| spec.role == NodeRole::DataNode);
+        let running =
+            data_nodes.filter_map(|it| Some((it.clone(), local.processes.for_node(it)?.clone())));
+        self.fan_out(running.collect(), |prober, (spec, process)| async move {
+            let call = CallOptions::urgent(prober.0.options.probe);
+            let fresh = NodeSettings::query(&prober.0.pool, &spec, Some(&process), &call).await;
+            if let Some(volumes) = fresh.ok().and_then(|mut it| it.source.config.remove(KEY))
+                && let Some((_, cached)) =
+                    prober.0.host_cache.state().settings.get_mut(spec.alias.as_str())
+            {
+                cached.source.config.insert(KEY.to_owned(), volumes);
+            }
+        })
+        .await;
+    }
+
     /// Probes every local node that has a process.
     async fn probe_local_nodes(
         &self,
@@ -233,7 +277,7 @@ impl Prober {
         topology: &Topology,
     ) -> Vec<NodeResponse> {
         let things: Vec<(NodeSpec, ProcessState)> =
-            topology.own.iter().map(|spec| (spec.clone(), local.processes.state(spec))).collect();
+            topology.own.iter().map(|spec| (spec.clone(), local.process_state(spec))).collect();
         let asked = self.fan_out(things, |prober, (spec, process)| async move {
             if process == ProcessState::Absent {
                 prober.0.pool.evict(&spec);
@@ -432,6 +476,7 @@ impl Prober {
         FileSystemFacts {
             logs: topology.own.iter().map(log).collect(),
             installed: Observed::Unknown(why.clone()),
+            replaced_files: BTreeSet::new(),
             volumes: vec![],
             packages: vec![],
             backup: vec![],
@@ -494,10 +539,12 @@ impl Inner {
             parts.into_iter().map(|(part, shown)| self.measure_part(&part, shown, full)).collect();
         let plugins = self.cached_plugins(settings, full);
         problems.extend(init_script::shadowing_scripts(&self.installation, settings));
+        problems.extend(software::linked_executable(&self.installation));
         let other_tools = other_tools::running_tools(Path::new("/"), wall_ms());
         FileSystemFacts {
             logs,
             installed,
+            replaced_files: self.replaced_files(local).into_values().flatten().collect(),
             volumes,
             packages,
             backup,
@@ -583,7 +630,7 @@ fn unclaimed_process_problem(process: &NodeProcess) -> Problem {
     Problem {
         code: Code::NodeUnclaimed,
         subject: process.describe(),
-        detail: "it runs from this installation, but no node of this host is configured by its alias; configure it or end it".to_owned(),
+        detail: "it runs from this installation, and cluster.nodes does not list it. If it belongs to the cluster, `grayfin preflight` prints the line to add; otherwise it needs an installation of its own".to_owned(),
     }
 }
 
@@ -690,6 +737,7 @@ impl Prober {
         let local = self.0.probe_local().await;
         let topology = self.topology(&local).await;
         self.drop_idle_connections(&topology);
+        self.refresh_volumes(&local, &topology).await;
         let settings = self.probe_settings(&local, &topology).await;
         let next = self.check_next_start(&local, &topology, &settings).await;
         let licence = self.probe_licence(&local, &topology, true).await;

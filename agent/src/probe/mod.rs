@@ -30,12 +30,12 @@ mod raft_groups;
 mod restarts;
 mod scheduled_jobs;
 mod serving;
+mod software;
 mod workload;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs,
-    path::{Path, PathBuf},
+    path::PathBuf,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -56,7 +56,6 @@ use tokio::{
     task::{JoinError, JoinSet},
 };
 
-use self::environment::FileId;
 use crate::{
     config::Installation,
     ddb::{
@@ -65,7 +64,6 @@ use crate::{
         catalogue::{GET_CLUSTER_NODES_CFG, GET_CLUSTER_PERF},
         pool::Pool,
     },
-    files::{RealDisk, write_durably},
     host::{
         NodeProcess, Processes,
         config_files::{
@@ -273,6 +271,19 @@ struct ProbeCache {
 struct LocalFacts {
     processes: Processes,
     pub(crate) configured: Arc<DdbConfig>,
+    /// The nodes that run from another directory. Only a probe of the whole host looks for them.
+    moved: BTreeMap<NodeAlias, PathBuf>,
+}
+
+impl LocalFacts {
+    fn process_state(&self, spec: &NodeSpec) -> ProcessState {
+        match self.moved.get(&spec.alias) {
+            Some(dir) => {
+                ProcessState::Unknown(format!("it runs from `{dir}`", dir = dir.display()))
+            }
+            None => self.processes.state(spec),
+        }
+    }
 }
 
 /// The cluster's nodes, and which of them are local.
@@ -497,7 +508,7 @@ impl Inner {
         let log = |process: &NodeProcess| process.alias.clone().zip(process.log.clone());
         memo.logs.extend(processes.as_slice().iter().filter_map(log));
         memo.configured = Some((stamp, seen, Arc::clone(&configured)));
-        LocalFacts { processes, configured }
+        LocalFacts { processes, configured, moved: BTreeMap::new() }
     }
 }
 
@@ -590,76 +601,6 @@ impl FactSource for Probers {
     }
 }
 
-// The version of the executable on disk, as reported by a process that runs that same file. It is persisted in the
-// state directory, for a host whose nodes are all down when its agent restarts.
-
-impl Inner {
-    /// The version of the executable on disk, from the responses of this host's nodes.
-    fn installed_version(
-        &self,
-        local: &LocalFacts,
-        own: &[NodeSpec],
-        answers: &[NodeResponse],
-    ) -> Observed<DdbVersion> {
-        let path = self.installation.executable_path();
-        let id = match environment::file_id(&path) {
-            Ok(id) => id,
-            Err(error) => return Observed::Unknown(format!("`{}`: {error}", path.display())),
-        };
-        let told = own.iter().zip(answers).find_map(|(spec, answer)| {
-            let pid = local.processes.for_node(spec)?.identity.pid;
-            let running = environment::file_id(Path::new(&format!("/proc/{pid}/exe"))).ok()?;
-            // The same inode with the same content.
-            (running == id).then(|| answer.version.known().cloned()).flatten()
-        });
-        if let Some(version) = told {
-            self.store_version(id, version);
-        }
-        let known = self.host_cache.state().installed.clone();
-        match known.or_else(|| self.load_version()) {
-            Some((known, version)) if known == id => Observed::Known(version),
-            Some(_) | None => Observed::Unknown(format!(
-                "no node that runs `{}` has answered with its version",
-                path.display()
-            )),
-        }
-    }
-
-    /// The version that a process of the same executable has reported.
-    fn version_of_executable(&self, pid: u32) -> Option<DdbVersion> {
-        let running = environment::file_id(Path::new(&format!("/proc/{pid}/exe"))).ok()?;
-        let known = self.host_cache.state().installed.clone();
-        known
-            .or_else(|| self.load_version())
-            .filter(|(id, _)| *id == running)
-            .map(|(_, version)| version)
-    }
-
-    fn store_version(&self, id: FileId, version: DdbVersion) {
-        let known = Some((id, version));
-        let mut state = self.host_cache.state();
-        if state.installed == known {
-            return;
-        }
-        state.installed.clone_from(&known);
-        drop(state);
-        let written = serde_json::to_vec(&known).map_err(|e| e.to_string()).and_then(|text| {
-            write_durably(&RealDisk, &self.version_file(), &text, 0o600).map_err(|e| e.to_string())
-        });
-        if let Err(error) = written {
-            tracing::debug!(error, "the installed version is known until the next restart only");
-        }
-    }
-
-    fn load_version(&self) -> Option<(FileId, DdbVersion)> {
-        serde_json::from_slice(&fs::read(self.version_file()).ok()?).ok()?
-    }
-
-    fn version_file(&self) -> PathBuf {
-        self.state_dir.join(format!("installed-{}.json", self.installation.cluster))
-    }
-}
-
 impl Inner {
     /// A node's log file: that of its current or last process, or else where the package's own scripts put it.
     fn log_path(&self, local: &LocalFacts, spec: &NodeSpec) -> PathBuf {
@@ -679,7 +620,7 @@ impl Inner {
 
     /// The error that a node without a process exited with; empty if its log has none.
     fn exit_error(&self, local: &LocalFacts, spec: &NodeSpec) -> String {
-        if local.processes.state(spec) != ProcessState::Absent {
+        if local.process_state(spec) != ProcessState::Absent {
             return String::new();
         }
         let since_ms = self.lock_cache().started_ms.get(&spec.alias).copied();

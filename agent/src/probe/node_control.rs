@@ -27,11 +27,9 @@ use tokio::time::Instant;
 use crate::{
     checks::is_hard_blocker,
     ddb::{CallOptions, catalogue::count_own_chunks},
-    host::{logs, state_dirs::NodeSource},
+    host::{logs, software::file_id, state_dirs::NodeSource},
     packages::Inspection,
-    probe::{
-        CommandError, Prober, Topology, cluster::LiveSettings, environment::file_id, run_blocking,
-    },
+    probe::{CommandError, Prober, Topology, cluster::LiveSettings, run_blocking},
     step_context::{Boxed, Context, Poller, StepError, StepSummary},
 };
 
@@ -135,6 +133,11 @@ pub trait NodeControl: Send + Sync + 'static {
     /// Whether each of these controllers confirms that it does not restart stopped nodes automatically.
     fn is_auto_restart_off<'a>(&'a self, _controllers: &'a [NodeSpec]) -> Boxed<'a, bool> {
         Box::pin(std::future::ready(false))
+    }
+
+    /// The version of the installed executable, if a node that ran it has answered.
+    fn installed_version(&self) -> Boxed<'_, Option<DdbVersion>> {
+        Box::pin(std::future::ready(None))
     }
 
     /// Takes this for the version of the installed executable, until a node that runs it has answered.
@@ -531,6 +534,11 @@ fn node_aliases(nodes: &[NodeSpec]) -> Vec<NodeAlias> {
 }
 
 impl NodeControl for ProbedNodes {
+    fn installed_version(&self) -> Boxed<'_, Option<DdbVersion>> {
+        let inner = Arc::clone(&self.0.0);
+        Box::pin(run_blocking(move || inner.recorded_version()))
+    }
+
     fn assume_version<'a>(&'a self, version: &'a DdbVersion) -> Boxed<'a, ()> {
         let (inner, version) = (Arc::clone(&self.0.0), version.clone());
         Box::pin(async move {

@@ -1,11 +1,16 @@
 //! Finds out what the next start of this host's nodes would change.
 
-use std::{collections::BTreeSet, path::Path, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+    sync::Arc,
+};
 
 use grayfin_types::{
     Code,
     host::{LIVE_CONFIG, PendingSetting, Problem, ProcessIdentity, SettingCaveat, UncomparedNode},
     ids::NodeRole,
+    pipelines::{ENABLE_ORCA, OrcaSetting},
     plan::Plan,
     reason::Observed,
 };
@@ -18,9 +23,9 @@ use crate::{
         start_command::{config_file, read_settings},
     },
     config::Installation,
-    host::state_dirs::NodeSource,
+    host::{config_files::effective_settings, state_dirs::NodeSource},
     probe::{LocalFacts, Prober, node::NodeSettings, run_blocking},
-    process,
+    process::{self, installation::option_value},
 };
 
 /// How many settings a host reports. Those that change an identity come first.
@@ -33,6 +38,7 @@ pub(super) struct NextConfig {
     pub(super) uncompared: Vec<UncomparedNode>,
     pub(super) preloaded: BTreeSet<String>,
     pub(super) missing_plugins: Vec<Problem>,
+    pub(super) orca: Vec<OrcaSetting>,
 }
 
 impl Default for NextConfig {
@@ -42,6 +48,7 @@ impl Default for NextConfig {
             uncompared: Vec::new(),
             preloaded: BTreeSet::new(),
             missing_plugins: Vec::new(),
+            orca: Vec::new(),
         }
     }
 }
@@ -107,7 +114,8 @@ impl Prober {
         let inner = Arc::clone(&self.0);
         let installed = run_blocking(move || inner.installed_version(&local, &[], &[])).await;
         if !installed.known().is_some_and(|it| it.has_same_numbers(version)) {
-            let detail = format!("its executable is no longer that of {version}: put it back");
+            let detail =
+                format!("its executable is no longer that of {version}: abort, and plan again");
             found.push(Problem { code: Code::VersionsMixed, subject: host, detail });
         }
         found
@@ -135,6 +143,7 @@ fn compare_all(
             None => live.map(<[_]>::to_vec).map_err(Clone::clone),
         };
         if let Ok(lines) = &lines {
+            config.orca.extend(orca_setting(source, identity, file.as_deref(), lines));
             config.preloaded.extend(preloads::preloaded_plugins(lines, alias.as_str()));
             config.missing_plugins.extend(preloads::check(installation, source, lines));
         }
@@ -151,6 +160,32 @@ fn compare_all(
     found.sort_by_key(|it| !it.changes_identity);
     found.truncate(REPORTED_MAX);
     NextConfig { pending: Observed::Known(found), ..config }
+}
+
+/// A node may report the default of its present version, so only its configuration tells what the next one will have.
+fn orca_setting(
+    source: &NodeSource,
+    identity: &ProcessIdentity,
+    file: Option<&Path>,
+    lines: &[(String, String)],
+) -> Option<OrcaSetting> {
+    let is_on = |value: &str| value.trim() == "1" || value.trim().eq_ignore_ascii_case("true");
+    let find = |settings: &BTreeMap<String, String>| {
+        settings
+            .iter()
+            .find(|(key, it)| key.eq_ignore_ascii_case(ENABLE_ORCA) && !it.is_empty())
+            .map(|(_, it)| is_on(it))
+    };
+    // The command line of another node is made anew at each start.
+    let arguments = file.and_then(|_| process::arguments(identity.pid).ok()).unwrap_or_default();
+    let argument = option_value(&arguments, &["-", ENABLE_ORCA].concat()).map(is_on);
+    let place = file.and_then(Path::file_name).map(|it| it.to_string_lossy().into_owned());
+    (source.spec.role != NodeRole::DdbAgent).then(|| OrcaSetting {
+        node: source.spec.alias.clone(),
+        running: find(&source.config),
+        next: argument.or_else(|| find(&effective_settings(lines, source.spec.alias.as_str()))),
+        place: place.unwrap_or_else(|| LIVE_CONFIG.to_owned()),
+    })
 }
 
 fn compare_file(

@@ -9,7 +9,11 @@ use grayfin_types::{
     NodeAlias,
     cluster::{ClusterFacts, ClusterNode, up_nodes},
     host::NodeSpec,
-    pipelines::{Pipeline, PipelineFacts, PipelineHealth, PipelineId, ProgressTracker},
+    ids::NodeRole,
+    pipelines::{
+        ENABLE_ORCA, Pipeline, PipelineFacts, PipelineHealth, PipelineId, ProgressTracker,
+        is_orca_on_by_default,
+    },
     reason::Observed,
     text::{ellipsize, millis},
 };
@@ -19,25 +23,28 @@ use crate::{
         CallOptions, Table, Value,
         catalogue::{
             self, Function, GET_MASTER_REPLICATION_STATUS, GET_ORCA_CHECKPOINT_CONFIG,
-            GET_ORCA_STREAM_ENGINE_META, GET_RECENT_SLAVE_REPLICATION_INFO,
-            GET_SLAVE_REPLICATION_QUEUE_STATUS, GET_STREAM_GRAPH_META,
+            GET_ORCA_CHECKPOINT_JOB_INFO, GET_ORCA_STREAM_ENGINE_META,
+            GET_RECENT_SLAVE_REPLICATION_INFO, GET_SLAVE_REPLICATION_QUEUE_STATUS,
+            GET_STREAM_GRAPH_META,
         },
     },
-    probe::{Prober, to_observed},
+    probe::Prober,
 };
 
 /// The shortest time between two samples.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The same for a cluster that has shown no graph.
 const UNUSED_INTERVAL: Duration = Duration::from_secs(10);
-/// The timeout of each kind of sample. The other facts of the cluster wait for it.
+/// The timeout of one attempt at a sample. The other facts of the cluster wait for it.
 const SAMPLE_MAX: Duration = Duration::from_secs(3);
+/// No further node is asked after this time. One timeout leaves room for a second attempt.
+const ATTEMPTS_DEADLINE: Duration = Duration::from_secs(4);
 /// Progress that was seen before so long a gap between samples does not count.
 const EXPIRY: Duration = Duration::from_secs(30);
 /// A cluster with more graphs is not judged.
 const GRAPHS_MAX: usize = 1_000;
-/// From this version on, Orca needs `enableORCA`.
-const OFF_BY_DEFAULT: [u16; 4] = [3, 0, 5, 0];
+/// How many nodes of one version a sample asks for the graphs.
+const ATTEMPTS_PER_VERSION: usize = 3;
 /// Bytes of a status.
 const STATUS_MAX: usize = 100;
 
@@ -51,8 +58,21 @@ pub(super) struct PipelineProbe {
     trackers: BTreeMap<String, ProgressTracker>,
     next_graph_query: Instant,
     has_seen_graphs: bool,
-    /// Whether a graph loses its state, by its ID and its checkpoint settings.
-    volatile: BTreeMap<String, bool>,
+    /// When a node last failed to list the graphs. The latest is asked last.
+    failures: BTreeMap<NodeAlias, Instant>,
+    /// By a graph's ID and its checkpoint settings.
+    durability: BTreeMap<String, Durability>,
+}
+
+/// What a restart does to the state of a graph.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Durability {
+    /// It has none, or a checkpoint has succeeded.
+    Safe,
+    /// It has no checkpoints.
+    Volatile,
+    /// Its first checkpoint is still to come, so it is queried again.
+    Unsaved,
 }
 
 impl Default for PipelineProbe {
@@ -65,7 +85,8 @@ impl Default for PipelineProbe {
             trackers: BTreeMap::new(),
             next_graph_query: now,
             has_seen_graphs: false,
-            volatile: BTreeMap::new(),
+            failures: BTreeMap::new(),
+            durability: BTreeMap::new(),
         }
     }
 }
@@ -122,6 +143,11 @@ impl PipelineProbe {
 
 fn text(table: &Table, column: &str, row: usize) -> Option<String> {
     Some(table.column(column)?.text_at(row)?.into_owned()).filter(|it| !it.is_empty())
+}
+
+/// `None` if any row lacks the text.
+fn texts(table: &Table, column: &str) -> Option<Vec<String>> {
+    (0..table.rows).map(|row| text(table, column, row)).collect()
 }
 
 fn integer(table: &Table, column: &str, row: usize) -> Option<i64> {
@@ -195,35 +221,71 @@ impl Prober {
         nodes: &[ClusterNode],
     ) -> Option<Observed<Vec<Pipeline>>> {
         let is_mode = |mode| has_setting(facts, "clusterReplicationMode", mode);
-        let leader = &nodes.iter().find(|it| Some(&it.spec.alias) == facts.leader.known())?.spec;
-        let sampled = if is_mode("master") {
-            self.sample_master(probe, leader).await
-        } else if is_mode("slave") {
-            let queues = self.query_table(leader, &GET_SLAVE_REPLICATION_QUEUE_STATUS, &[]).await;
-            queues.and_then(|it| {
-                probe
-                    .judge_queues(&it)
-                    .ok_or_else(|| unreadable(&GET_SLAVE_REPLICATION_QUEUE_STATUS))
-            })
-        } else {
-            return None;
+        let function = match (is_mode("master"), is_mode("slave")) {
+            (true, _) => &GET_RECENT_SLAVE_REPLICATION_INFO,
+            (false, true) => &GET_SLAVE_REPLICATION_QUEUE_STATUS,
+            (false, false) => return None,
         };
-        Some(to_observed(sampled))
+        let leader = facts.leader.known()?;
+        let is_asked = |it: &&ClusterNode| {
+            it.spec.alias == *leader
+                || it.spec.role == NodeRole::Controller && probe.up.contains(&it.spec.alias)
+        };
+        let mut controllers = Vec::from_iter(nodes.iter().filter(is_asked));
+        controllers.sort_by_key(|it| it.spec.alias != *leader);
+        let (deadline, mut first_error) = (Instant::now() + ATTEMPTS_DEADLINE, None);
+        for ClusterNode { spec, version, .. } in controllers {
+            let sampled = match version.known() {
+                Some(version) if !function.exists_in(version) => {
+                    Err(format!("{version} has no `{function}`"))
+                }
+                _ if is_mode("master") => self.sample_master(probe, spec).await,
+                _ => self.sample_standby(probe, spec).await,
+            };
+            match sampled {
+                // A follower that lists nothing may know nothing.
+                Ok(pipelines) if spec.alias != *leader && pipelines.is_empty() => {}
+                Ok(pipelines) if pipelines.is_empty() && !is_mode("master") => {
+                    let idle = Pipeline::new(PipelineId::FromMaster, PipelineHealth::Healthy);
+                    return Some(Observed::Known(vec![idle]));
+                }
+                Ok(pipelines) => return Some(Observed::Known(pipelines)),
+                Err(why) => first_error = first_error.or(Some(why)),
+            }
+            if Instant::now() >= deadline {
+                break;
+            }
+        }
+        first_error.map(Observed::Unknown)
+    }
+
+    /// Empty if the controller lists no queue.
+    async fn sample_standby(
+        &self,
+        probe: &mut PipelineProbe,
+        controller: &NodeSpec,
+    ) -> Result<Vec<Pipeline>, String> {
+        let queues = self.query_table(controller, &GET_SLAVE_REPLICATION_QUEUE_STATUS, &[]).await?;
+        if queues.rows == 0 {
+            return Ok(Vec::new());
+        }
+        probe.judge_queues(&queues).ok_or_else(|| unreadable(&GET_SLAVE_REPLICATION_QUEUE_STATUS))
     }
 
     async fn sample_master(
         &self,
         probe: &mut PipelineProbe,
-        leader: &NodeSpec,
+        controller: &NodeSpec,
     ) -> Result<Vec<Pipeline>, String> {
-        let standbys = self.query_table(leader, &GET_RECENT_SLAVE_REPLICATION_INFO, &[]).await?;
+        let standbys =
+            self.query_table(controller, &GET_RECENT_SLAVE_REPLICATION_INFO, &[]).await?;
         if standbys.rows == 0 {
             return Ok(Vec::new());
         }
         let (script, call) =
             (catalogue::newest_replication_task(), CallOptions::normal(SAMPLE_MAX));
         let response =
-            self.0.pool.run_script(leader, &script, &call).await.map_err(|e| e.describe())?;
+            self.0.pool.run_script(controller, &script, &call).await.map_err(|e| e.describe())?;
         let column = response
             .table()
             .and_then(|it| it.column("newest"))
@@ -245,23 +307,40 @@ impl Prober {
                 && probe.up.contains(&node.spec.alias)
                 && node.version.known().is_some_and(|it| function.exists_in(it))
         };
-        let ClusterNode { spec: node, version, .. } = nodes.iter().find(can_tell)?;
-        let is_expected = probe.has_seen_graphs || has_setting(facts, "enableORCA", "true");
+        let mut candidates = Vec::from_iter(nodes.iter().filter(can_tell));
+        let oldest = candidates.iter().filter_map(|it| it.version.known()).min()?;
+        let is_expected = probe.has_seen_graphs || has_setting(facts, ENABLE_ORCA, "true");
         // A site that may not use Orca gets no call while a node is down.
         if !is_expected && probe.up.len() < nodes.len() {
-            let may_be_on = version.known().is_some_and(|it| it.numbers() < OFF_BY_DEFAULT)
-                && !has_setting(facts, "enableORCA", "false");
+            let may_be_on =
+                is_orca_on_by_default(oldest) && !has_setting(facts, ENABLE_ORCA, "false");
             return may_be_on.then(|| Observed::Unknown("a node is down".to_owned()));
         }
         if !is_expected && Instant::now() < probe.next_graph_query {
             return probe.last.as_ref().and_then(|(_, last)| last.graphs.clone());
         }
         probe.next_graph_query = Instant::now() + UNUSED_INTERVAL;
-        let sampled = tokio::time::timeout(SAMPLE_MAX, self.query_graphs(probe, node)).await;
-        let sampled =
-            sampled.unwrap_or_else(|_| Err(format!("`{}` did not answer in time", node.alias)));
+        candidates.sort_by_key(|it| probe.failures.get(&it.spec.alias).copied());
+        let attempts_max = if is_expected { ATTEMPTS_PER_VERSION } else { 1 };
+        let (deadline, mut attempts, mut first_error) =
+            (Instant::now() + ATTEMPTS_DEADLINE, BTreeMap::new(), None);
+        for ClusterNode { spec: node, version, .. } in candidates {
+            let count = attempts.entry(version.known()).or_insert(0);
+            *count += 1;
+            if *count > attempts_max || Instant::now() >= deadline {
+                continue;
+            }
+            let sampled = tokio::time::timeout(SAMPLE_MAX, self.query_graphs(probe, node)).await;
+            match sampled
+                .unwrap_or_else(|_| Err(format!("`{}` did not answer in time", node.alias)))
+            {
+                Ok(graphs) => return Some(Observed::Known(graphs)),
+                Err(why) => first_error = first_error.or(Some(why)),
+            }
+            probe.failures.insert(node.alias.clone(), Instant::now());
+        }
         // A server on which Orca is off refuses the call.
-        (sampled.is_ok() || is_expected || probe.has_seen_graphs).then(|| to_observed(sampled))
+        first_error.filter(|_| is_expected || probe.has_seen_graphs).map(Observed::Unknown)
     }
 
     async fn query_graphs(
@@ -269,6 +348,7 @@ impl Prober {
         probe: &mut PipelineProbe,
         node: &NodeSpec,
     ) -> Result<Vec<Pipeline>, String> {
+        let started = Instant::now();
         let table = self.query_table(node, &GET_STREAM_GRAPH_META, &[]).await?;
         probe.has_seen_graphs |= table.rows > 0;
         let (mut graphs, mut keys) = (Vec::new(), BTreeSet::new());
@@ -283,35 +363,47 @@ impl Prober {
                     return Err(format!("the cluster has more than {GRAPHS_MAX} stream graphs"));
                 }
                 let key = format!("{name} {:?} {:?}", cell("id"), cell("checkpointConfig"));
-                if !probe.volatile.contains_key(&key)
-                    && let Some(is_volatile) = self.query_volatility(node, &name).await
-                {
-                    probe.volatile.insert(key.clone(), is_volatile);
-                }
-                graph.is_volatile = probe.volatile.get(&key) == Some(&true);
+                // The graphs' health must be reported in time, however many there are.
+                let cached = probe.durability.get(&key).copied();
+                let is_due = match cached {
+                    Some(Durability::Safe | Durability::Volatile) => false,
+                    Some(Durability::Unsaved) => started.elapsed() < SAMPLE_MAX / 3,
+                    None => started.elapsed() < SAMPLE_MAX * 2 / 3,
+                };
+                let durability =
+                    if is_due { self.query_durability(node, &name).await } else { cached };
+                probe.durability.extend(durability.map(|it| (key.clone(), it)));
+                graph.is_volatile = durability.is_some_and(|it| it != Durability::Safe);
+                graph.is_volatility_unknown = durability.is_none();
                 graph.nodes = task_nodes(&cell("tasks").unwrap_or_default());
                 keys.insert(key);
             }
             graphs.push(graph);
         }
-        probe.volatile.retain(|key, _| keys.contains(key));
+        probe.durability.retain(|key, _| keys.contains(key));
         Ok(graphs)
     }
 
-    /// Whether a graph has no checkpoints, and an engine with state. `None` if that cannot be read.
-    async fn query_volatility(&self, node: &NodeSpec, name: &str) -> Option<bool> {
+    /// `None` if that cannot be read.
+    async fn query_durability(&self, node: &NodeSpec, name: &str) -> Option<Durability> {
         let (name, call) = ([Value::text(name)], CallOptions::normal(SAMPLE_MAX));
         let settings =
             self.0.pool.query(node, &GET_ORCA_CHECKPOINT_CONFIG, &name, &call).await.ok()?;
-        if settings.dictionary()?.value("enable")?.boolean()? {
-            return Some(false);
+        let has_checkpoints = settings.dictionary()?.value("enable")?.boolean()?;
+        if has_checkpoints {
+            let jobs = self.query_table(node, &GET_ORCA_CHECKPOINT_JOB_INFO, &name).await.ok()?;
+            if texts(&jobs, "status")?.iter().any(|it| it.eq_ignore_ascii_case("SUCCESS")) {
+                return Some(Durability::Safe);
+            }
         }
         let engines = self.query_table(node, &GET_ORCA_STREAM_ENGINE_META, &name).await.ok()?;
-        Some(
-            (0..engines.rows)
-                .filter_map(|row| text(&engines, "type", row))
-                .any(|kind| !kind.to_lowercase().contains("stateless")),
-        )
+        let has_state =
+            texts(&engines, "type")?.iter().any(|it| !it.to_lowercase().contains("stateless"));
+        Some(match (has_state, has_checkpoints) {
+            (false, _) => Durability::Safe,
+            (true, false) => Durability::Volatile,
+            (true, true) => Durability::Unsaved,
+        })
     }
 }
 

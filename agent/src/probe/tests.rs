@@ -10,7 +10,7 @@ mod serving;
 mod temporary;
 mod uses;
 
-use std::{os::unix::fs::PermissionsExt, sync::atomic::Ordering};
+use std::{fs, os::unix::fs::PermissionsExt, path::Path, sync::atomic::Ordering};
 
 use grayfin_types::{
     Code, LedgerId, Token,

@@ -14,7 +14,7 @@ use crate::{
         host::{HostStep, HostSteps, Precheck},
         interlock::{InterlockState, ensure_nothing_runs, installation_interlock},
         records::{BackupProof, PROOF, backup_proof, backup_sources},
-        stopping::release_executable,
+        stopping::release_for_undo,
     },
 };
 
@@ -74,7 +74,7 @@ impl HostStep for BackupStep {
     }
 
     async fn undo(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
-        release_executable(host, ctx).await?;
+        release_for_undo(host, ctx).await?;
         fail_point("step.backup.unlocked");
         let this = host.clone();
         ctx.run_blocking(move |ctx| {

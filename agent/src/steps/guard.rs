@@ -13,6 +13,7 @@ use crate::{
         node_identity::{ensure_inherited_data, wait_for_volumes},
         permit::{acquire_permit, all_nodes, check_host},
         records::is_backed_up,
+        running_software::{ensure_not_newer, is_forward_only},
     },
 };
 
@@ -21,7 +22,8 @@ pub(super) struct GuardStep;
 
 impl HostStep for GuardStep {
     async fn precheck(host: &HostSteps, ctx: &Context) -> Result<Precheck, StepError> {
-        let this = host.clone();
+        ensure_not_newer(host, ctx).await?;
+        let (this, is_forward_only) = (host.clone(), is_forward_only(ctx).await?);
         let precheck = ctx.run_blocking(move |ctx| {
             if ctx.nodes_left_down().is_some() && installation_processes(ctx)?.is_empty() {
                 return Ok(None);
@@ -40,6 +42,7 @@ impl HostStep for GuardStep {
                     Err(StepError::new(Code::PackageMissing, message))
                 }
                 InterlockState::Off => Ok(Some(Precheck::Ready)),
+                InterlockState::On if is_forward_only && !is_backed_up(ctx)? => Ok(Some(Precheck::Ready)),
                 InterlockState::On | InterlockState::Both | InterlockState::Neither => {
                     let executable = installation_interlock(ctx).open;
                     let message = format!("the executable is not simply at `{}`", executable.display());

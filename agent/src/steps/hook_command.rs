@@ -6,7 +6,7 @@ use grayfin_types::{
     Code, HostId,
     hooks::HookSubject,
     ids::NodeRole,
-    text::{format_duration, millis},
+    text::{format_duration, millis, truncate_foreign},
 };
 use tokio::time::Instant;
 
@@ -25,6 +25,12 @@ pub(super) struct HookCommand<'a> {
     pub(super) installation: &'a Installation,
     pub(super) subject: &'a HookSubject,
     pub(super) outcome: &'a str,
+}
+
+pub(super) struct HookSuccess {
+    pub(super) summary: String,
+    /// Its lines that begin with `warning:`.
+    pub(super) warning: Option<String>,
 }
 
 const fn role_name(role: NodeRole) -> &'static str {
@@ -66,7 +72,7 @@ impl HookCommand<'_> {
         helper: &Helper,
         program: &Program,
         limit: Duration,
-    ) -> Result<String, StepError> {
+    ) -> Result<HookSuccess, StepError> {
         let (name, began) = (self.name, Instant::now());
         let ended = helper.run(program, "", limit).await.map_err(|e| {
             let error = process_error(&e, &format!("run the hook `{name}`"));
@@ -82,6 +88,11 @@ impl HookCommand<'_> {
             );
             return Err(StepError::new(Code::HookFailed, text));
         }
-        Ok(format!("`{name}` ended well after {took}; it said: {said}"))
+        let warnings = ended.output.lines().filter_map(|line| line.strip_prefix("warning:"));
+        let warnings = Vec::from_iter(warnings.map(str::trim)).join("; ");
+        Ok(HookSuccess {
+            summary: format!("`{name}` ended well after {took}; it said: {said}"),
+            warning: (!warnings.is_empty()).then(|| truncate_foreign(&warnings).into_owned()),
+        })
     }
 }

@@ -1,5 +1,5 @@
 //! The site's own hooks around the upgrade of this host: `before_stop` takes it out of service (load balancer, feed
-//! handler), `after_join` puts it back.
+//! handler), `after_drain` follows the wait for queries, `after_join` puts it back.
 //!
 //! They run like the site's scripts, as the same account. `before_stop` runs until it has succeeded once, before
 //! anything is stopped. Once it has begun, `after_join` follows whenever the host is up again, on the new version or,
@@ -13,7 +13,14 @@ use serde::{Deserialize, Serialize};
 use crate::{
     step_context::{Context, Key, StepError, StepSummary},
     steps::{
-        account::script_account, hook_command::HookCommand, host::HostSteps, traffic::HookSite,
+        account::script_account,
+        common::{is_worker_role, join_summaries},
+        hook_command::HookCommand,
+        host::HostSteps,
+        memory::is_before_first_stop,
+        queries::describe_cut_off,
+        records::DOWN,
+        traffic::HookSite,
     },
 };
 
@@ -51,6 +58,9 @@ pub(super) async fn take_out_of_service(
     for (name, words) in hooks.configured() {
         command(ctx, name, words, &subject).program(script_account(ctx, words)?)?;
     }
+    if let Some(problem) = host.traffic.admission_problem(site(ctx)) {
+        return Err(StepError::new(problem.code, problem.detail));
+    }
     ctx.append_journal(&HOOK, &HookRecord { ended: false })?;
     if !hooks.admit.is_empty() {
         let owner = script_account(ctx, &hooks.admit)?;
@@ -60,6 +70,31 @@ pub(super) async fn take_out_of_service(
     let said = run_hook(host, ctx, "before_stop", &hooks.before_stop, "").await?;
     ctx.append_journal(&HOOK, &HookRecord { ended: true })?;
     Ok(said)
+}
+
+/// Runs `after_drain`, unless an interrupted attempt has got past it.
+pub(super) async fn close_connections(
+    host: &HostSteps,
+    ctx: &Context,
+) -> Result<String, StepError> {
+    let words = &ctx.installation().hooks.after_drain;
+    if words.is_empty()
+        || ctx.captured(&DOWN)?.is_some() && !is_before_first_stop(host, ctx).await?
+    {
+        return Ok(String::new());
+    }
+    // Such a query may end before the stop, without its client.
+    let cut_off = describe_cut_off(host, ctx).await?;
+    Ok(join_summaries([run_hook(host, ctx, "after_drain", words, "").await?, cut_off]).0)
+}
+
+/// A failed host serves nobody if it was out of the load balancer before this lock, or if no node runs that could.
+async fn is_serving(host: &HostSteps, ctx: &Context) -> Result<bool, StepError> {
+    if !ctx.plan().failed_hosts.contains(&ctx.input().host) {
+        return Ok(true);
+    }
+    Ok(host.traffic.was_admitted(site(ctx), ctx.input().token)
+        && !host.running_nodes(ctx, is_worker_role).await?.is_empty())
 }
 
 /// Puts the host back into service on the new version.
@@ -100,10 +135,13 @@ async fn run_hook(
     }
     let subject = subject(ctx);
     let command = HookCommand { outcome, ..command(ctx, name, words, &subject) };
-    let program = command.program(script_account(ctx, words)?)?;
+    let serving = if is_serving(host, ctx).await? { "yes" } else { "no" };
+    let program =
+        command.program(script_account(ctx, words)?)?.with_env("GRAYFIN_SERVING", serving);
     let limit = ctx.installation().hooks.limit.min(ctx.remaining().saturating_sub(MARGIN));
     ctx.with_deadline(command.run(&host.helper(ctx), &program, limit.max(Duration::from_secs(1))))
         .await?
+        .map(|success| success.summary)
 }
 
 fn command<'a>(

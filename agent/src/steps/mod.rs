@@ -68,6 +68,7 @@ mod quiesce;
 mod records;
 mod release;
 mod replacement;
+mod running_software;
 mod site_paths;
 mod software;
 mod stage;

@@ -13,7 +13,10 @@ use tokio::time::Instant;
 use crate::{
     step_context::{Context, PERMIT_FRESH_MAX, StepError, StepSummary, StopPermit},
     steps::{
-        config_drift::ensure_no_drift, host::HostSteps, memory::judge_before_stop,
+        config_drift::ensure_no_drift,
+        host::HostSteps,
+        memory::judge_before_stop,
+        running_software::{ensure_not_newer, ensure_same_software, is_forward_only},
         start_logs::log_excerpt,
     },
 };
@@ -30,6 +33,10 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Checks the host itself: every node to be stopped is running, and could start again.
 pub(super) async fn check_host(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
+    if is_forward_only(ctx).await? {
+        // It was checked before the first stop, and only the upgrade can bring it up again.
+        return Ok(());
+    }
     ensure_all_running(host, ctx).await?;
     ensure_restartable(host, ctx).await?;
     ensure_no_drift(host, ctx).await
@@ -107,6 +114,8 @@ pub(super) async fn ensure_all_running(host: &HostSteps, ctx: &Context) -> Resul
 /// S14: what is stopped must be able to restart. Checked before the first node goes down, because much may have changed
 /// since the rollout began.
 pub(super) async fn ensure_restartable(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
+    ensure_not_newer(host, ctx).await?;
+    ensure_same_software(ctx).await?;
     let deadline = ctx.now() + RETRY_TIMEOUT;
     let blockers = loop {
         let blockers = ctx.with_deadline(host.nodes(ctx).restart_blockers(ctx)).await?;

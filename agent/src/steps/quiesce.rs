@@ -24,7 +24,7 @@ use crate::{
         },
         copying::{precopy, remove_precopy},
         failed_nodes::{has_failed, record_down_nodes, skipped_by_undo},
-        hooks::{is_out_of_service, return_to_service, take_out_of_service},
+        hooks::{close_connections, is_out_of_service, return_to_service, take_out_of_service},
         host::{HostStep, HostSteps, Precheck},
         inheritance,
         launch_capture::capture_launch_specs,
@@ -34,11 +34,12 @@ use crate::{
         permit::{acquire_permit, ensure_all_running, ensure_restartable},
         queries::{describe_cut_off, wait_for_queries},
         records::{BACKUP_SOURCES, DOWN, LAUNCH_SPECS, UNITS, captured_units, launch_specs},
+        running_software::capture_software,
         site_paths::capture_site_paths,
         starting::{start_controlling_nodes, start_worker_nodes, wait_for_old_version},
         stopping::{
             ROUNDS_MAX, UndoWait, hold_executable, is_untouched, persist_stop_intent,
-            record_stop_intent, release_executable, signal_to_stop, stop_nodes, stop_units,
+            record_stop_intent, release_for_undo, signal_to_stop, stop_nodes, stop_units,
             wait_for_exit, wait_for_signalled,
         },
         systemd::{
@@ -80,6 +81,7 @@ impl HostStep for QuiesceStep {
         let out_of_service = take_out_of_service(host, ctx).await?;
         // Queries first: a batch job that begins meanwhile is still awaited.
         let queries = wait_for_queries(host, ctx).await?;
+        let closed = close_connections(host, ctx).await?;
         let jobs = wait_for_jobs(host, ctx).await?;
         capture_dependent_units(ctx).await?;
         mask_units(ctx).await?;
@@ -88,13 +90,14 @@ impl HostStep for QuiesceStep {
         let (workers, agents): (Vec<_>, Vec<_>) =
             running.into_iter().partition(|node| is_worker_role(node.spec.role));
         if workers.is_empty() && agents.is_empty() {
-            return Ok(join_summaries([NOTHING_RUNS.to_owned(), out_of_service]));
+            return Ok(join_summaries([NOTHING_RUNS.to_owned(), out_of_service, closed]));
         }
         let specs: Vec<NodeSpec> = workers.iter().map(|node| node.spec.clone()).collect();
         let flushed = ctx.with_deadline(host.nodes(ctx).flush(ctx, &specs)).await??;
         summaries.extend([
             out_of_service,
             queries,
+            closed,
             jobs,
             flushed.0,
             describe_cut_off(host, ctx).await?,
@@ -327,7 +330,7 @@ async fn restart_nodes(host: &HostSteps, ctx: &Context) -> Result<StepSummary, S
     if is_untouched(host, ctx).await? {
         return Ok("nothing was stopped".into());
     }
-    release_executable(host, ctx).await?;
+    release_for_undo(host, ctx).await?;
     // If `stop` was undone before, these run already. If it never began, they may be down for another
     // reason.
     start_controlling_nodes(host, ctx).await?;
@@ -344,6 +347,7 @@ async fn restart_nodes(host: &HostSteps, ctx: &Context) -> Result<StepSummary, S
 /// Captures everything that cannot be determined once the nodes are down (S10).
 async fn capture_all(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
     record_down_nodes(host, ctx).await?;
+    capture_software(host, ctx).await?;
     capture_launch_specs(host, ctx).await?;
     if ctx.captured(&BACKUP_SOURCES)?.is_none() {
         capture_site_paths(host, ctx).await?;

@@ -13,6 +13,7 @@ use crate::{
         interlock::{InterlockState, installation_interlock},
         legacy,
         memory::expected_objects,
+        running_software::{ensure_unchanged, ensure_undo_exists},
         software::compare_with_backup,
         systemd::{DEPENDENT_UNITS, unmask_units},
     },
@@ -39,6 +40,7 @@ fn ensure_startable(ctx: &Context) -> Result<(), StepError> {
     match interlock.state() {
         InterlockState::Off => Ok(()),
         InterlockState::On => {
+            ensure_undo_exists(ctx)?;
             let text = format!(
                 "its executable is still held, which a plain `grayfin rollout abort {}` must undo first",
                 ctx.input().rollout
@@ -55,6 +57,7 @@ fn identify_executable(host: &HostSteps, ctx: &Context) -> Option<DdbVersion> {
     if is_staged_executable(host, ctx) == Some(true) {
         return Some(ctx.plan().target.clone());
     }
+    ensure_unchanged(ctx).ok()?;
     let backup = open_manifest(host, ctx).ok()??;
     compare_with_backup(host, ctx, &backup, &|part| part.id == "executable", Code::FactUnknown)
         .ok()?;

@@ -17,6 +17,7 @@ use crate::{
         interlock::{InterlockState, installation_interlock},
         legacy::records_start_intent,
         node_accounts::ensure_same_accounts,
+        running_software::ensure_undo_exists,
         software::compare_with_backup,
         start_logs::{LOG_MARKS, log_excerpt, log_marks},
         starting::{
@@ -83,6 +84,7 @@ impl HostStep for StartStep {
     /// Proves that the start changed nothing, and leaves the interlock engaged. If that cannot be proven, the
     /// executable is put back: rollback is impossible, and operators may want to start a node by hand.
     async fn undo(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
+        ensure_undo_exists(ctx)?;
         let workers_may_have_started =
             !records_start_intent(ctx)? || ctx.captured(&START_INTENT)?.is_some();
         if !check_rule("no-data-node-told", !workers_may_have_started) {

@@ -21,8 +21,8 @@ use crate::{
         starting::start_controlling_nodes,
         stopping::{
             ROUNDS_MAX, UndoWait, hold_executable, is_untouched, record_stop_intent,
-            release_executable, signal_all, stop_nodes, stop_targets, stop_units,
-            wait_for_signalled, wait_or_kill,
+            release_for_undo, signal_all, stop_nodes, stop_targets, stop_units, wait_for_signalled,
+            wait_or_kill,
         },
         systemd::unmask_units,
     },
@@ -80,7 +80,7 @@ impl HostStep for StopStep {
         if is_untouched(host, ctx).await? {
             return Ok("nothing was stopped".into());
         }
-        release_executable(host, ctx).await?;
+        release_for_undo(host, ctx).await?;
         start_controlling_nodes(host, ctx).await?;
         if wait_for_signalled(host, ctx, is_control_role, UndoWait::Unwatched).await? {
             start_controlling_nodes(host, ctx).await?;

@@ -23,6 +23,7 @@ use crate::{
         node_identity::wait_for_volumes,
         permit::{acquire_permit, ensure_restartable},
         records::{DOWN, LAUNCH_SPECS, captured_units, is_signalled, process_key, signal_keys},
+        running_software::ensure_safe_undo,
     },
 };
 
@@ -60,6 +61,13 @@ pub(super) async fn release_executable(host: &HostSteps, ctx: &Context) -> Resul
     wait_for_server_volume(ctx).await?;
     let this = host.clone();
     ctx.run_blocking(move |ctx| installation_interlock(ctx).turn_off(&*this.disk)).await
+}
+
+/// The same in an undo, which must start no other software than ran before (S12).
+pub(super) async fn release_for_undo(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
+    wait_for_server_volume(ctx).await?;
+    ensure_safe_undo(host, ctx).await?;
+    release_executable(host, ctx).await
 }
 
 /// After a reboot the volume with the server's files may be mounted late.

@@ -6,13 +6,17 @@
 use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
 use grayfin_proto::client::error_chain;
 use grayfin_types::{
     ClusterId, Code, HostId, Token,
     hooks::{HookSubject, TrafficRequest},
+    host::Problem,
     traffic::{TrafficFacts, TrafficHook, TrafficState},
 };
 use parking_lot::Mutex;
@@ -27,7 +31,7 @@ use crate::{
     step_context::{StepError, process_error},
     steps::{
         account::{choose_account, reject_guessed_root},
-        hook_command::HookCommand,
+        hook_command::{HookCommand, HookSuccess},
     },
     threads::run_blocking,
 };
@@ -64,6 +68,8 @@ struct Record {
     admitted_until: Option<Token>,
     #[serde(skip)]
     error: Option<String>,
+    #[serde(skip)]
+    warning: Option<String>,
 }
 
 impl Record {
@@ -124,6 +130,8 @@ pub struct TrafficHooks {
     launcher: Launcher,
     slots: Mutex<BTreeMap<ClusterId, Arc<Slot>>>,
     changes: watch::Sender<()>,
+    /// The last leader may never request `admit`.
+    is_leader_too_old: AtomicBool,
 }
 
 impl TrafficHooks {
@@ -152,14 +160,33 @@ impl TrafficHooks {
 
     /// `None` without the hook `admit`.
     pub fn facts(&self, site: HookSite<'_>) -> Option<TrafficFacts> {
-        let Record { state, revision, error, .. } =
+        let Record { state, revision, error, warning, .. } =
             site.has_hooks().then(|| self.slot(site).record())?;
         Some(TrafficFacts {
             state,
             revision,
             error,
+            warning,
             has_withdraw_hook: !site.installation.hooks.withdraw.is_empty(),
         })
+    }
+
+    pub fn set_leader_requests_admit(&self, requests_admit: bool) {
+        self.is_leader_too_old.store(!requests_admit, Ordering::Relaxed);
+    }
+
+    /// Why the host could stay out of the load balancer, if it were taken out now.
+    pub(crate) fn admission_problem(&self, site: HookSite<'_>) -> Option<Problem> {
+        (site.has_hooks() && self.is_leader_too_old.load(Ordering::Relaxed)).then(|| Problem {
+            code: Code::HookFailed,
+            subject: TrafficHook::Admit.name().to_owned(),
+            detail: "an older coordinator may never request the hook `admit`, so this host could stay out of the load balancer: upgrade the coordinators first".to_owned(),
+        })
+    }
+
+    /// Whether the host got clients until this lock took it out. Without the hook `admit`, it may have.
+    pub(super) fn was_admitted(&self, site: HookSite<'_>, lock: Token) -> bool {
+        !site.has_hooks() || self.slot(site).record().admitted_until == Some(lock)
     }
 
     /// Called before `before_stop`. No `admit` runs after it, until the host is judged or its stop is undone.
@@ -269,8 +296,9 @@ impl TrafficHooks {
             check_root_command(&owner, installation, words)?;
             command.program(owner)
         })?;
-        let summary = command.run(&self.helper(site), &program, installation.hooks.limit).await?;
-        slot.store_or_remember(site, slot.record(), hook.final_state());
+        let HookSuccess { summary, warning } =
+            command.run(&self.helper(site), &program, installation.hooks.limit).await?;
+        slot.store_or_remember(site, Record { warning, ..slot.record() }, hook.final_state());
         Ok(summary)
     }
 }

@@ -193,3 +193,48 @@ async fn an_undo_makes_admit_due_unless_the_host_was_withdrawn_and_a_late_reques
         assert_eq!((facts().state, facts().error), (TrafficState::Admitted, None));
     }
 }
+
+#[tokio::test]
+async fn connections_are_closed_after_the_queries_and_before_the_stop() {
+    let mut host = host().await;
+    host.installation.hooks.after_drain = host.installation.hooks.before_stop.clone();
+    host.run_to(Step::Guard).await;
+    for (failing, unread_lists) in [("before_stop", 4), ("after_drain", 1)] {
+        let lists = [&["ann"][..], &["ann"], &["ann"], &[]].map(crate::queries::queries_of);
+        host.fake.set(|inner| inner.queries = lists.into());
+        fs::write(host.path("fails"), failing).unwrap();
+        assert_eq!(host.run(Step::Quiesce).await.unwrap_err().code, Code::HookFailed);
+        assert_eq!((host.count(), host.fake.get(|inner| inner.queries.len())), (3, unread_lists));
+    }
+}
+
+#[tokio::test]
+async fn only_a_failed_host_that_was_out_already_serves_nobody() {
+    for (is_failed, was_out, expected) in
+        [(true, true, "no"), (true, false, "yes"), (false, true, "yes")]
+    {
+        let mut host = host().await;
+        let command = ["sh", "-c", "echo serving=$GRAYFIN_SERVING; false"].map(str::to_owned);
+        let hooks = &mut host.installation.hooks;
+        (hooks.before_stop, hooks.admit, host.is_failed) =
+            (command.to_vec(), command.to_vec(), is_failed);
+        host.run_to(Step::Guard).await;
+        if was_out {
+            fs::write(host.path("state/traffic-trade.json"), r#"{"state":"withdrawing"}"#).unwrap();
+        }
+        let error = host.run(Step::Quiesce).await.unwrap_err();
+        assert!(error.message.contains(&format!("serving={expected}")), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn no_host_is_taken_out_under_a_coordinator_that_would_never_admit_it() {
+    let mut host = host().await;
+    host.installation.hooks.admit = host.installation.hooks.before_stop.clone();
+    host.run_to(Step::Guard).await;
+    host.steps.traffic_hooks().set_leader_requests_admit(false);
+    let error = host.run(Step::Quiesce).await.unwrap_err();
+    assert!(error.message.contains("upgrade the coordinators") && ran(&host).is_empty(), "{error}");
+    host.installation.hooks.admit.clear();
+    host.run(Step::Quiesce).await.unwrap();
+}

@@ -30,6 +30,7 @@ mod programs;
 mod queries;
 mod reboot;
 mod repacked;
+mod replaced_software;
 mod roll_forward;
 mod script;
 mod site_interference;

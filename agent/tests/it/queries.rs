@@ -8,7 +8,7 @@ use grayfin_types::step::Step;
 
 use crate::common::Host;
 
-fn queries_of(users: &[&str]) -> RunningQueries {
+pub(crate) fn queries_of(users: &[&str]) -> RunningQueries {
     let query = |user: &&str| RunningQuery {
         node: "node43".parse().unwrap(),
         user: (*user).to_owned(),

@@ -115,14 +115,17 @@ async fn a_slow_start_tells_what_the_node_is_doing() {
 async fn a_data_node_that_dies_at_once_is_given_up_soon_only_after_the_first_start() {
     let mut host = Host::up().await;
     host.run_to(Step::Start).await;
-    let node = host.running("node43").await;
-    process::send_signal(&node, process::StopSignal::Kill).unwrap();
-    process::wait_until_gone(&node).await.unwrap();
-    // No clock is ahead of this.
-    let words = "2100-01-01 00:00:00.000 <ERROR> :The port is taken.\n";
-    host.fake.set(|inner| inner.dies_with = Some(words));
+    let break_data_node = async |host: &mut Host| {
+        let node = host.running("node43").await;
+        process::send_signal(&node, process::StopSignal::Kill).unwrap();
+        process::wait_until_gone(&node).await.unwrap();
+        // No clock is ahead of this.
+        let words = "2100-01-01 00:00:00.000 <ERROR> :The port is taken.\n";
+        host.fake.set(|inner| inner.dies_with = Some(words));
+        host.policy.start_timeout_ms = 20_000;
+    };
+    break_data_node(&mut host).await;
     let orders = |host: &Host| host.fake.get(|inner| inner.start_orders.len());
-    host.policy.start_timeout_ms = 20_000;
     let before = orders(&host);
     // Seconds pass at once.
     tokio::time::pause();
@@ -131,13 +134,19 @@ async fn a_data_node_that_dies_at_once_is_given_up_soon_only_after_the_first_sta
     assert!(error.message.ends_with("The port is taken.»"), "{error}");
     assert_eq!(orders(&host) - before, 3, "as `start_attempts` says");
 
-    host.double.set_first_start(false);
-    let before = orders(&host);
-    host.undo(Step::Quiesce).await.unwrap_err();
-    assert!(orders(&host) - before > 3, "{} orders", orders(&host) - before);
     tokio::time::resume();
     host.fake.set(|inner| inner.dies_with = None);
     host.run(Step::Start).await.unwrap();
+
+    let mut host = Host::up().await;
+    host.run_to(Step::Quiesce).await;
+    host.undo(Step::Quiesce).await.unwrap();
+    break_data_node(&mut host).await;
+    let before = orders(&host);
+    tokio::time::pause();
+    host.undo(Step::Quiesce).await.unwrap_err();
+    assert!(orders(&host) - before > 3, "{} orders", orders(&host) - before);
+    tokio::time::resume();
 }
 
 /// It hands its own limits on. Somebody has started it by hand since.

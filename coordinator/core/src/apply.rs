@@ -133,7 +133,9 @@ impl<'a> Applier<'a> {
             Cmd::RecordWorkload { rollout, host, baseline } => {
                 self.record_workload(rollout, host, baseline)
             }
-            Cmd::RecordPipelines { rollout, healthy } => self.record_pipelines(rollout, healthy),
+            Cmd::RecordPipelines { rollout, healthy, unjudged } => {
+                self.record_pipelines(rollout, healthy, unjudged)
+            }
             Cmd::AllotToken { rollout, host } => self.allocate_token(rollout, host),
             Cmd::AbandonToken { rollout, token } => self.abandon_token(rollout, *token),
             Cmd::RecordPromise(answer) => self.record_promise(answer),

@@ -82,7 +82,7 @@ impl Applier<'_> {
             ControlAction::Pause => self.pause(id),
             ControlAction::Resume => self.resume(id),
             ControlAction::Abort | ControlAction::LeaveDown | ControlAction::LeaveDownAtRisk => {
-                self.abort(id)
+                self.refuse_abort(id).unwrap_or_else(|| self.abort(id))
             }
             ControlAction::Retry => self.retry(id),
             ControlAction::GiveBack => self.give_back(id),
@@ -251,6 +251,19 @@ impl Applier<'_> {
         }
         self.continue_rollout(id);
         Response::Done
+    }
+
+    /// An abort would leave a host without an undo down. After a halt it is accepted: the nodes may run again.
+    fn refuse_abort(&self, id: &RolloutId) -> Option<Response> {
+        let rollout = self.state.rollouts.get(id).filter(|_| self.is_after_format_14())?;
+        let run = operator_actions::host_without_undo(rollout)?;
+        let host = &run.host;
+        matches!(rollout.state, RolloutState::Running | RolloutState::Paused).then(|| {
+            let why = format!(
+                "`{host}` is stopped and has no undo, so it is finished first: `grayfin rollout pause {id}`, and abort when it is up"
+            );
+            Response::refused(Code::WrongState, why)
+        })
     }
 
     pub(crate) fn abort(&mut self, id: &RolloutId) -> Response {

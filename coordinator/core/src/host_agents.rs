@@ -503,8 +503,16 @@ impl Applier<'_> {
         let offers_leave_down = read_only.is_none()
             && entry.is_some_and(|it| it.keeps_verdicts())
             && operator_actions::can_leave_down(sequence);
+        let lacks_undo = self.is_after_format_14()
+            && entry.is_some_and(|it| it.plan.lacks_undo(host))
+            && matches!(sequence, Some(SequenceState::Failed { first_start: false, .. }));
         let mut remedy = match (read_only, entry.map(|it| it.plan.kind())) {
             (Some(why), _) => why.remedy,
+            (None, _) if lacks_undo => {
+                format!(
+                    "fix the cause, then `grayfin rollout retry {rollout}`: this host has no undo"
+                )
+            }
             (None, Some(RolloutKind::Restart)) => {
                 operator_actions::next_restart_action(rollout, sequence)
             }
@@ -529,7 +537,7 @@ impl Applier<'_> {
                     "`{repair}` leads out of it; or fix the cause, such as a wrong setting, then `grayfin rollout retry {rollout}`"
                 )
             };
-        } else if offers_leave_down {
+        } else if offers_leave_down && !lacks_undo {
             let command = operator_actions::RolloutAction::LeaveDown.command(rollout);
             remedy = format!(
                 "{remedy}. If the host cannot come up, `{command}` ends the rollout, so that another one can repair it"

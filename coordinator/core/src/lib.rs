@@ -82,8 +82,9 @@ pub use view::View;
 /// as its tool; lost rows, vouches and request digests; an idle canary; no group is bootstrapped on a restored log.
 /// 12: upgraded nodes are watched and judged; unverified rows. 13: plans keep the options of their request; failed
 /// hosts and versions; rollbacks. 14: calendars know their years; commands name
-/// their format; failures have a cause, and count in other clusters.
-pub const FORM: u8 = 14;
+/// their format; failures have a cause, and count in other clusters. 15: hosts without an undo; pipelines that are no
+/// longer judged; baselines know their time.
+pub const FORM: u8 = 15;
 
 /// Computes SHA-256 in hex. The caller supplies it, so that the core needs no cryptography.
 pub type Hasher<'a> = &'a dyn Fn(&[u8]) -> String;

@@ -1,12 +1,13 @@
 //! Notification texts, and when a wait warrants a notification.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use grayfin_types::{
     Code, HostId, RolloutId, RolloutKind,
     fleet::{ClusterState, FleetRolloutState},
     host::{PendingSetting, describe_unapplied},
     notices::{NOTICE_FORM, Notice, NoticeKind},
+    pipelines::describe_unjudged,
     reason::{Reason, Responsible},
     rollout::RolloutState,
     scheduled_jobs::{MissedRuns, describe_missed},
@@ -247,6 +248,10 @@ pub(crate) fn missed_suffix(missed: &[MissedRuns]) -> String {
     describe_missed(missed).map(|text| format!("; {text}")).unwrap_or_default()
 }
 
+pub(crate) fn unjudged_suffix(checks: &BTreeSet<String>) -> String {
+    describe_unjudged(checks).map(|text| format!("; {text}")).unwrap_or_default()
+}
+
 fn notice_text(rollout: &Rollout, event: NoticeKind, reason: Option<&Reason>) -> String {
     let what = match (&rollout.plan.turn, rollout.plan.kind()) {
         (Some(turn), _) => format!("In {}, the {turn}", rollout.cluster),
@@ -269,6 +274,7 @@ fn notice_text(rollout: &Rollout, event: NoticeKind, reason: Option<&Reason>) ->
         + &vouched_suffix(with_vouches.map(|run| &run.host))
         + &unapplied_suffix(&rollout.unapplied_settings)
         + &missed
+        + &unjudged_suffix(&rollout.unjudged_checks)
         + crate::data_loss::unverified_suffix(rollout.unverified.as_ref());
     let because = reason.map_or_else(String::new, |reason| {
         let evidence = grayfin_types::text::truncate_foreign(&reason.evidence);

@@ -11,6 +11,7 @@ use grayfin_types::{
     plan::PlanRequest,
     reason::Reason,
     rollout::{HostPhase, RolloutState},
+    step::Step,
     ways_out::repair_command,
 };
 
@@ -171,6 +172,11 @@ pub fn possible_actions(state: &State, rollout: &Rollout) -> Vec<RolloutAction> 
         // No other host could follow.
         actions.retain(|action| *action != RolloutAction::Skip);
     }
+    // A broken lock may have no other action.
+    if host_without_undo(rollout).is_some() && actions.len() > 1 {
+        actions.retain(|it| !matches!(it, RolloutAction::Abort | RolloutAction::RollbackHost));
+        return actions;
+    }
     let is_stuck = |run: &HostRun| {
         can_leave_down(run.sequence())
             && !is_busy(run)
@@ -192,6 +198,15 @@ pub(crate) fn locked_host<'a>(state: &State, rollout: &'a Rollout) -> Option<&'a
 /// Whether a host has a complete installation whose nodes do not come up: the new one, or the old one after an undo.
 pub(crate) const fn can_leave_down(sequence: Option<&SequenceState>) -> bool {
     matches!(sequence, Some(SequenceState::Failed { step, first_start, .. }) if *first_start || step.takes_nodes_down())
+}
+
+/// The host at work, if an abort would leave it down: it is stopped, has no undo, and its upgrade is not under way.
+pub(crate) fn host_without_undo(rollout: &Rollout) -> Option<&HostRun> {
+    rollout.current_host().filter(|run| {
+        let would_undo = matches!(run.phase(), HostPhase::Working { step } if step < Step::Upgrade)
+            || has_failed_before_start(run);
+        would_undo && run.may_be_down() && rollout.plan.lacks_undo(&run.host)
+    })
 }
 
 /// Whether a plain abort would fail like the step before it. Missing objects do not keep a host from coming up.

@@ -1,9 +1,9 @@
 //! Added packages: which host needs which, and the progress of their transfer.
 
 use grayfin_types::{
-    ClusterId, Code, HostId,
+    ClusterId, Code, DdbVersion, HostId,
     events::EventBody,
-    packages::{HostCopy, PackageLine, TransferState, parse_added_name},
+    packages::{HostCopy, PackageLine, TransferState, parse_added_name, parse_name},
     plan::Package,
 };
 
@@ -61,6 +61,7 @@ pub fn package_lines(state: &State, view: &View) -> Vec<PackageLine> {
         });
         Some(PackageLine {
             file: file.clone(),
+            unused: is_unused(state, view, file, &version),
             version,
             bytes: package.bytes,
             sha256: package.sha256.clone(),
@@ -71,6 +72,29 @@ pub fn package_lines(state: &State, view: &View) -> Vec<PackageLine> {
         })
     };
     state.packages.iter().filter_map(line).collect()
+}
+
+/// A host of unknown version may need any package.
+fn is_unused(state: &State, view: &View, file: &str, version: &DdbVersion) -> bool {
+    // A plugin archive serves every patch of its release.
+    let is_archive = parse_name(file).is_none();
+    let serves = |it: &DdbVersion| {
+        it.has_same_numbers(version) || is_archive && it.release() == version.release()
+    };
+    let has_passed_it = |host: &HostId, cluster: &ClusterId| {
+        view.facts(host, cluster).is_some_and(|observed| {
+            let mut versions = observed.value.running_versions();
+            versions.extend(observed.value.installed.known());
+            !versions.is_empty()
+                && versions.into_iter().all(|it| it.numbers() > version.numbers() && !serves(it))
+        })
+    };
+    let is_unused_in = |cluster: &ClusterId| {
+        state.upgrade_record(cluster).is_none_or(|record| !serves(&record.previous))
+            && state.hosts_of(cluster).all(|it| has_passed_it(&it.host, cluster))
+    };
+    let clusters = state.clusters();
+    !clusters.is_empty() && clusters.iter().all(is_unused_in)
 }
 
 /// Returns the package that a plan will have once it is on the hosts.

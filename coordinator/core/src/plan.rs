@@ -320,7 +320,7 @@ fn has_nothing_to_roll_back(
     request.kind().is_rollback()
         && state.failed_host(&request.cluster, &facts.host).is_none()
         && request.overrides.iter().all(|(name, _)| split_override(name).0 != Gate::NodesUp.name())
-        && !facts.has_replaced_executable()
+        && !facts.has_software_drift()
         && facts.installed.known().is_some_and(|it| is_target(it, target))
         && host_version(state, &facts.host, facts).is_ok_and(|it| is_target(&it, target))
 }
@@ -330,7 +330,7 @@ fn is_done(facts: &HostFacts, target: &DdbVersion) -> bool {
     let answers =
         |probe: &Observed<DdbVersion>| probe.known().is_some_and(|v| is_target(v, target));
     !facts.nodes.is_empty()
-        && !facts.has_replaced_executable()
+        && !facts.has_software_drift()
         && facts.nodes.iter().all(|n| answers(&n.version))
         && facts.installed.known().is_none_or(|v| is_target(v, target))
 }
@@ -453,6 +453,9 @@ fn assemble_plan(
     for host in plan.hosts.iter_mut().filter(|it| plan.soak_first.contains(&it.host)) {
         host.reason =
             format!("it is on {} already, and must pass a soak", input.target_of(&host.host));
+    }
+    if let Some(note) = notes::no_undo_note(&plan) {
+        plan.point_of_no_return = [POINT_OF_NO_RETURN, &note].join("; ");
     }
     rollback::add_precautions(input, &mut plan);
     plan.hash = hash(&plan, hasher);

@@ -123,6 +123,8 @@ impl Applier<'_> {
             probes_before: self.inherited_probes(&start.plan),
             probes_after: None,
             healthy_pipelines: BTreeSet::new(),
+            unjudged_checks: BTreeSet::new(),
+            baseline_ms: None,
             workloads: crate::workload::inherited(self.state, &start.plan),
             site_check: None,
             waiting: Vec::new(),
@@ -210,6 +212,7 @@ impl Applier<'_> {
         lists: &BTreeMap<HostId, BaselineRef>,
         lists_of: Option<&RolloutId>,
     ) -> Response {
+        let baseline_ms = self.is_after_format_14().then_some(self.at_ms);
         let Some(entry) = self.state.rollouts.get_mut(id).filter(|r| !r.state.is_final()) else {
             return Response::ignored("there is no such unfinished rollout");
         };
@@ -220,6 +223,7 @@ impl Applier<'_> {
         entry.baseline = Some(chunks.to_vec());
         entry.lists.clone_from(lists);
         entry.lists_of = lists_of.cloned();
+        entry.baseline_ms = baseline_ms;
         let kept = lists.values().map(|list| list.chunks).max().unwrap_or_default();
         self.emit(id, "coordinator", EventBody::Baseline { chunks: chunks.to_vec(), kept });
         Response::Done

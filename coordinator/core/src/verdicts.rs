@@ -248,6 +248,7 @@ pub const fn verdict(code: Code) -> Verdict {
         | Code::CredentialsRefused
         | Code::RightMissing
         | Code::NodeUnclaimed
+        | Code::NodesMoved
         | Code::SharedHost
         | Code::PackageMissing
         | Code::PackageCorrupt

@@ -4,8 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
     HostId, RolloutId,
+    events::EventBody,
     pipelines::PipelineId,
     plan::{HostPlan, Plan},
+    reason::Finding,
 };
 
 use crate::{
@@ -45,12 +47,22 @@ impl Applier<'_> {
         &mut self,
         id: &RolloutId,
         healthy: &BTreeSet<PipelineId>,
+        unjudged: &[Finding],
     ) -> Response {
         let Some(rollout) = self.state.rollouts.get_mut(id).filter(|it| !it.state.is_final())
         else {
             return Response::ignored("there is no such unfinished rollout");
         };
         rollout.healthy_pipelines.clone_from(healthy);
+        let checks = unjudged.iter().map(|it| it.gate.clone()).collect();
+        let before = std::mem::replace(&mut rollout.unjudged_checks, checks);
+        if !rollout.unjudged_checks.is_subset(&before) {
+            self.emit(
+                id,
+                "coordinator",
+                EventBody::Gates { host: None, findings: unjudged.to_vec() },
+            );
+        }
         Response::Done
     }
 

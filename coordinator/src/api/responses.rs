@@ -316,6 +316,7 @@ pub(super) fn plan(answer: &PlanResponse) -> v1::PlanRolloutResponse {
 
 fn check(finding: &Finding) -> v1::Check {
     let result = match finding.decision {
+        Decision::Pass if finding.is_unjudged() => v1::CheckResult::NotJudged,
         Decision::Pass => v1::CheckResult::Pass,
         Decision::Wait { .. } | Decision::Block { .. } if finding.overridden.is_some() => {
             v1::CheckResult::Overridden

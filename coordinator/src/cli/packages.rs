@@ -589,6 +589,12 @@ fn draw_list(lines: &[PackageLine], width: usize) -> Text {
     out.table(&rows, 4, width);
     for package in lines {
         let file = &package.file;
+        if package.unused {
+            let text = format!(
+                "unused: no cluster runs it, or needs it for its way back: `grayfin package remove {file}`"
+            );
+            out.paragraph(Tone::Plain, "", &text, width);
+        }
         for copy in &package.coordinators {
             let state = match copy.bytes {
                 Some(there) if copy.why.is_empty() && there < package.bytes => {
@@ -643,6 +649,7 @@ mod tests {
             arrival: arrival.clone(),
         };
         PackageLine {
+            unused: false,
             file: "DolphinDB_Linux64_V2.00.16.2.zip".to_owned(),
             version: "2.00.16.2".parse().unwrap(),
             bytes: 9,
@@ -736,6 +743,7 @@ mod tests {
         };
         let copy = |id, bytes, why: &str| CoordinatorCopy { id, bytes, why: why.to_owned() };
         let package = PackageLine {
+            unused: false,
             file: "DolphinDB_Linux64_V2.00.16.2.zip".to_owned(),
             version: "2.00.16.2".parse().unwrap(),
             bytes: 3 << 20,

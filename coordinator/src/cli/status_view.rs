@@ -370,7 +370,7 @@ pub(crate) fn draw_preflight(answer: &PlanResponse, verbose: bool, width: usize)
 
 /// Draws what the checks that pass have to add.
 fn draw_notes(out: &mut Text, findings: &[Finding], width: usize) {
-    for finding in findings.iter().filter(|it| it.decision.reasons().is_empty()) {
+    for finding in findings.iter().filter(|it| it.decision.is_pass() && !it.is_unjudged()) {
         if let Some(note) = &finding.note {
             let label = format!("`{}` passes, with a note: ", finding.gate);
             out.paragraph(Tone::Wait, "", &(label + note), width);
@@ -414,6 +414,7 @@ fn draw_checks(out: &mut Text, checks: &[Check], width: usize) {
             CheckResult::Block => ("BLOCK", Tone::Bad),
             CheckResult::Wait => ("WAIT", Tone::Wait),
             CheckResult::Overridden => ("ignored", Tone::Wait),
+            CheckResult::NotJudged => ("unknown", Tone::Wait),
             CheckResult::Pass => ("pass", Tone::Plain),
             CheckResult::Other => ("?", Tone::Plain),
         };

@@ -321,6 +321,7 @@ fn build_welcome(ctx: &CoordinatorContext, enrolled: Option<&Enrolled>) -> Box<T
         revoked: ctx.store.state().coordinators.revoked.iter().cloned().collect(),
         come_back_within_ms: ms(reconnect_window(hosts)),
         takes_looked_again: true,
+        requests_admit: true,
         ping_after_ms: ms(ping_after(hosts)),
     }))
 }

@@ -4,7 +4,7 @@ use grayfin_types::{status_view::OperatorAction, text::quoted};
 
 /// An operator's reason is stored with the name after it: ``REASON (`NAME`)``. Any other is Grayfin's own.
 ///
-/// Needed up to format 14.
+/// Needed up to format 15.
 pub(crate) fn quote_skip_reason(stored: &str) -> String {
     match stored.rsplit_once(" (`").filter(|_| stored.ends_with("`)")) {
         Some((reason, name)) => format!("{} (`{name}", quoted(reason)),
@@ -12,17 +12,17 @@ pub(crate) fn quote_skip_reason(stored: &str) -> String {
     }
 }
 
-/// Needed up to format 14.
+/// Needed up to format 15.
 pub(crate) fn is_command_notifier(name: &str) -> bool {
     name.starts_with("command ")
 }
 
-/// Needed up to format 14.
+/// Needed up to format 15.
 pub(crate) fn is_vouch(action: &OperatorAction) -> bool {
     action.command.contains("--override")
 }
 
-/// Needed up to format 14.
+/// Needed up to format 15.
 pub(crate) fn is_watch(action: &OperatorAction) -> bool {
     action.command.starts_with("grayfin rollout watch ")
 }

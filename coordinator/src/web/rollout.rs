@@ -312,7 +312,10 @@ fn checks_section(
     is_report: bool,
 ) -> Markup {
     let recorded = || {
-        let all = events.iter().rev().filter(|event| event.body.site_check().is_none());
+        let all = events
+            .iter()
+            .rev()
+            .filter(|event| event.body.site_check().is_none() && !event.body.has_only_unjudged());
         let mut all = all.filter_map(|event| {
             let EventBody::Gates { host, findings } = &event.body else { return None };
             let time = page_ctx.format_time(event.at_ms, "%H:%M:%S");
@@ -361,6 +364,7 @@ fn check_row(check: &Check) -> Markup {
         CheckResult::Block => (Tone::Bad, "blocks"),
         CheckResult::Wait => (Tone::Wait, "waits"),
         CheckResult::Overridden => (Tone::Wait, "ignored"),
+        CheckResult::NotJudged => (Tone::Wait, "unknown"),
         CheckResult::Pass => (Tone::Good, "passes"),
         CheckResult::Other => (Tone::Plain, "?"),
     };

@@ -1,6 +1,9 @@
 //! What a change ticket needs to know of a rollout: the first screen of its report, and `summary` in `--json`.
 
-use std::{cmp::Reverse, collections::BTreeMap};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+};
 
 use grayfin_coordinator_core::{data_loss, state::Rollout};
 use grayfin_language::translate;
@@ -8,6 +11,7 @@ use grayfin_types::{
     ClusterId, Code, DdbVersion, HostId, RolloutId, RolloutKind,
     host::PendingSetting,
     legacy::split_name_and_reason,
+    pipelines::describe_unjudged,
     plan::{CanarySpec, FAILED_VERSION},
     proofs::EvidenceKind,
     rollout::{DataLoss, HostStatus, RolloutState, RolloutStatus, UnverifiedRows},
@@ -54,6 +58,8 @@ pub(super) struct Summary {
     /// What a restart was to change on the hosts that it has finished.
     changed_settings: Vec<PendingSetting>,
     missed_jobs: Vec<MissedRuns>,
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    unjudged_checks: BTreeSet<String>,
     /// The rollouts whose failed hosts it has taken.
     repairs: Vec<RolloutId>,
     /// The rollouts that have taken its failed hosts.
@@ -246,6 +252,7 @@ impl Summary {
             halts: timeline.halts.iter().map(halt).collect(),
             waivers: waivers(rollout, timeline),
             missed_jobs: status.missed_jobs.clone(),
+            unjudged_checks: status.unjudged_checks.clone(),
             changed_settings: rollout
                 .plan
                 .changed_settings
@@ -312,6 +319,7 @@ impl Summary {
             @for it in self.hosts.iter().filter(|it| !it.units_down.is_empty()) {
                 p.note.bad { (label("Units that did not start again")) (it.host) ": " (it.units_down.join(", ")) }
             }
+            @if let Some(text) = describe_unjudged(&self.unjudged_checks) { p.note.bad { (LocalizedText(&text)) } }
             @for it in &self.missed_jobs { p.note.bad { (label("Scheduled job, probably missed")) (it.describe()) } }
             @if let Some(names) = hosts(|it| it.skipped) { p.note.bad { (label("Skipped hosts")) (names) } }
             @for it in self.halts.iter().take(HALTS_SHOWN) {

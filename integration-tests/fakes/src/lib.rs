@@ -72,6 +72,9 @@ pub fn host(cluster: &ClusterId, host: &HostId) -> HostFacts {
         other_tools: Vec::new(),
         temporary: None,
         traffic: None,
+        replaced_files: Some([].into()),
+        nodes_file: None,
+        orca_settings: Vec::new(),
     }
 }
 

@@ -67,6 +67,11 @@ impl EventBody {
         let Self::Gates { findings, .. } = self else { return None };
         findings.first().filter(|it| findings.len() == 1 && it.gate == crate::plan::SITE_CHECK)
     }
+
+    /// Whether it only names checks that are no longer judged.
+    pub fn has_only_unjudged(&self) -> bool {
+        matches!(self, Self::Gates { findings, .. } if !findings.is_empty() && findings.iter().all(Finding::is_unjudged))
+    }
 }
 
 const fn is_zero(count: &u64) -> bool {

@@ -8,6 +8,7 @@ use crate::{
     ClusterId, Code, DdbVersion, Generation, HostId, LedgerId, NodeAlias, Token,
     ids::NodeRole,
     known_problems::SettingsFacts,
+    pipelines::OrcaSetting,
     reason::{Observed, Reason},
     scheduled_jobs::ScheduledJob,
     subscriptions::{SubscriptionStatus, is_same_topic},
@@ -28,6 +29,22 @@ pub struct NodeSpec {
     /// The compute group, empty where there is none.
     #[serde(default)]
     pub compute_group: String,
+}
+
+impl NodeSpec {
+    /// Its line in `cluster.nodes`. `zone` may be empty.
+    pub fn config_line(&self, zone: &str) -> String {
+        let Self { alias, role, address, port, compute_group } = self;
+        let mode = match role {
+            NodeRole::Controller => "controller",
+            NodeRole::DdbAgent => "agent",
+            NodeRole::DataNode => "datanode",
+            NodeRole::ComputeNode => "computenode",
+        };
+        format!("{address}:{port}:{alias},{mode},{compute_group},{zone}")
+            .trim_end_matches(',')
+            .to_owned()
+    }
 }
 
 /// Identifies a process: a pid alone may be reused a moment later (S6).
@@ -336,12 +353,18 @@ pub struct HostFacts {
     pub server_dir: String,
     /// The version that the executable on disk claims (its package's name or its own answer).
     pub installed: Observed<DdbVersion>,
+    /// The executable and libraries whose content is not what a node runs. `None` from older host agents.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replaced_files: Option<BTreeSet<String>>,
     /// `native` or `script`.
     pub upgrade_mode: String,
     /// Every node that is configured for this host.
     pub nodes: Vec<NodeFacts>,
     /// All nodes of the cluster, as this host's configuration files name them.
     pub configured: Vec<NodeSpec>,
+    /// The path of `cluster.nodes`. `None` if the host uses the live list, and from older host agents.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub nodes_file: Option<String>,
     /// Digest of the normalised `cluster.nodes`: equal on all hosts.
     pub nodes_digest: Observed<String>,
     /// Disk space on the relevant volumes.
@@ -375,6 +398,9 @@ pub struct HostFacts {
     /// The plugins that its nodes would preload, as of the last full probe.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub preloaded_plugins: Vec<String>,
+    /// Of each running node whose configuration the last full probe could read. Empty from older host agents.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub orca_settings: Vec<OrcaSetting>,
     /// `None` from older host agents.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub workload: Option<WorkloadFacts>,
@@ -553,10 +579,34 @@ impl HostFacts {
         self.memory.known().or(partial).map_or(&[], Vec::as_slice)
     }
 
-    /// Whether a node runs an executable that has been replaced or removed since.
-    pub fn has_replaced_executable(&self) -> bool {
-        let is_replaced = |node: &NodeFacts| matches!(&node.process, ProcessState::Running(it) if it.executable_deleted);
-        self.nodes.iter().any(is_replaced)
+    /// Whether a node runs an executable or a library that has been replaced since.
+    pub fn has_replaced_software(&self) -> bool {
+        self.replaced_files
+            .as_ref()
+            .map_or_else(|| self.has_deleted_executable(), |it| !it.is_empty())
+    }
+
+    pub fn running_versions(&self) -> BTreeSet<&DdbVersion> {
+        self.nodes.iter().filter_map(|node| node.version.known()).collect()
+    }
+
+    pub fn has_mixed_versions(&self) -> bool {
+        let mut versions = self.nodes.iter().filter_map(|node| node.version.known());
+        versions.next().is_some_and(|first| versions.any(|it| !it.has_same_numbers(first)))
+    }
+
+    /// Whether the next start would give a node other software than it runs.
+    pub fn has_software_drift(&self) -> bool {
+        self.has_replaced_software() || self.has_mixed_versions()
+    }
+
+    /// The newest version that a node runs, or has run from the installed files.
+    pub fn newest_version(&self) -> Option<&DdbVersion> {
+        self.nodes
+            .iter()
+            .filter_map(|node| node.version.known())
+            .chain(self.installed.known())
+            .max()
     }
 
     /// The processes of the nodes that are seen to run.

@@ -6,11 +6,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     SCHEMA_ROLLBACK,
-    host::{HostFacts, LIVE_CONFIG, PendingSetting},
+    host::{HostFacts, LIVE_CONFIG, PendingSetting, ProcessState},
     known_problems::SettingsFacts,
+    pipelines::{REPLICATION, STREAM_GRAPHS},
     plan::{Plan, Policy, RecoveryPolicy, RequestedOptions, UpgradeMode},
     proofs::{EvidenceKind, FeaturesInUse},
-    reason::Observed,
+    reason::{Finding, Observed},
     temporary_settings::TemporarySetting,
 };
 
@@ -96,6 +97,15 @@ impl Plan {
 }
 
 impl HostFacts {
+    /// An older host agent compares no content.
+    ///
+    /// Needed up to format 14.
+    pub(crate) fn has_deleted_executable(&self) -> bool {
+        self.nodes
+            .iter()
+            .any(|node| matches!(&node.process, ProcessState::Running(it) if it.executable_deleted))
+    }
+
     /// The comparison of an older host agent takes defaults for changes.
     ///
     /// Needed up to schema 2.
@@ -108,7 +118,7 @@ impl HostFacts {
 
 /// Splits a stored `NAME: REASON`.
 ///
-/// Needed up to format 14.
+/// Needed up to format 15.
 pub fn split_name_and_reason(text: &str) -> Option<(&str, &str)> {
     text.split_once(": ")
 }
@@ -116,8 +126,20 @@ pub fn split_name_and_reason(text: &str) -> Option<(&str, &str)> {
 impl PendingSetting {
     /// Whether it belongs in the cluster's live configuration, and not in a file.
     ///
-    /// Needed up to format 14.
+    /// Needed up to format 15.
     pub(crate) fn is_in_live_config(&self) -> bool {
         self.place == LIVE_CONFIG
+    }
+}
+
+impl Finding {
+    /// Whether the check of a pipeline holds nothing back, and has not passed either. With a new field, older clients
+    /// would find the hash of its event wrong.
+    ///
+    /// Needed up to format 15.
+    pub fn is_unjudged(&self) -> bool {
+        [REPLICATION, STREAM_GRAPHS].contains(&self.gate.as_str())
+            && self.decision.is_pass()
+            && self.note.as_ref().is_some_and(|note| note.starts_with("not judged"))
     }
 }

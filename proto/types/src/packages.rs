@@ -191,6 +191,9 @@ pub struct PackageLine {
     pub coordinators: Vec<CoordinatorCopy>,
     /// Each host, once for each of its clusters.
     pub hosts: Vec<HostCopy>,
+    /// No cluster runs it, could be upgraded to it, or needs it for its way back.
+    #[serde(default)]
+    pub unused: bool,
 }
 
 /// A coordinator's copy of a package.

@@ -6,7 +6,36 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use crate::reason::Observed;
+use crate::{DdbVersion, NodeAlias, reason::Observed};
+
+/// The names of the two checks.
+pub const REPLICATION: &str = "replication";
+pub const STREAM_GRAPHS: &str = "stream-graphs";
+
+/// The setting that turns Orca on.
+pub const ENABLE_ORCA: &str = "enableORCA";
+
+pub fn is_orca_on_by_default(version: &DdbVersion) -> bool {
+    version.numbers() < [3, 0, 5, 0]
+}
+
+/// [`ENABLE_ORCA`] on one node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OrcaSetting {
+    pub node: NodeAlias,
+    /// What the node reports, which may be a default.
+    pub running: Option<bool>,
+    /// What its next start will read; `None` if it is not set.
+    pub next: Option<bool>,
+    /// The file that the next start reads.
+    pub place: String,
+}
+
+/// Names the checks that could read their pipelines before a host, and no longer can.
+pub fn describe_unjudged(checks: &BTreeSet<String>) -> Option<String> {
+    let checks = crate::text::join_names(checks);
+    (!checks.is_empty()).then(|| format!("no longer judged: `{checks}`, so check that yourself"))
+}
 
 /// Replication with a backlog has stalled if it does not advance for this long. One large write may take a while.
 pub const STALL_MS: u64 = 120_000;
@@ -42,9 +71,12 @@ pub enum PipelineHealth {
 pub struct Pipeline {
     pub id: PipelineId,
     pub health: PipelineHealth,
-    /// A graph that is known to hold state, and to have no checkpoints.
+    /// A graph that is known to hold state, and to have no successful checkpoint.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_volatile: bool,
+    /// That could not be read.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_volatility_unknown: bool,
     /// The nodes of a graph's tasks; empty if they are unknown.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub nodes: BTreeSet<String>,
@@ -52,7 +84,13 @@ pub struct Pipeline {
 
 impl Pipeline {
     pub const fn new(id: PipelineId, health: PipelineHealth) -> Self {
-        Self { id, health, is_volatile: false, nodes: BTreeSet::new() }
+        Self {
+            id,
+            health,
+            is_volatile: false,
+            is_volatility_unknown: false,
+            nodes: BTreeSet::new(),
+        }
     }
 }
 

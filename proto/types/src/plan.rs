@@ -499,7 +499,15 @@ pub const UPGRADE_FALLBACK: &str = "A host rolls back until the new version star
 /// The same for a rollback.
 const ROLLBACK_FALLBACK: &str = "If the older version fails, no other host is stopped. Abort, and upgrade to a version with the fix";
 
-/// The same for a restart.
+/// The same if an operator has given up the undo of a host.
+const NO_UNDO_FALLBACK: &str = "A host whose files were replaced has no undo: fix the cause, and retry. If the new version fails, upgrade to a version with the fix";
+
+/// The name by which `--accept-loss` gives up the undo of a host whose files were replaced (S12).
+pub fn undo_loss_name(host: &HostId) -> String {
+    [host.as_str(), "/undo"].concat()
+}
+
+/// What can be done if a restart goes wrong.
 const RESTART_FALLBACK: &str = "If a host does not start, no other one is stopped. Undo the change, retry, and restart the finished hosts again";
 
 impl Plan {
@@ -607,12 +615,23 @@ impl Plan {
     }
 
     /// What can be done if the rollout goes wrong, in words for a change ticket.
-    pub const fn fallback(&self) -> &'static str {
+    pub fn fallback(&self) -> &'static str {
         match self.kind() {
+            _ if self.hosts_without_undo().next().is_some() => NO_UNDO_FALLBACK,
             RolloutKind::Restart => RESTART_FALLBACK,
             RolloutKind::Rollback => ROLLBACK_FALLBACK,
             RolloutKind::Upgrade | RolloutKind::Turn => UPGRADE_FALLBACK,
         }
+    }
+
+    /// Whether an operator has given up the undo of a host. A restart would start the replaced files, so it cannot.
+    pub fn lacks_undo(&self, host: &HostId) -> bool {
+        self.kind().replaces_software() && self.accepted_losses.contains(&undo_loss_name(host))
+    }
+
+    pub fn hosts_without_undo(&self) -> impl Iterator<Item = &HostId> {
+        let pending = self.hosts.iter().filter(|it| !it.already_done).map(|it| &it.host);
+        pending.filter(|host| self.lacks_undo(host))
     }
 
     /// The package and the plugin archives.

@@ -125,6 +125,7 @@ codes! {
     NodeUnclaimed = "GF0206", HostAdmin, "a running node is claimed by no host agent, or by two";
     NodeDown = "GF0207", DatabaseAdmin, "a node is down";
     SharedHost = "GF0208", DatabaseAdmin, "several DolphinDB controllers of one cluster share a host";
+    NodesMoved = "GF0209", HostAdmin, "nodes run from another directory than the configured one";
     UnknownVersion = "GF0301", You, "the new version is unknown or not written correctly";
     CompatRisk = "GF0302", You, "the vendor does not publish rolling upgrade for this pair of versions";
     PackageMissing = "GF0303", HostAdmin, "the package is not in the host's package directory";

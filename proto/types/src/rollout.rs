@@ -1,6 +1,6 @@
 //! The states of a rollout and its hosts, as `status`, `hosts`, `lock show` and `explain` print them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -278,6 +278,9 @@ pub struct RolloutStatus {
     /// Scheduled jobs that were due while their host was down.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub missed_jobs: Vec<MissedRuns>,
+    /// The checks that could read their pipelines before a host, and no longer can.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub unjudged_checks: BTreeSet<String>,
     /// The hosts that a restart, a rollback or a repair does not stop.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub untouched_hosts: Vec<HostId>,

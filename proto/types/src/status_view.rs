@@ -244,6 +244,8 @@ pub enum CheckResult {
     /// An operator overrode it.
     #[serde(rename = "set_aside")]
     Overridden,
+    /// It holds nothing back, and has not passed either.
+    NotJudged,
     /// The check passes.
     Pass,
     /// Not known to this reader.

@@ -26,6 +26,9 @@ pub struct TrafficFacts {
     /// Why the hook that has begun has not succeeded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
+    /// The lines that the last hook has begun with `warning:`, although it succeeded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
     pub has_withdraw_hook: bool,
 }
 

@@ -6,6 +6,7 @@ use crate::ddb::catalogue::{
 
 const REPLICATION: Function = Function {
     on: CallTarget::Leader,
+    since: &[[1, 30, 21, 0], [2, 0, 9, 0]],
     account: Account::Operate,
     right: Privilege::Administrator,
     may_miss: true,
@@ -39,6 +40,7 @@ pub static GET_MASTER_REPLICATION_STATUS: Function = Function {
 /// On a standby: one row for each queue. The manual has two spellings of the column with the backlog.
 pub static GET_SLAVE_REPLICATION_QUEUE_STATUS: Function = Function {
     name: "getSlaveReplicationQueueStatus",
+    since: &[[1, 30, 22, 2], [2, 0, 10, 2]],
     answer: ReturnShape::Table(&[
         column("queueId", Shape::Whole),
         column("executionGroupId", Shape::Whole),
@@ -71,6 +73,12 @@ pub static GET_ORCA_CHECKPOINT_CONFIG: Function = Function {
     ..OF_GRAPH
 };
 
+pub static GET_ORCA_CHECKPOINT_JOB_INFO: Function = Function {
+    name: "getOrcaCheckpointJobInfo",
+    answer: ReturnShape::Table(&[column("status", Shape::Text)]),
+    ..OF_GRAPH
+};
+
 pub static GET_ORCA_STREAM_ENGINE_META: Function = Function {
     name: "getOrcaStreamEngineMeta",
     answer: ReturnShape::Table(&[column("type", Shape::Text)]),
@@ -83,6 +91,7 @@ pub(super) const PIPELINES: &[&Function] = &[
     &GET_SLAVE_REPLICATION_QUEUE_STATUS,
     &GET_STREAM_GRAPH_META,
     &GET_ORCA_CHECKPOINT_CONFIG,
+    &GET_ORCA_CHECKPOINT_JOB_INFO,
     &GET_ORCA_STREAM_ENGINE_META,
 ];
 

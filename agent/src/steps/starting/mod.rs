@@ -32,6 +32,7 @@ use crate::{
         interlock::installation_interlock,
         node_identity::wait_for_volumes,
         records::launch_specs,
+        running_software::ensure_unchanged,
         start_logs::{
             StartProgress, describe_waiting, has_failed, log_excerpt, log_marks, output_file,
             record_start,
@@ -339,12 +340,15 @@ pub(super) async fn wait_for_old_version(
 ) -> Result<StepSummary, StepError> {
     let mut poller = host.log_poller(ctx).await?;
     let mut still = StartProgress::new(ctx, ctx.remaining());
+    // With replaced files, the undo has got here only because an operator has brought every node up.
+    let is_started_by_hand = ctx.run_blocking(ensure_unchanged).await.is_err();
     loop {
         let mut waiting = Vec::new();
         let (mut here, skipped) = (host.local_nodes(ctx, |_| true).await?, skipped_by_undo(ctx)?);
         here.retain(|node| !skipped.contains(&node.spec.alias));
         if here.iter().any(|node| node.process.is_none() && is_worker_role(node.spec.role)) {
             // A node may still have been shutting down when it was counted as up.
+            ctx.run_blocking(ensure_unchanged).await?;
             start_worker_nodes(host, ctx).await?;
         }
         for node in here {
@@ -353,11 +357,9 @@ pub(super) async fn wait_for_old_version(
             let alias = &node.spec.alias;
             match (&look.version, &look.ready) {
                 (Observed::Known(version), _)
-                    if ctx
-                        .host_plan()
-                        .from
-                        .as_ref()
-                        .is_some_and(|from| !is_version_match(version, from)) =>
+                    if ctx.host_plan().from.as_ref().is_some_and(|from| {
+                        !is_version_match(version, from) && !is_started_by_hand
+                    }) =>
                 {
                     let text = format!("`{alias}` answers with {version} after the undo");
                     return Err(StepError::new(Code::UndoFailed, text));
@@ -372,7 +374,9 @@ pub(super) async fn wait_for_old_version(
             }
         }
         if waiting.is_empty() {
-            return Ok(if skipped.is_empty() {
+            return Ok(if is_started_by_hand {
+                "every node answers, with the software that it was started with by hand"
+            } else if skipped.is_empty() {
                 "every node of this host answers with its old version"
             } else {
                 "the nodes that were up answer again"

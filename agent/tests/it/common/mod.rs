@@ -34,7 +34,7 @@ use grayfin_agent::{
     testing::{BESIDE_SERVER, FakeEnvironment, Fault, FaultyDisk, installation},
 };
 use grayfin_types::{
-    Code, NodeAlias, Token,
+    Code, DdbVersion, NodeAlias, Token,
     host::{MemoryGap, MemoryInventory, MemoryObject, NodeSpec, Problem, ProcessIdentity},
     ids::NodeRole,
     plan::{HostPlan, Override, Package, Plan, Policy, UpgradeMode},
@@ -144,6 +144,7 @@ pub(crate) struct Host {
     pub(crate) mode: UpgradeMode,
     pub(crate) plugins: Vec<Package>,
     pub(crate) overrides: Vec<Override>,
+    pub(crate) accepted_losses: Vec<String>,
     pub(crate) is_failed: bool,
     pub(crate) failed_nodes: Vec<&'static str>,
     /// The lock's.
@@ -248,6 +249,7 @@ impl Host {
             mode: UpgradeMode::Native,
             plugins: Vec::new(),
             overrides: Vec::new(),
+            accepted_losses: vec!["node43/stream_table/accepted".into()],
             is_failed: false,
             failed_nodes: Vec::new(),
             token: Token(7),
@@ -335,7 +337,7 @@ impl Host {
                 sha256: self.sha256.clone(),
                 bytes: 1,
             },
-            accepted_losses: vec!["node43/stream_table/accepted".into()],
+            accepted_losses: self.accepted_losses.clone(),
             policy: self.policy.clone(),
             ..Plan::minimal("trade".parse().unwrap(), NEW.parse().unwrap(), hosts)
         };
@@ -557,6 +559,7 @@ pub(crate) struct Inner {
     pub(crate) dies_with: Option<&'static str>,
     /// A version that is told instead of the real one.
     pub(crate) lie: Option<String>,
+    pub(crate) installed: Option<DdbVersion>,
     /// What nodes that run answer in a form that cannot be read.
     pub(crate) unreadable: Option<VouchedFact>,
     /// Nodes that run answer nothing.
@@ -618,7 +621,11 @@ impl FakeNodes {
 }
 
 impl NodeControl for FakeNodes {
-    fn cached_inspection(&self, _: &Path, _: &grayfin_types::DdbVersion) -> Option<Inspection> {
+    fn installed_version(&self) -> Boxed<'_, Option<DdbVersion>> {
+        Box::pin(std::future::ready(self.get(|inner| inner.installed.clone())))
+    }
+
+    fn cached_inspection(&self, _: &Path, _: &DdbVersion) -> Option<Inspection> {
         self.get(|inner| inner.inspected.clone())
     }
 

@@ -381,6 +381,7 @@ impl World {
 
     fn welcome(&self) -> v1::Welcome {
         v1::Welcome {
+            requests_admit: true,
             authority: Some(self.authority()),
             coordinator: 1,
             leads: self.leads,

@@ -142,6 +142,7 @@ impl<'a> RolloutDecider<'a> {
             return;
         }
         self.clear_recovered_hosts(&findings);
+        self.record_unjudged_pipelines();
         self.commands.push(Cmd::Close {
             rollout: self.rollout.id.clone(),
             host: run.host.clone(),

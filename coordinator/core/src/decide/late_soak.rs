@@ -34,6 +34,7 @@ impl RolloutDecider<'_> {
             return;
         }
         self.clear_recovered_hosts(&findings);
+        self.record_unjudged_pipelines();
         self.commands.extend(self.rollout.unsoaked_hosts().map(|run| Cmd::SkipDone {
             rollout: self.rollout.id.clone(),
             host: run.host.clone(),

@@ -131,8 +131,10 @@ impl RolloutDecider<'_> {
         match (factor, input.chunks()) {
             // A scan cannot tell the replicas of a down host from those that never existed.
             (Ok(_), Ok(_)) if input.has_accepted_down_replicas() => {
-                let source = gates::replicas::recent_baseline_source(self.state, self.rollout)
-                    .filter(|it| it.has_under_replicated_baseline());
+                let wall_ms = self.view.fleet.wall_ms.max(self.rollout.started_ms);
+                let source =
+                    gates::replicas::recent_baseline_source(self.state, self.rollout, wall_ms)
+                        .filter(|it| it.has_under_replicated_baseline());
                 self.commands.push(self.copy_baseline(source));
             }
             (Ok(factor), Ok(chunks)) => {

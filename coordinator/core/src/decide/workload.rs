@@ -1,8 +1,11 @@
 //! Decides what to record of the subscriptions and scheduled jobs of hosts before their stop.
 
+use std::collections::BTreeSet;
+
 use grayfin_types::{
     Code,
     host::WorkloadFacts,
+    pipelines::PipelineId,
     subscriptions::{SubscriptionHealth, SubscriptionStatus},
 };
 
@@ -38,13 +41,30 @@ fn update(
 }
 
 impl RolloutDecider<'_> {
+    /// After a soak: records what it could not judge.
+    pub(super) fn record_unjudged_pipelines(&mut self) {
+        self.record_pipelines(self.rollout.healthy_pipelines.clone());
+    }
+
+    fn record_pipelines(&mut self, healthy: BTreeSet<PipelineId>) {
+        let rollout = self.rollout;
+        let unjudged = pipelines::unjudged_findings(&self.gate_input(GatePhase::Grant, None));
+        let is_recorded = healthy == rollout.healthy_pipelines
+            && unjudged.iter().map(|it| it.gate.clone()).collect::<BTreeSet<_>>()
+                == rollout.unjudged_checks;
+        if !is_recorded && rollout.plan.kind().controls_nodes() {
+            self.commands.push(Cmd::RecordPipelines {
+                rollout: rollout.id.clone(),
+                healthy,
+                unjudged,
+            });
+        }
+    }
+
     /// Before each host, for all that are left: one host's downtime may disturb the subscriptions of the next.
     pub(super) fn record_workloads(&mut self) {
         let (rollout, input) = (self.rollout, self.gate_input(GatePhase::Grant, None));
-        let healthy = pipelines::next_baseline(&input);
-        if healthy != rollout.healthy_pipelines && rollout.plan.kind().controls_nodes() {
-            self.commands.push(Cmd::RecordPipelines { rollout: rollout.id.clone(), healthy });
-        }
+        self.record_pipelines(pipelines::next_baseline(&input));
         for run in rollout
             .hosts
             .iter()

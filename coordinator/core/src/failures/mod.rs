@@ -10,7 +10,10 @@ mod recording;
 use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
-    ClusterId, Code, DdbVersion, HostId, reason::Reason, rollout::RolloutState,
+    ClusterId, Code, DdbVersion, HostId,
+    plan::{PlanRequest, undo_loss_name},
+    reason::Reason,
+    rollout::RolloutState,
     ways_out::repair_command,
 };
 
@@ -84,7 +87,7 @@ pub fn mixed_versions(state: &State, view: &View, cluster: &ClusterId) -> Option
     {
         return None;
     }
-    let remedy = finish_upgrade_remedy(state, cluster, hosts.last_key_value()?.0);
+    let remedy = finish_upgrade_remedy(state, view, cluster, hosts.last_key_value()?.0);
     let each = hosts
         .into_iter()
         .map(|(version, hosts)| format!("{version} ({})", Vec::from_iter(hosts).join(", ")));
@@ -96,6 +99,7 @@ pub fn mixed_versions(state: &State, view: &View, cluster: &ClusterId) -> Option
 /// Says how a cluster comes to one version, of which `newest` is on some hosts.
 pub(crate) fn finish_upgrade_remedy(
     state: &State,
+    view: &View,
     cluster: &ClusterId,
     newest: &DdbVersion,
 ) -> String {
@@ -112,14 +116,35 @@ pub(crate) fn finish_upgrade_remedy(
             && it.state != RolloutState::Succeeded
             && !rollback::has_failed(state, it)
     }) {
-        let command = rollout.repeat_request().start_command();
+        let command = accept_lost_undos(state, view, rollout.repeat_request()).start_command();
         return format!("finish the rollback first: `{command}`");
     }
     let request = upgrade_request(state, cluster, newest);
     if state.failed_version(cluster, newest).is_some() {
         return describe_fix(request);
     }
-    format!("finish the upgrade first: `{}`", request.start_command())
+    format!(
+        "finish the upgrade first: `{}`",
+        accept_lost_undos(state, view, request).start_command()
+    )
+}
+
+/// Adds the consent for each host of the request whose files were replaced.
+pub(crate) fn accept_lost_undos(
+    state: &State,
+    view: &View,
+    mut request: PlanRequest,
+) -> PlanRequest {
+    for host in state.hosts_of(&request.cluster).map(|it| &it.host) {
+        let name = undo_loss_name(host);
+        if (request.repair.is_empty() || request.repair.contains(host))
+            && view.facts(host, &request.cluster).is_some_and(|it| it.value.has_software_drift())
+            && !request.accept_losses.contains(&name)
+        {
+            request.accept_losses.push(name);
+        }
+    }
+    request
 }
 
 /// Whether a host has passed a soak since its last start in these upgrades, which are sorted newest first.

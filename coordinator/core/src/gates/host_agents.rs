@@ -19,12 +19,12 @@ use crate::{
     gates::{
         Gate, GateInput, GatePhase, GateResult, GateVerdict, has_unavailable_chunks,
         last_copy_warning,
+        node_list::{config_equal, needed_edits},
     },
     legacy, locks,
     operator_actions::{self, start_agent_remedy},
     state::{Enrolment, HostRun, Rollout, StagingProgress},
     turns,
-    view::cluster::reads_cluster_nodes,
 };
 
 pub(super) fn cluster_free(input: &GateInput<'_>) -> GateResult {
@@ -222,6 +222,9 @@ pub(super) fn facts_fresh(input: &GateInput<'_>) -> GateResult {
 }
 
 pub(super) fn nodes_claimed(input: &GateInput<'_>) -> GateResult {
+    if let Some(verdict) = moved_nodes(input) {
+        return Ok(verdict);
+    }
     let nodes = input.nodes()?;
     let live: BTreeSet<NodeAlias> = nodes
         .iter()
@@ -244,6 +247,10 @@ pub(super) fn nodes_claimed(input: &GateInput<'_>) -> GateResult {
         input.host_facts(unreported_host)?;
     }
     let mut verdict = GateVerdict::default();
+    if !unclaimed.is_empty() && !needed_edits(input).is_empty() {
+        // Host agents find their nodes by these files.
+        return config_equal(input);
+    }
     for mut why in unclaimed {
         let down = topology.configured.keys().find(|it| why.is_about(it) && !live.contains(*it));
         if let Some(way) =
@@ -256,78 +263,37 @@ pub(super) fn nodes_claimed(input: &GateInput<'_>) -> GateResult {
     Ok(verdict)
 }
 
-pub(super) fn config_equal(input: &GateInput<'_>) -> GateResult {
+/// The hosts whose nodes run from another directory. That explains what else seems wrong with those nodes.
+fn moved_nodes(input: &GateInput<'_>) -> Option<GateVerdict> {
+    if input.phase != GatePhase::Start {
+        return None;
+    }
     let mut verdict = GateVerdict::default();
-    let remedy = "make cluster.nodes the same on all hosts with a controller; in a cluster with several DolphinDB controllers the live configuration is changed in its web page, not by editing files";
-    let mut first: Option<(&HostId, &String)> = None;
-    for enrolment in input.state.hosts_of(input.cluster) {
-        let facts = match input.host_facts(&enrolment.host) {
-            Ok(facts) => facts,
-            Err(why) => {
-                verdict.wait(why);
-                continue;
-            }
-        };
-        if !reads_cluster_nodes(facts) {
-            continue;
-        }
-        match (&facts.nodes_digest, first) {
-            (Observed::Unknown(why), _) => {
-                verdict.wait(GateInput::unknown_host_fact(&enrolment.host, "cluster.nodes", why));
-            }
-            (Observed::Known(digest), None) => first = Some((&enrolment.host, digest)),
-            (Observed::Known(digest), Some((other, other_digest))) if digest != other_digest => {
-                verdict.block_at_start(
-                    input,
-                    Reason::new(
-                        Code::NodesDiffer,
-                        enrolment.host.to_string(),
-                        format!("its cluster.nodes is not the same as on `{other}`"),
-                        remedy,
-                    ),
-                );
-            }
-            (Observed::Known(_), Some(_)) => {}
+    for host in input.state.hosts_of(input.cluster).map(|it| &it.host) {
+        let problems = input.host_facts(host).into_iter().flat_map(|facts| &facts.problems);
+        for problem in problems.filter(|it| it.code == Code::NodesMoved) {
+            verdict.block(problem_reason(input, host, problem.clone()));
         }
     }
-    match input.nodes() {
-        Err(why) => verdict.wait(why),
-        Ok(nodes) => {
-            let live: BTreeSet<_> =
-                nodes.iter().map(|n| (n.spec.alias.clone(), n.spec.role, n.spec.port)).collect();
-            let in_files: BTreeSet<_> = input
-                .topology()
-                .configured
-                .values()
-                .map(|spec| (spec.alias.clone(), spec.role, spec.port))
-                .collect();
-            for (alias, role, port) in live.symmetric_difference(&in_files) {
-                let difference = if in_files.contains(&(alias.clone(), *role, *port)) {
-                    "a host's cluster.nodes names it, the live configuration does not"
-                } else {
-                    "the live configuration names it, no host's cluster.nodes does"
-                };
-                let evidence = format!("{role} on port {port}: {place}", place = difference);
-                verdict.block_at_start(
-                    input,
-                    Reason::new(Code::NodesDiffer, alias.to_string(), evidence, remedy),
-                );
-            }
-        }
-    }
-    Ok(verdict)
+    Some(verdict).filter(|it| it.first_reason().is_some())
+}
+
+fn problem_reason(
+    input: &GateInput<'_>,
+    host: &HostId,
+    Problem { code, subject, detail }: Problem,
+) -> Reason {
+    let remedy = match input.state.hosts.get(host).filter(|_| code == Code::CertificateEnds) {
+        Some(enrolment) => operator_actions::renew_certificate_remedy(host, enrolment.generation.0),
+        None => format!("fix it on {host}; `grayfin help {code}` says how"),
+    };
+    Reason::new(code, format!("{host}: {subject}"), detail, remedy)
 }
 
 pub(super) fn host_checks(input: &GateInput<'_>) -> GateResult {
     let mut verdict = GateVerdict::default();
-    for (host, Problem { code, subject, detail }) in host_findings(input) {
-        let remedy = match input.state.hosts.get(&host).filter(|_| code == Code::CertificateEnds) {
-            Some(enrolment) => {
-                operator_actions::renew_certificate_remedy(&host, enrolment.generation.0)
-            }
-            None => format!("fix it on {host}; `grayfin help {code}` says how"),
-        };
-        verdict.block(Reason::new(code, format!("{host}: {subject}"), detail, remedy));
+    for (host, problem) in host_findings(input) {
+        verdict.block(problem_reason(input, &host, problem));
     }
     if is_host_checks_overridden(input) {
         verdict.list_all();
@@ -341,14 +307,18 @@ pub(crate) fn is_host_checks_overridden(input: &GateInput<'_>) -> bool {
 
 /// What `host-checks` finds, which is also what its override covers.
 pub(crate) fn host_findings(input: &GateInput<'_>) -> Vec<(HostId, Problem)> {
-    let mut findings = Vec::new();
+    let (mut findings, edits) = (Vec::new(), LazyCell::new(|| needed_edits(input)));
     for host in input.state.hosts_of(input.cluster).map(|it| &it.host) {
         // `facts-fresh` reports missing facts.
         let problems = input.host_facts(host).into_iter().flat_map(|facts| &facts.problems);
         // Check `package` covers the target's package, and no other package matters.
         let problems = problems.filter(|it| parse_name(&it.subject).is_none()).cloned();
-        let problems =
-            problems.filter(|it| !input.kind.is_restart() || it.code != Code::InitScriptChanged);
+        let is_for_upgrades = |code| matches!(code, Code::InitScriptChanged | Code::UpgradeFailed);
+        let problems = problems.filter(|it| !input.kind.is_restart() || !is_for_upgrades(it.code));
+        // `config-equal` has the lines of the nodes that no file names.
+        let lacks_lines =
+            || edits.iter().any(|(facts, it)| facts.host == *host && !it.add.is_empty());
+        let problems = problems.filter(|it| it.code != Code::NodeUnclaimed || !lacks_lines());
         // Without the override, staging looks again: the system may have been updated.
         let from_staging =
             staging_problem(input, host).filter(|_| is_host_checks_overridden(input));
@@ -443,6 +413,9 @@ pub(crate) struct DownNode {
 /// Every node is up: the leader counts it as alive, it answers the observer, and its own host
 /// agent sees its process. While a host is down, its own nodes do not count.
 pub(super) fn nodes_up(input: &GateInput<'_>) -> GateResult {
+    if let Some(verdict) = moved_nodes(input) {
+        return Ok(verdict);
+    }
     let is_stopping = matches!(input.phase, GatePhase::FirstPermit | GatePhase::Permit);
     let exempt = match input.host().filter(|_| is_stopping) {
         Some(host) => input.nodes_of(host)?,
@@ -452,6 +425,7 @@ pub(super) fn nodes_up(input: &GateInput<'_>) -> GateResult {
     let owners = input.node_owners();
     // Lazy, because it scans all chunk placements.
     let copies_down = LazyCell::new(|| has_unavailable_chunks(input));
+    let edits = LazyCell::new(|| needed_edits(input));
     let mut verdict = GateVerdict::default();
     let failed: Vec<String> = input.failed_nodes().iter().map(ToString::to_string).collect();
     if !failed.is_empty() {
@@ -461,7 +435,8 @@ pub(super) fn nodes_up(input: &GateInput<'_>) -> GateResult {
         ));
     }
     for DownNode { alias, role, evidence, isolated } in down {
-        if exempt.contains(&alias) {
+        let is_retired = || edits.iter().flat_map(|(_, it)| &it.remove).any(|it| it.alias == alias);
+        if exempt.contains(&alias) || is_retired() {
             continue;
         }
         let mut remedy =

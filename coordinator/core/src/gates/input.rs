@@ -490,7 +490,7 @@ impl<'a> GateInput<'a> {
     }
 }
 
-/// The version that a host runs: as reported by its nodes, which must agree, or else that of the installed file.
+/// The version that a host runs: the newest that its nodes report or have run, or else that of the installed file.
 pub(crate) fn host_version(
     state: &State,
     host: &HostId,
@@ -499,33 +499,33 @@ pub(crate) fn host_version(
     let has_failed = |node: &NodeAlias| {
         state.failed_host(&facts.cluster, host).is_some_and(|it| it.nodes.contains(node))
     };
-    let mut common_version: Option<DdbVersion> = None;
+    let mut newest = facts.installed.known().filter(|_| facts.has_software_drift());
     for node in &facts.nodes {
-        match (&node.version, &common_version) {
+        match &node.version {
             // For a node that does not run, or has failed, the installed file's version counts.
-            (Observed::Unknown(_), _)
+            Observed::Unknown(_)
                 if node.process == ProcessState::Absent || has_failed(&node.spec.alias) => {}
-            (Observed::Unknown(why), _) => {
+            Observed::Unknown(why) => {
                 let what = format!("the version of `{}`", node.spec.alias);
                 return Err(GateInput::unknown_host_fact(host, &what, why));
             }
-            (Observed::Known(version), Some(other)) if version != other => {
-                let what = "the host's version";
-                let why = format!(
-                    "`{}` answers with {version}, other nodes with {other}",
-                    node.spec.alias
-                );
-                return Err(GateInput::unknown_host_fact(host, what, &why));
-            }
-            (Observed::Known(version), None) => common_version = Some(version.clone()),
-            (Observed::Known(_), Some(_)) => {}
+            Observed::Known(version) => newest = newest.max(Some(version)),
         }
     }
-    match (common_version, &facts.installed) {
-        (Some(version), _) => Ok(version),
-        (None, Observed::Known(version)) => Ok(version.clone()),
-        (None, Observed::Unknown(why)) => {
-            Err(GateInput::unknown_host_fact(host, "the host's version", why))
-        }
+    match (newest, &facts.installed) {
+        (Some(version), _) | (None, Observed::Known(version)) => Ok(version.clone()),
+        (None, Observed::Unknown(why)) => Err(unidentified_executable(facts)
+            .unwrap_or_else(|| GateInput::unknown_host_fact(host, "the host's version", why))),
     }
+}
+
+/// Only a running node tells its version, so no further probe helps.
+pub(super) fn unidentified_executable(facts: &HostFacts) -> Option<Reason> {
+    let why = facts.installed.why_unknown()?;
+    let is_down =
+        !facts.nodes.is_empty() && facts.nodes.iter().all(|it| it.process == ProcessState::Absent);
+    (is_down && facts.standing.open_lock.is_none()).then(|| Reason {
+        remedy: "start one node, so that its version is known. Take the DolphinDB agent, which keeps no metadata; but first call `setDatanodeRestartInterval(0)` on the controllers, if they restart data nodes".to_owned(),
+        ..GateInput::unknown_host_fact(&facts.host, "the host's version", why)
+    })
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
     Code, DdbVersion, HostId, NodeAlias,
-    host::NodeSpec,
+    host::{HostFacts, NodeSpec},
     ids::NodeRole,
     known_problems::{
         Condition, ConditionResult, Evidence, MEMORY, ReleaseNote, Risk, SettingPredicate,
@@ -552,7 +552,17 @@ pub(crate) fn hosts_by_version(
     let mut unknown = Vec::new();
     for host in input.hosts {
         match input.host_facts(host).and_then(|facts| host_version(input.state, host, facts)) {
-            Ok(version) => versions.entry(version).or_default().push(host.clone()),
+            Ok(newest) => {
+                let mut own =
+                    input.host_facts(host).map(HostFacts::running_versions).unwrap_or_default();
+                own.insert(&newest);
+                if own.len() > 1 {
+                    own.remove(input.target);
+                }
+                for version in own {
+                    versions.entry(version.clone()).or_default().push(host.clone());
+                }
+            }
             Err(why) => unknown.push(Evidence {
                 host: Some(host.clone()),
                 subject: "version".to_owned(),

@@ -13,6 +13,7 @@ pub(crate) mod host_agents;
 mod input;
 pub mod known_problems;
 pub mod latency;
+mod node_list;
 pub(crate) mod old_nodes;
 pub(crate) mod pipelines;
 pub(crate) mod plugins;
@@ -21,6 +22,7 @@ pub(crate) mod repair;
 pub(crate) mod replicas;
 pub(crate) mod restart;
 pub(crate) mod rollback;
+pub(crate) mod same_software;
 mod schedule;
 pub(crate) mod scheduled_jobs;
 pub(crate) mod serving;
@@ -532,7 +534,7 @@ gates! {
         => row("nodes-claimed", "S1", &[Start, Grant, End], host_agents::nodes_claimed),
     /// The configuration is the same on all hosts and in the live cluster.
     ConfigEqual: "cluster.nodes is the same everywhere"
-        => row("config-equal", "S1", &[Start, Grant], host_agents::config_equal),
+        => row("config-equal", "S1", &[Start, Grant], node_list::config_equal),
     /// The host agents found nothing wrong.
     HostChecks: "the host agents found nothing wrong"
         => row("host-checks", "S5", &[Start], host_agents::host_checks).overridable().for_rollouts(),
@@ -608,6 +610,9 @@ gates! {
     /// No recovery task waits or runs.
     RecoveryIdle: "no recovery runs"
         => row("recovery-idle", "S7", &[Start, Grant, After], after_host::recovery_idle).overridable().may_wait().needs_every_node(),
+    /// Every node runs the executable and the libraries that are on disk, or an operator has given up its host's undo.
+    SameSoftware: "the software on disk is the one that runs"
+        => row("same-software", "S12", &[Start, Grant], same_software::same_software).for_rollouts(),
     /// The vendor supports the upgrade host by host, or an operator accepted the risk.
     Compat: "the versions can run side by side"
         => row("compat", "S12", &[Start], software::compat).for_upgrades(),

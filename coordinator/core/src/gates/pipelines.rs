@@ -1,13 +1,15 @@
 //! The checks that replication and Orca's stream graphs work after each host if they did before (S7), and that no graph
 //! loses its state without consent (S13).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
-    Code,
-    pipelines::{Pipeline, PipelineHealth, PipelineId},
-    reason::{Observed, Reason},
-    text::quoted,
+    Code, NodeAlias,
+    host::NodeFacts,
+    ids::NodeRole,
+    pipelines::{OrcaSetting, Pipeline, PipelineHealth, PipelineId, is_orca_on_by_default},
+    reason::{Finding, Observed, Reason},
+    text::{join_names, quoted},
 };
 
 use crate::{
@@ -40,8 +42,16 @@ impl Kind {
         }
     }
 
+    fn read<'a>(self, input: &GateInput<'a>) -> Result<&'a [Pipeline], &'a str> {
+        match self.facts(input) {
+            Some(Observed::Known(pipelines)) => Ok(pipelines),
+            Some(Observed::Unknown(why)) => Err(why),
+            None => Err("DolphinDB does not report it, or the host agent is too old"),
+        }
+    }
+
     fn known<'a>(self, input: &GateInput<'a>) -> &'a [Pipeline] {
-        self.facts(input).and_then(Observed::known).map_or(&[], Vec::as_slice)
+        self.read(input).unwrap_or_default()
     }
 
     pub(super) fn is_in_use(self, input: &GateInput<'_>) -> bool {
@@ -95,6 +105,15 @@ pub(crate) fn next_baseline(input: &GateInput<'_>) -> BTreeSet<PipelineId> {
     healthy.chain(baseline(input)).cloned().collect()
 }
 
+/// The findings of the checks whose pipelines worked before, and cannot be read now.
+pub(crate) fn unjudged_findings(input: &GateInput<'_>) -> Vec<Finding> {
+    let checks = [(Kind::Replication, Gate::Replication), (Kind::Graphs, Gate::StreamGraphs)];
+    let unreadable = checks.into_iter().filter(|(kind, _)| {
+        kind.read(input).is_err() && baseline(input).any(|id| Kind::of(id) == *kind)
+    });
+    super::evaluate_gates(unreadable.map(|(_, gate)| gate), input)
+}
+
 fn describe(id: &PipelineId) -> String {
     match id {
         PipelineId::ToStandby(controllers) => {
@@ -133,7 +152,7 @@ fn regression_reason(
             "see `{call}` on a data node; it continues automatically when the graph runs again. To continue without it: {commands}"
         ),
         None => format!(
-            "see `getSlaveReplicationStatus()` on the standby; it continues automatically when replication works again. To continue without it: {commands}"
+            "see `getSlaveReplicationStatus()` on the standby's leading controller, fix the cause, and call `startClusterReplication()` there: it does not resume by itself. The rollout then continues automatically. To continue without it: {commands}"
         ),
     };
     Reason::new(
@@ -176,10 +195,14 @@ pub(crate) fn plan_notes(input: &GateInput<'_>, kind: Kind) -> Vec<String> {
     let unconfirmed = kind.known(input).iter().filter(|it| it.health == PipelineHealth::Unconfirmed).map(|it| {
         format!("{what} has a backlog, and was not seen to advance yet. If it stands still for two minutes, it counts as broken already", what = describe(&it.id))
     });
-    kind.known(input)
-        .iter()
-        .filter(is_broken)
-        .map(note)
+    let unread = kind.known(input).iter().filter(|it| it.is_volatility_unknown).map(|it| {
+        format!("whether a restart loses the state of {what}: its checkpoints or engines cannot be read", what = describe(&it.id))
+    });
+    let unjudged =
+        unread_orca_note(input).filter(|_| kind == Kind::Graphs).into_iter().chain(unread);
+    unjudged
+        .map(|what| not_judged(&what))
+        .chain(kind.known(input).iter().filter(is_broken).map(note))
         .chain(unconfirmed)
         .take(super::REASONS_MAX)
         .collect()
@@ -187,6 +210,13 @@ pub(crate) fn plan_notes(input: &GateInput<'_>, kind: Kind) -> Vec<String> {
 
 fn judge(input: &GateInput<'_>, kind: Kind) -> GateVerdict {
     let mut verdict = GateVerdict::default();
+    let pipelines = match kind.read(input) {
+        Ok(pipelines) => pipelines,
+        Err(why) => {
+            verdict.set_note(not_judged(why));
+            return verdict;
+        }
+    };
     if input.phase == GatePhase::Start {
         verdict.note = plan_notes(input, kind).into_iter().next();
         return verdict;
@@ -195,16 +225,6 @@ fn judge(input: &GateInput<'_>, kind: Kind) -> GateVerdict {
         verdict.set_note(not_judged("a repair does not wait for it"));
         return verdict;
     }
-    let pipelines = match kind.facts(input) {
-        Some(Observed::Known(pipelines)) => pipelines,
-        unread => {
-            let why = unread.and_then(Observed::why_unknown);
-            verdict.set_note(not_judged(
-                why.unwrap_or("DolphinDB does not report it, or the host agent is too old"),
-            ));
-            return verdict;
-        }
-    };
     for (id, health) in kind
         .regressions(input)
         .into_iter()
@@ -236,11 +256,59 @@ pub(super) fn replication(input: &GateInput<'_>) -> GateResult {
 #[expect(clippy::unnecessary_wraps, reason = "the signature of all checks")]
 pub(super) fn stream_graphs(input: &GateInput<'_>) -> GateResult {
     if input.kind.controls_nodes() {
-        return Ok(judge(input, Kind::Graphs));
+        let mut verdict = judge(input, Kind::Graphs);
+        if let Some(reason) = orca_off_reason(input) {
+            verdict.block_at_start(input, reason);
+        }
+        return Ok(verdict);
     }
     let names = Vec::from_iter(volatile_graphs(input).map(quoted)).join(", ");
     let note = (!names.is_empty()).then(|| format!("these stream graphs have no checkpoints, so a restart of the nodes loses their state: {names}"));
     Ok(GateVerdict { note, ..GateVerdict::default() })
+}
+
+/// The nodes on which an upgrade must keep Orca on, each with its setting if that is known. A repair has none.
+fn orca_nodes<'a>(input: &GateInput<'a>) -> Vec<(&'a NodeFacts, Option<&'a OrcaSetting>)> {
+    let is_needed = input.phase != GatePhase::After
+        && input.kind.is_upgrade()
+        && Kind::Graphs.known(input).iter().any(|it| it.health == PipelineHealth::Healthy);
+    let hosts = input.hosts.iter().filter(|host| is_needed && !input.is_repair(host));
+    let nodes = hosts.filter_map(|host| input.host_facts(host).ok()).flat_map(|facts| {
+        let setting =
+            |node: &NodeFacts| facts.orca_settings.iter().find(|it| it.node == node.spec.alias);
+        facts.nodes.iter().map(move |node| (node, setting(node)))
+    });
+    nodes.filter(|(node, _)| node.spec.role != NodeRole::DdbAgent).collect()
+}
+
+fn unread_orca_note(input: &GateInput<'_>) -> Option<String> {
+    let unread = orca_nodes(input).into_iter().filter(|(_, setting)| setting.is_none());
+    let nodes = join_names(unread.map(|(node, _)| &node.spec.alias));
+    (!nodes.is_empty() && !is_orca_on_by_default(input.target)).then(|| {
+        format!("whether Orca stays on for `{nodes}`: see that they have `enableORCA=true`")
+    })
+}
+
+fn orca_off_reason(input: &GateInput<'_>) -> Option<Reason> {
+    let mut places: BTreeMap<&str, Vec<&NodeAlias>> = BTreeMap::new();
+    for (node, setting) in orca_nodes(input) {
+        if let Some(OrcaSetting { node: alias, running, next, place }) = setting
+            && running.unwrap_or_else(|| node.version.known().is_none_or(is_orca_on_by_default))
+            && !next.unwrap_or_else(|| is_orca_on_by_default(input.target))
+        {
+            places.entry(place).or_default().push(alias);
+        }
+    }
+    let step = |(place, nodes): (&str, Vec<&NodeAlias>)| {
+        format!("write `enableORCA=true` into {place}, for `{nodes}`", nodes = join_names(nodes))
+    };
+    let steps = Vec::from_iter(places.into_iter().map(step)).join("; ");
+    (!steps.is_empty()).then(|| {
+        let (target, commands) = (input.target, input.override_commands(Gate::StreamGraphs));
+        let evidence = format!("stream graphs run, and {target} would start with Orca off");
+        let remedy = format!("{steps}; `grayfin preflight` reads the settings again. To upgrade without the graphs: {commands}");
+        Reason::new(Code::StartBlocked, input.cluster.as_str(), evidence, remedy)
+    })
 }
 
 /// The graphs whose state would go down with the hosts of the input.
@@ -266,15 +334,14 @@ pub(super) fn check_graph_state(input: &GateInput<'_>, verdict: &mut GateVerdict
         .filter(|it| !input.accepted_losses.contains(it))
     {
         let accept = accept_loss_remedy(input, &name);
-        let evidence =
-            "this stream graph holds state, and has no checkpoints: a restart loses its state";
+        let evidence = "this stream graph holds state, and no checkpoint of it has succeeded: a restart loses its state";
         verdict.block_at_start(
             input,
             Reason::new(
                 Code::MemoryLoss,
                 name,
                 evidence,
-                format!("turn its checkpoints on, or accept the loss with {accept}"),
+                format!("turn its checkpoints on, and wait until `getOrcaCheckpointJobInfo()` shows SUCCESS for it; or accept the loss with {accept}"),
             ),
         );
     }

@@ -15,7 +15,8 @@
 use std::collections::BTreeSet;
 
 use grayfin_types::{
-    ClusterId, DdbVersion,
+    ClusterId, DdbVersion, HostId,
+    host::HostFacts,
     plan::Plan,
     proofs::{Compatibility, Evidence, EvidenceKind, FeaturesInUse},
     rollout::HostPhase,
@@ -95,14 +96,29 @@ pub(crate) fn path_evidence<'a>(input: &GateInput<'a>, from: &DdbVersion) -> Pat
     path
 }
 
-/// The worst compatibility among the input's hosts, which may run different versions.
+/// The versions that the target will run beside: of the input's hosts, and in a repair also of those that it leaves alone.
+pub(super) fn coexisting_versions<'a>(input: &GateInput<'a>) -> Vec<(&'a HostFacts, DdbVersion)> {
+    let is_beside = |host: &&HostId| input.kind.is_upgrade() && input.keeps_version(host);
+    let others = input.state.hosts_of(input.cluster).map(|it| &it.host).filter(is_beside);
+    let mut all = Vec::new();
+    for host in input.hosts.iter().chain(others) {
+        let Some(facts) = input.view.facts(host, input.cluster).map(|it| &it.value) else {
+            continue;
+        };
+        let own = host_version(input.state, host, facts).ok();
+        let mut versions = facts.running_versions();
+        versions.extend(&own);
+        versions.retain(|it| !is_target(it, input.target));
+        all.extend(versions.into_iter().map(|version| (facts, version.clone())));
+    }
+    all
+}
+
+/// The worst compatibility among those versions.
 pub(crate) fn worst_compatibility(input: &GateInput<'_>) -> Compatibility {
-    let versions = input.hosts.iter().filter_map(|host| {
-        let facts = &input.view.facts(host, input.cluster)?.value;
-        host_version(input.state, host, facts).ok()
-    });
-    versions
-        .map(|from| path_evidence(input, &from).compatibility)
+    coexisting_versions(input)
+        .into_iter()
+        .map(|(_, from)| path_evidence(input, &from).compatibility)
         .min_by_key(|it| (it.evidence.is_some(), it.level.is_some(), it.level))
         .unwrap_or_else(|| known_problems::compatibility_between(input.target, input.target))
 }

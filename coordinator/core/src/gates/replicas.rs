@@ -107,18 +107,24 @@ pub(super) fn replicas_complete(input: &GateInput<'_>) -> GateResult {
     Ok(verdict)
 }
 
-/// The cluster's previous rollout with a baseline, if it ended within a day. Chunks may have gained replicas since an
-/// older one, which would hide their loss.
+/// The cluster's previous rollout with a baseline, if that was scanned within a day before `at_ms`. Chunks may have
+/// gained replicas since an older scan, which would hide their loss.
 pub(crate) fn recent_baseline_source<'a>(
     state: &'a State,
     rollout: &Rollout,
+    at_ms: u64,
 ) -> Option<&'a Rollout> {
     let earlier = state
         .rollouts
         .values()
         .filter(|it| it.cluster == rollout.cluster && it.started_ms < rollout.started_ms);
     let previous = earlier.filter(|it| it.baseline.is_some()).max_by_key(|it| it.started_ms)?;
-    (rollout.started_ms.abs_diff(previous.ended_ms?) <= DAY_MS).then_some(previous)
+    let scanner = state.rollouts.get(previous.lists_id())?;
+    (at_ms.abs_diff(baseline_ms(scanner)) <= DAY_MS).then_some(previous)
+}
+
+fn baseline_ms(rollout: &Rollout) -> u64 {
+    rollout.baseline_ms.unwrap_or(rollout.started_ms)
 }
 
 /// Whether the baseline is empty only because a data node was down, in this rollout or in one that it continues.
@@ -131,7 +137,7 @@ fn is_baseline_unknown(state: &State, rollout: &Rollout) -> bool {
     let is_inherited = was_data_node_down || !plan.soak_first.is_empty();
     is_inherited
         && !rollout.has_under_replicated_baseline()
-        && recent_baseline_source(state, rollout)
+        && recent_baseline_source(state, rollout, baseline_ms(rollout))
             .map_or(was_data_node_down, |source| is_baseline_unknown(state, source))
 }
 

@@ -41,7 +41,7 @@ pub(crate) fn running_version(
         (Some((version, _)), true) => Ok(version),
         (Some((newest, _)), false) => {
             let evidence = format!("its hosts run different versions: {each}", each = listing);
-            let finish = finish_upgrade_remedy(state, cluster, &newest);
+            let finish = finish_upgrade_remedy(state, view, cluster, &newest);
             let remedy = format!(
                 "{finish}. To restart hosts in the versions that they have, name each with `--host`"
             );
@@ -75,7 +75,10 @@ pub(super) fn same_nodes(input: &GateInput<'_>) -> GateResult {
             return Ok(());
         };
         let version = input.target_of(host);
-        if !facts.installed.known().is_some_and(|it| is_target(it, &version)) {
+        // `same-software` says what may be put back.
+        if !facts.has_software_drift()
+            && !facts.installed.known().is_some_and(|it| is_target(it, &version))
+        {
             let evidence = format!("its executable is not known to be that of {version}");
             let remedy =
                 "if somebody has replaced it, put the running one back: a restart must not upgrade";

@@ -40,8 +40,9 @@ pub(crate) fn is_needed(
     let is_for_rollback = is_same_release(&from, &target)
         && from.numbers() > target.numbers()
         && state.upgrade_record(cluster).is_some_and(|it| is_target(&it.previous, &target));
-    // A host that is left down gets its own version installed again.
-    let is_for_repair = is_target(&from, &target) && state.is_left_down(cluster, host);
+    // Such a host gets its own version installed again.
+    let is_for_repair = is_target(&from, &target)
+        && (state.is_left_down(cluster, host) || facts.has_software_drift());
     Some(
         (from.numbers() < target.numbers() || is_for_patch || is_for_rollback || is_for_repair)
             && !is_major_change(&from, &target)
@@ -84,67 +85,71 @@ pub(crate) fn added_packages<'a>(
 const SPARE_BYTES: u64 = 64 << 20;
 
 pub(super) fn compat(input: &GateInput<'_>) -> GateResult {
-    Ok(check_each_host(input, |host, facts, verdict| {
-        let from = host_version(input.state, host, facts)?;
-        if is_target(&from, input.target) {
-            return Ok(());
-        }
-        if is_major_change(&from, input.target) {
-            verdict.block(Reason::new(
-                Code::MajorLine,
-                host.to_string(),
-                format!(
-                    "{from} and {} do not talk to each other (S00014), so a cluster cannot run both",
-                    input.target
-                ),
-                known_problems::WHOLE_CLUSTER,
-            ));
-            return Ok(());
-        }
-        let PathEvidence { compatibility, ask: proven_on, lacking } =
-            proofs::path_evidence(input, &from);
-        if compatibility.evidence.is_some() || input.compat_accepted.is_some() {
-            return Ok(());
-        }
-        // The vendor's support does not help with a downgrade.
-        if let Some(why) = downgrade_reason(input, host, facts, &from) {
-            verdict.block(why);
-            return Ok(());
-        }
-        let host = host.to_string();
-        if let Some(cluster) = proven_on {
-            verdict.block(Reason::new(
-                Code::ProofNew,
-                host,
-                format!(
-                    "{from} to {} is proven on {cluster}, and no operator has relied on that yet",
-                    input.target
-                ),
-                "`--accept-proof` relies on it; nobody is asked again for these versions",
-            ));
-            return Ok(());
-        }
-        let target = input.target;
-        let published = compatibility.level.map_or_else(
-            || format!("nothing is published for {from} to {target}"),
-            |level| {
-                let needed = known_problems::ROLLING_LEVEL;
-                format!("{from} to {target} is level {level}, and it takes level {needed}")
-            },
-        );
-        let others: String =
-            lacking.iter().map(|(cluster, why)| format!("; {cluster}: {why}")).collect();
-        verdict.block(Reason::new(
-            Code::CompatRisk,
+    let mut verdict =
+        check_each_host(input, |host, facts, _| host_version(input.state, host, facts).map(drop));
+    let versions = proofs::coexisting_versions(input).into_iter();
+    verdict.blocks.extend(versions.filter_map(|(facts, from)| compat_reason(input, facts, &from)));
+    Ok(verdict)
+}
+
+fn compat_reason(input: &GateInput<'_>, facts: &HostFacts, from: &DdbVersion) -> Option<Reason> {
+    let host = &facts.host;
+    if is_target(from, input.target) {
+        return None;
+    }
+    if is_major_change(from, input.target) {
+        return Some(Reason::new(
+            Code::MajorLine,
+            host.to_string(),
+            format!(
+                "{from} and {} do not talk to each other (S00014), so a cluster cannot run both",
+                input.target
+            ),
+            known_problems::WHOLE_CLUSTER,
+        ));
+    }
+    let PathEvidence { compatibility, ask: proven_on, lacking } =
+        proofs::path_evidence(input, from);
+    if compatibility.evidence.is_some() || input.compat_accepted.is_some() {
+        return None;
+    }
+    // The vendor's support does not help with a downgrade.
+    if let Some(why) =
+        downgrade_reason(input, host, facts, from).filter(|_| input.hosts.contains(host))
+    {
+        return Some(why);
+    }
+    let host = host.to_string();
+    if let Some(cluster) = proven_on {
+        return Some(Reason::new(
+            Code::ProofNew,
             host,
             format!(
-                "DolphinDB does not promise that old and new nodes work together: {published} ({}){others}",
-                compatibility.why
+                "{from} to {} is proven on {cluster}, and no operator has relied on that yet",
+                input.target
             ),
-            "ask the vendor; then `--accept-compat-risk REASON` accepts it",
+            "`--accept-proof` relies on it; nobody is asked again for these versions",
         ));
-        Ok(())
-    }))
+    }
+    let target = input.target;
+    let published = compatibility.level.map_or_else(
+        || format!("nothing is published for {from} to {target}"),
+        |level| {
+            let needed = known_problems::ROLLING_LEVEL;
+            format!("{from} to {target} is level {level}, and it takes level {needed}")
+        },
+    );
+    let others: String =
+        lacking.iter().map(|(cluster, why)| format!("; {cluster}: {why}")).collect();
+    Some(Reason::new(
+        Code::CompatRisk,
+        host,
+        format!(
+            "DolphinDB does not promise that old and new nodes work together: {published} ({}){others}",
+            compatibility.why
+        ),
+        "ask the vendor; then `--accept-compat-risk REASON` accepts it",
+    ))
 }
 
 pub(super) fn downgrade(input: &GateInput<'_>) -> GateResult {

@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use grayfin_types::{
     Code, HostId, NodeAlias,
     host::{HostFacts, NodeFacts, ProcessState},
-    plan::PlanRequest,
     reason::Reason,
 };
 
@@ -44,17 +43,12 @@ pub(super) fn stays_up(input: &GateInput<'_>) -> GateResult {
 
 /// An upgraded host whose executable was replaced would not come up as it runs now.
 pub(crate) fn replaced_executables(input: &GateInput<'_>) -> impl Iterator<Item = Reason> {
-    let runs = input
-        .rollout
-        .into_iter()
-        .flat_map(|it| it.upgraded_hosts().map(move |run| (it, &run.host)));
-    let is_replaced = |host| input.host_facts(host).is_ok_and(HostFacts::has_replaced_executable);
-    runs.filter(move |(_, host)| is_replaced(host)).map(|(rollout, host)| {
-        let target = rollout.plan.target_of(host).to_string();
-        let upgrade = PlanRequest { target, restart: None, ..rollout.repeat_request() };
-        let commands = upgrade.replace_commands(&rollout.id);
+    let hosts = input.rollout.into_iter().flat_map(|it| it.upgraded_hosts().map(|run| &run.host));
+    let is_replaced = |host| input.host_facts(host).is_ok_and(HostFacts::has_replaced_software);
+    hosts.filter(move |host| is_replaced(host)).map(|host| {
+        let commands = super::same_software::upgrade_commands(input, host);
         let remedy = format!(
-            "keep whoever replaced it from doing so again; to install it once more: {again}",
+            "keep whoever replaced it from doing so again; to install it once more, without an undo: {again}",
             again = commands
         );
         Reason::new(

@@ -243,7 +243,13 @@ impl<'a> Traffic<'a> {
                 let why = self.why_not_withdrawn(host, traffic);
                 note(format!("{host} has failed, and may still get clients: {why}"), next_step())
             }
-            (TrafficState::Admitted, None | Some(TrafficHook::Admit)) => None,
+            (TrafficState::Admitted, None | Some(TrafficHook::Admit)) => {
+                let warning = grayfin_types::text::quoted(traffic.warning.as_ref()?);
+                note(
+                    format!("{host} is admitted, but its hook warns: {warning}"),
+                    "check the load balancer".to_owned(),
+                )
+            }
             (_, None | Some(TrafficHook::Admit)) if traffic.error.is_some() => {
                 let why = admit_reason(host, traffic);
                 note(

@@ -13,6 +13,13 @@ impl Applier<'_> {
         self.form >= 14
     }
 
+    /// A command of an earlier format treats every host as if it had an undo, and stores no time of a baseline.
+    ///
+    /// Needed up to format 14.
+    pub(crate) const fn is_after_format_14(&self) -> bool {
+        self.form > 14
+    }
+
     /// The refusal of `rollback-host` after the first start. `None` for a command of a later format.
     ///
     /// Needed up to format 13.

@@ -72,6 +72,14 @@ pub(crate) fn too_old_for_rollback(host: &HostId) -> Reason {
     Reason::new(Code::RollbackRefused, host.as_str(), evidence, UPGRADE_AGENTS)
 }
 
+/// Its undo would start the replaced files, whatever an operator has accepted.
+///
+/// Needed up to format 14.
+pub(crate) fn too_old_for_replaced_software(host: &HostId, finding: String) -> Reason {
+    let evidence = finding + "; " + "its host agent is too old to compare the files";
+    Reason::new(Code::ExecutableReplaced, host.as_str(), evidence, UPGRADE_AGENTS)
+}
+
 /// The report without what older clients would drop or refuse. They would find its event's hash wrong.
 ///
 /// Needed up to format 12.

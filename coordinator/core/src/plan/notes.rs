@@ -4,8 +4,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
-    Code, HostId, cluster::ClusterFacts, host::PendingSetting, ids::NodeRole, plan::Plan,
-    reason::Observed, text::pluralize,
+    Code, HostId,
+    cluster::ClusterFacts,
+    host::PendingSetting,
+    ids::NodeRole,
+    plan::Plan,
+    reason::Observed,
+    text::{join_names, pluralize},
 };
 
 use crate::{
@@ -35,6 +40,7 @@ pub(super) fn describe(input: &GateInput<'_>, plan: Option<&Plan>) -> Vec<String
     notes.extend(other_cluster_notes(input));
     notes.extend(inverted_calendar_warning(&input.state.fleet, input.cluster));
     notes.extend(rollback::warnings(input));
+    notes.extend(plan.and_then(no_undo_note));
     notes.extend(plan.and_then(mixed_note));
     notes.extend(plan.and_then(soak_note));
     notes.extend(serving::failing_before_note(input));
@@ -55,6 +61,13 @@ pub(super) fn describe(input: &GateInput<'_>, plan: Option<&Plan>) -> Vec<String
     }
     notes.extend(plan.into_iter().flat_map(|plan| rollback::outlook(input, plan)));
     notes
+}
+
+pub(super) fn no_undo_note(plan: &Plan) -> Option<String> {
+    let hosts = join_names(plan.hosts_without_undo());
+    (!hosts.is_empty()).then(|| {
+        format!("there is no undo on `{hosts}`: once a node is stopped there, the host only goes forward")
+    })
 }
 
 fn mixed_note(plan: &Plan) -> Option<String> {

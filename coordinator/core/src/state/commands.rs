@@ -148,7 +148,13 @@ pub enum Cmd {
     /// The subscriptions and scheduled jobs of a host that is not upgraded yet.
     RecordWorkload { rollout: RolloutId, host: HostId, baseline: super::workload::WorkloadBaseline },
     /// The replication and the stream graphs that work before a host.
-    RecordPipelines { rollout: RolloutId, healthy: BTreeSet<grayfin_types::pipelines::PipelineId> },
+    RecordPipelines {
+        rollout: RolloutId,
+        healthy: BTreeSet<grayfin_types::pipelines::PipelineId>,
+        /// The checks that can no longer read them.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        unjudged: Vec<Finding>,
+    },
     /// Requests a fencing token for this host; its number is assigned when the command is applied.
     AllotToken {
         rollout: RolloutId,

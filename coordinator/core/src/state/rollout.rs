@@ -70,6 +70,9 @@ pub struct Rollout {
     /// The earlier rollout that made these lists, before a host failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lists_of: Option<RolloutId>,
+    /// When the baseline was scanned or inherited, milliseconds since 1970. `None` before format 15.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub baseline_ms: Option<u64>,
     /// The host that was staged alone, before the others (S15).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub watched: Option<StagingWatch>,
@@ -110,6 +113,9 @@ pub struct Rollout {
     /// The replication and the stream graphs that worked before one of its hosts.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub healthy_pipelines: BTreeSet<PipelineId>,
+    /// The checks that could not read them when they were last needed.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub unjudged_checks: BTreeSet<String>,
     /// The last result of the site check that is in the events.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub site_check: Option<(CheckMoment, CheckVerdict)>,

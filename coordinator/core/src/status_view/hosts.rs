@@ -599,6 +599,11 @@ fn describe_host_rollback(rollout: &Rollout, run: &HostRun) -> String {
         Some(SequenceState::Running { step }) if step.is_past_first_start() => format!(
             "no: {target} is starting on `{host}`, and it rewrites the metadata; the upgrade must be finished"
         ),
+        Some(SequenceState::Failed { .. } | SequenceState::Running { .. })
+            if rollout.plan.lacks_undo(host) =>
+        {
+            format!("no: `{host}` has no undo, because its files were replaced")
+        }
         Some(SequenceState::Failed { code: Code::UndoImpossible, .. }) => format!(
             "no: the metadata of `{host}` differs from its backup; finish the upgrade. Only if no node has run there since the backup: {}, then `grayfin rollout rollback-host {}`",
             restore_command(run),

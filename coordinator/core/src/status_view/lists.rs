@@ -17,7 +17,7 @@ use crate::{
     decide::{are_same_reasons, decide},
     failures,
     forecast::Forecast,
-    gates::Gate,
+    gates::{Gate, same_software::describe_drift},
     state::rollout::is_emergency,
     state::{HostRun, LockStage, Rollout},
     status_view::{self, hosts::explain, join_alike},
@@ -147,6 +147,7 @@ fn build_status(
         repair: rollout.plan.repair.clone(),
         unapplied_settings: rollout.unapplied_settings.clone(),
         missed_jobs: rollout.missed_jobs(),
+        unjudged_checks: rollout.unjudged_checks.clone(),
         untouched_hosts: rollout.plan.untouched_hosts().cloned().collect(),
         change: rollout.plan.schedule.change.clone(),
         started_ms: rollout.started_ms.saturating_add_signed(rollout.jumped_ms),
@@ -188,6 +189,12 @@ pub fn hosts(state: &State, view: &View, now_ms: u64) -> Vec<HostLine> {
         let (mut topology, dead) =
             (Topology::from_view(state, view, &cluster), state.dead_nodes(&cluster));
         topology.configured.retain(|alias, _| !dead.contains(alias));
+        let observed = view.clusters.get(&cluster).and_then(|it| it.facts.as_ref());
+        if let Some(nodes) = observed.and_then(|it| it.value.nodes.known()) {
+            // The files may still name a retired machine.
+            let live: BTreeSet<_> = nodes.iter().map(|it| &it.spec.alias).collect();
+            topology.configured.retain(|alias, _| live.contains(alias));
+        }
         let without = topology.agentless_addresses();
         let first =
             lines.iter_mut().find(|line| line.connected && line.clusters.contains(&cluster));
@@ -239,10 +246,10 @@ pub fn enrolled_hosts(state: &State, view: &View, now_ms: u64) -> Vec<HostLine> 
             let mut notes = facts.iter().flat_map(|f| &f.value.notes);
             problems.extend(notes.find(|it| it.code == Code::CertificateEnds).cloned());
             let own = |code, detail| Problem { code, subject: enrolment.host.to_string(), detail };
-            if facts.iter().any(|it| it.value.has_replaced_executable()) {
-                let code = Code::ExecutableReplaced;
-                problems.push(own(code, code.title().to_owned()));
-            }
+            let drift = facts.iter().filter_map(|it| describe_drift(&it.value));
+            problems.extend(drift.map(|finding| {
+                own(Code::ExecutableReplaced, format!("{finding}; its upgrade would have no undo"))
+            }));
             let skew = crate::clocks::host_skew(view, &enrolment.host);
             problems.extend(skew.map(|it| own(Code::ClockSkew, it)));
             if let Some(why) = &enrolment.stale_ledger {
@@ -434,6 +441,7 @@ fn describe_check(finding: &Finding, same: Option<&Finding>) -> Check {
     let reasons = finding.decision.reasons();
     let first = reasons.first();
     let result = match (&finding.decision, &finding.overridden) {
+        (Decision::Pass, _) if finding.is_unjudged() => CheckResult::NotJudged,
         (Decision::Pass, _) => CheckResult::Pass,
         (_, Some(_)) => CheckResult::Overridden,
         (Decision::Wait { .. }, None) => CheckResult::Wait,
@@ -468,6 +476,7 @@ fn describe_check(finding: &Finding, same: Option<&Finding>) -> Check {
             // A block does not clear automatically, whatever else the code is used for.
             CheckResult::Block
             | CheckResult::Overridden
+            | CheckResult::NotJudged
             | CheckResult::Pass
             | CheckResult::Other => Some(first.code.responsible())
                 .filter(|it| *it != Responsible::Automatic)

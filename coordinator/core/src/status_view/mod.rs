@@ -111,7 +111,8 @@ pub fn from_status(status: &RolloutStatus, wall_ms: u64) -> StatusView {
             + &units_down_suffix(status)
             + &vouched_suffix(status)
             + &notices::unapplied_suffix(&status.unapplied_settings)
-            + &notices::missed_suffix(&status.missed_jobs),
+            + &notices::missed_suffix(&status.missed_jobs)
+            + &notices::unjudged_suffix(&status.unjudged_checks),
         since_ms: status.waiting_since_ms.filter(|_| stands),
         limit_ms: None,
         left: None,
@@ -716,6 +717,7 @@ fn describe_effect(state: &State, verb: RolloutAction, rollout: &Rollout) -> Str
 /// Describes what an abort does to the current host.
 fn describe_abort(run: &HostRun, rollout: &Rollout) -> String {
     let (host, target) = (&run.host, &rollout.plan.target);
+    let lacks_undo = rollout.plan.lacks_undo(host);
     let forward = operator_actions::may_have_started_new(run)
         || matches!(run.phase(), HostPhase::Working { step } if step.is_past_first_start());
     match run.sequence() {
@@ -723,7 +725,10 @@ fn describe_abort(run: &HostRun, rollout: &Rollout) -> String {
         _ if operator_actions::is_undo_impossible(run) => {
             format!("bring {host} back, if its metadata is as in the backup again")
         }
-        _ if forward => format!("start {host} with {target}, then end the rollout"),
+        _ if forward || lacks_undo && run.may_be_down() => {
+            format!("start {host} with {target}, then end the rollout")
+        }
+        _ if lacks_undo => "end the rollout; no host is down".to_owned(),
         Some(
             SequenceState::Running { .. } | SequenceState::Lent | SequenceState::Failed { .. },
         ) => {

@@ -61,7 +61,18 @@ impl Ending {
         let mut view = view.for_plan(state, cluster);
         let host = locked.and_then(|run| view.hosts.get_mut(&run.host));
         if let Some(facts) = host.and_then(|it| it.facts.get_mut(cluster)) {
-            Arc::make_mut(facts).value.standing.open_lock = None;
+            let facts = &mut Arc::make_mut(facts).value;
+            facts.standing.open_lock = None;
+            // The host agent identifies an executable that has never answered.
+            if facts.newest_version().is_none() {
+                let installed = match left_down {
+                    Some(_) => Some(rollout.plan.target_of(&facts.host)),
+                    None => rollout.plan.host(&facts.host).and_then(|it| it.from.as_ref()),
+                };
+                if let Some(version) = installed {
+                    facts.installed = Observed::Known(version.clone());
+                }
+            }
         }
         // The rollout's probes stand in for those of a plan.
         let facts = view.clusters.get_mut(cluster).and_then(|it| it.facts.as_mut());

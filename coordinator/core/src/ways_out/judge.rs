@@ -2,7 +2,7 @@
 
 use grayfin_types::{
     Code, DdbVersion,
-    plan::{PlanRequest, PlanResponse, Policy, REPAIR_WINDOW},
+    plan::{PlanRequest, PlanResponse, Policy, REPAIR_WINDOW, undo_loss_name},
     reason::{Decision, Finding, Reason, Responsible},
     rollback::{RISK, RollbackConsent},
     start_command::FIXED_VERSION,
@@ -243,6 +243,11 @@ impl Judge<'_> {
         } else if gate == Gate::MemoryLoss && is_blocked {
             let lost = reasons.filter(|why| why.code == Code::MemoryLoss);
             lost.map(|why| risk(Consent::Loss(why.subject.clone()), why)).collect()
+        } else if gate == Gate::SameSoftware && request.kind().replaces_software() {
+            let replaced = reasons.filter(|why| why.code == Code::ExecutableReplaced);
+            let consent =
+                |why: &Reason| Some(Consent::Loss(undo_loss_name(&why.subject.parse().ok()?)));
+            replaced.filter_map(|why| Some(risk(consent(why)?, why))).collect()
         } else if first.code == Code::RollbackUnconfirmed {
             vec![risk(Consent::Vendor, first)]
         } else if first.code == Code::CompatRisk {

@@ -25,7 +25,7 @@ use crate::{
     failures::{self, shares_machine},
     gates::{host_version, is_target},
     left_down::acknowledgement_blocker,
-    operator_actions::{RolloutAction, possible_actions},
+    operator_actions::{RolloutAction, host_without_undo, possible_actions},
     rollback::is_same_release,
     state::{Failure, Rollout, State},
     status_view::impact,
@@ -54,6 +54,8 @@ pub fn find(state: &State, view: &View, request: &WaysRequest, now_ms: u64) -> O
     let failed_hosts: Vec<HostId> =
         after.failed_hosts(cluster).map(|it| it.failure.host.clone()).collect();
     let mut ways = match (active, failed_hosts.is_empty()) {
+        // Every other way begins with an abort.
+        (Some(rollout), _) if host_without_undo(rollout).is_some() => Vec::new(),
         (_, false) => repairs(&judge, &failed_hosts),
         (None, true) => remaining_work(&judge),
         (Some(_), true) => Vec::new(),
@@ -178,7 +180,9 @@ fn remaining_work(judge: &Judge<'_>) -> Vec<WayOut> {
             .chain(rollback(judge, &base, &installed))
             .collect();
     }
-    if installed.iter().all(|it| it.has_same_numbers(newest)) {
+    if installed.iter().all(|it| it.has_same_numbers(newest))
+        && failures::mixed_versions(state, judge.view, cluster).is_none()
+    {
         return Vec::new();
     }
     let last =

@@ -42,7 +42,7 @@ pub(super) struct ConsentArgs {
     /// Rely on another cluster of yours that has proven this upgrade
     #[arg(long)]
     accept_proof: bool,
-    /// Accept the loss of something that is only in memory; may be repeated
+    /// Accept a loss that the plan names, such as of something that is only in memory; may be repeated
     #[arg(long, value_name = "NODE/KIND/NAME")]
     accept_loss: Vec<String>,
     /// Acknowledge the rows that an earlier rollout has lost

@@ -134,6 +134,7 @@ pub(crate) fn status() -> RolloutStatus {
         ways_out: None,
         unapplied_settings: Vec::new(),
         missed_jobs: Vec::new(),
+        unjudged_checks: [].into(),
         untouched_hosts: Vec::new(),
         change: None,
         situation: None,

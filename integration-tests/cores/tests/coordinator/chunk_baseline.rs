@@ -244,3 +244,18 @@ fn the_override_is_not_offered_if_the_last_rollout_saw_every_replica() {
     let reason = world.until_waiting(Code::ReplicasMissing);
     assert!(!reason.remedy.contains("--override"), "{reason:?}");
 }
+
+#[test]
+fn a_baseline_ages_from_its_scan_however_late_its_rollout_ends_or_it_is_inherited() {
+    let mut inherited = restarted_without(4, 100, DAY_MS * 2 / 3);
+    inherited.until_phase(4, HostPhase::Done);
+    let mut ended_late = begun(raised());
+    ended_late.until_phase(2, HostPhase::Done);
+    ended_late.now_ms += DAY_MS * 2 / 3;
+    for mut world in [inherited, ended_late] {
+        world.abort();
+        world.now_ms += DAY_MS * 2 / 3;
+        start_without(&mut world, 3);
+        assert_eq!(world.state.rollouts[&world.id].baseline, Some(Vec::new()));
+    }
+}

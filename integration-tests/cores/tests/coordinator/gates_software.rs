@@ -72,9 +72,10 @@ fn compat_wants_a_level_a_patch_or_a_reason() {
     bench.stops(Gate::Compat, Code::CompatRisk, "db1");
     bench.accepted = Some("the vendor said yes".to_owned());
     bench.goes(Gate::Compat);
-    // Nodes that differ among themselves are no version at all.
+    // Each version of a host counts.
+    bench.accepted = None;
     bench.host(1).nodes[0].version = Observed::Known(version("2.00.8.10"));
-    bench.holds(Gate::Compat, Code::FactUnknown, "db1");
+    bench.stops(Gate::Compat, Code::CompatRisk, "db1");
 }
 
 #[test]

@@ -8,8 +8,8 @@ use grayfin_coordinator_core::{
     status_view::{impact, lists},
 };
 use grayfin_types::{
-    Code, RolloutId,
-    host::{HostFacts, Problem, ProcessState},
+    Code,
+    host::{Problem, ProcessState},
     plan::{CanarySpec, PauseAfter, PlanRequest},
     rollout::{HostPhase, RolloutState},
     step::Step,
@@ -19,6 +19,7 @@ use crate::{
     agent::Fault,
     halts::halted_in_join,
     model::{NEW, alias, host, version},
+    replaced_software::{replace_files, type_remedy},
     serving::CANARY,
     world::{World, request},
 };
@@ -54,36 +55,23 @@ fn a_node_that_dies_while_another_host_is_down_is_notified_at_once_with_its_star
     world.finish(RolloutState::Succeeded);
 }
 
-/// Until the host has been restarted twice.
-fn replace_executable<const HOST: usize>(facts: &mut HostFacts) {
-    for node in facts.nodes.iter_mut().filter(|_| facts.host == host(HOST)) {
-        if let ProcessState::Running(process) = &mut node.process {
-            process.executable_deleted = process.start_ticks == 2;
-        }
-    }
-}
-
 #[test]
 fn a_replaced_executable_halts_before_the_next_host_and_the_remedy_installs_it_again() {
     let mut world = paused_after_the_first_host();
-    world.tamper = replace_executable::<2>;
+    world.tamper = replace_files::<2, 2>;
     let why = world.until_halted();
     assert_eq!((why.code, world.granted()), (Code::ExecutableReplaced, vec![host(2)]));
     let lines = lists::hosts(&world.state, &world.view, world.now_ms);
     assert_eq!(lines[1].problems[0].code, Code::ExecutableReplaced);
 
-    world.follow_remedy(&why, ControlAction::Abort);
-    world.finish(RolloutState::Aborted);
-    world.id = RolloutId::new("again").unwrap();
-    let plan = world.start(&request(CanarySpec::Off)).plan.unwrap();
-    assert!(!plan.host(&host(2)).unwrap().already_done);
-    world.finish(RolloutState::Succeeded);
+    type_remedy(&mut world, &why.remedy.replace(" --pause-after first", ""));
+    assert!(world.granted().contains(&host(2)));
 }
 
 #[test]
 fn a_replaced_executable_on_the_last_host_is_no_success() {
     let mut world = World::started(3, CanarySpec::Off);
-    world.tamper = replace_executable::<1>;
+    world.tamper = replace_files::<1, 2>;
     assert_eq!((world.until_halted().code, world.granted().len()), (Code::ExecutableReplaced, 3));
 }
 

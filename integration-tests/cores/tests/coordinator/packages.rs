@@ -225,3 +225,19 @@ fn only_the_vendors_names_of_linux_plugins_are_taken() {
     }
     assert_eq!(add(&mut world, "arrow-Linux-X86-3.00.2-3.00.2.1.1-ABI.zip", "ab"), Response::Done);
 }
+
+#[test]
+fn only_a_package_that_every_cluster_has_left_behind_is_unused() {
+    let mut world = World::started(3, CanarySpec::Off);
+    world.finish(RolloutState::Succeeded);
+    for version in ["2.00.7.4", crate::model::OLD, NEW, "3.00.2.4"] {
+        add(&mut world, &format!("DolphinDB_Linux64_V{version}.zip"), "ab");
+    }
+    let unused = |world: &World| {
+        let lines = package_lines(&world.state, &world.view);
+        Vec::from_iter(lines.into_iter().filter(|it| it.unused).map(|it| it.version))
+    };
+    assert_eq!(unused(&world), [version("2.00.7.4")]);
+    world.view.hosts.remove(&host(2));
+    assert_eq!(unused(&world), []);
+}

@@ -1,17 +1,23 @@
 //! Replication and stream graphs that worked before a host must work after it. The order of hosts is db2, db3, db1.
 
-use grayfin_coordinator_core::gates::failures;
+use grayfin_coordinator_core::{
+    gates::{Gate, failures},
+    status_view::lists,
+};
 use grayfin_types::{
     Code,
+    events::EventBody,
     pipelines::{Pipeline, PipelineFacts, PipelineHealth, PipelineId},
     plan::{PlanRequest, PlanResponse},
     reason::Observed,
     rollout::{HostPhase, RolloutState},
+    status_view::CheckResult,
 };
 
 use crate::{
-    failures::{FIX, records},
-    model::host,
+    bench::Bench,
+    failures::{FIX, aborted_after, records},
+    model::{alias, host, version},
     serving::{CANARY, note},
     typing::type_command,
     world::{World, request},
@@ -179,4 +185,66 @@ fn a_soak_ends_only_on_a_recent_advance() {
     assert_eq!((world.phase(1), world.view.soaks[&world.id].restarts), (HostPhase::Recovering, 0));
     show(&mut world, &PipelineId::FromMaster, Some(PipelineHealth::Healthy));
     world.finish(RolloutState::Succeeded);
+}
+
+#[test]
+fn what_can_no_longer_be_read_is_named_to_the_end_and_is_no_passed_check() {
+    for ((id, code), number) in ids().into_iter().zip([1, 2, 1]) {
+        let check = if code == Code::GraphStopped { "stream-graphs" } else { "replication" };
+        let mut world = broken_by(number, &id, None);
+        world.pipelines = PipelineFacts::default();
+        world.finish(RolloutState::Succeeded);
+        assert!(world.screen().now.contains(&format!("no longer judged: `{check}`")));
+        let findings = world.bodies().filter_map(|body| match body {
+            EventBody::Gates { findings, .. } => Some(findings),
+            _ => None,
+        });
+        let checks = lists::describe_checks(findings.last().unwrap());
+        assert!(checks.iter().any(|it| it.name == check && it.result != CheckResult::Pass));
+    }
+}
+
+#[test]
+fn what_can_be_read_again_is_not_named() {
+    let mut world = broken_by(2, &PipelineId::FromMaster, None);
+    world.pipelines = PipelineFacts::default();
+    world.until_phase(2, HostPhase::Done);
+    assert!(world.screen().now.contains("no longer judged"));
+    show(&mut world, &PipelineId::FromMaster, Some(PipelineHealth::Healthy));
+    world.finish(RolloutState::Succeeded);
+    assert!(!world.screen().now.contains("judged"));
+}
+
+#[test]
+fn an_upgrade_that_switches_orca_off_is_blocked_while_a_graph_runs() {
+    use PipelineHealth::{Healthy, Retired};
+    for (target, running, next, health, is_repair, blocks) in [
+        ("3.00.5.1", None, None, Healthy, false, true),
+        ("3.00.5.1", Some(true), None, Healthy, false, true),
+        ("3.00.4.2", Some(true), Some(false), Healthy, false, true),
+        ("3.00.5.1", None, Some(true), Healthy, false, false),
+        ("3.00.5.1", Some(false), Some(false), Healthy, false, false),
+        ("3.00.4.2", None, None, Healthy, false, false),
+        ("3.00.5.1", None, None, Retired, false, false),
+        ("3.00.5.1", None, None, Healthy, true, false),
+    ] {
+        let mut bench = Bench { target: target.to_owned(), ..Bench::new(3) };
+        if is_repair {
+            bench.world.state.failures = aborted_after(Code::NodeExited).state.failures;
+        }
+        let graph = Pipeline::new(ids()[2].0.clone(), health);
+        bench.cluster().pipelines.graphs = Some(Observed::Known(vec![graph]));
+        for node in &mut bench.host(2).nodes {
+            node.version = Observed::Known(version("3.00.4.1"));
+        }
+        let (node, place) = (alias("ctl2"), "controller.cfg".to_owned());
+        bench.host(2).orca_settings =
+            vec![grayfin_types::pipelines::OrcaSetting { node, running, next, place }];
+        let decision = bench.ask(Gate::StreamGraphs);
+        assert_eq!(!decision.is_pass(), blocks, "{target} {running:?} {next:?}");
+        for why in decision.reasons() {
+            let parts = ["`enableORCA=true`", "controller.cfg", "--override stream-graphs="];
+            assert!(parts.iter().all(|it| why.remedy.contains(it)), "{why:?}");
+        }
+    }
 }

@@ -141,3 +141,16 @@ fn a_consent_lets_the_failed_host_go_outside_the_window_and_no_healthy_one() {
         assert!(!world.until_waiting(Code::NoWindow).remedy.contains(REPAIR_WINDOW));
     }
 }
+
+#[test]
+fn the_fix_must_be_compatible_with_the_hosts_beside_it() {
+    for (beside, expected) in [("2.00.7.4", vec![]), ("2.00.5", vec![Code::CompatRisk])] {
+        let mut world = leave_down(World::new(3));
+        for node in world.model.nodes.iter_mut().filter(|it| it.host == host(3)) {
+            node.version = beside.parse().unwrap();
+        }
+        let command = format!("grayfin rollout start trade --to {FIX} --host db2");
+        let refusals = crate::typing::type_command(&mut world, &command, "");
+        assert_eq!(Vec::from_iter(refusals.iter().map(|it| it.code)), expected, "{refusals:?}");
+    }
+}

@@ -255,3 +255,13 @@ fn the_status_names_a_failed_host_whose_agent_is_gone() {
         world.restart_coordinator();
     }
 }
+
+#[test]
+fn a_warning_of_admit_is_shown() {
+    let mut bench = crate::bench::Bench::new(3);
+    for warning in [None, Some("node2 is left out".to_owned())] {
+        let is_shown = warning.is_some();
+        bench.host(2).traffic = Some(TrafficFacts { warning, ..TrafficFacts::default() });
+        assert_eq!(crate::failures::problems(&bench.world) == [Code::HostOut], is_shown);
+    }
+}

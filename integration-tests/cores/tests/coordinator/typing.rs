@@ -33,7 +33,8 @@ pub(crate) fn type_command(world: &mut World, command: &str, fix: &str) -> Vec<R
         ["package", "add", "FILE"] => return Vec::new(),
         ["rollout", verb @ ("start" | "restart" | "rollback"), "trade", ref options @ ..] => {
             // The coordinator adds it from its configuration.
-            let site_check = world.state.rollouts[&world.id].plan.site_check;
+            let site_check =
+                world.state.rollouts.get(&world.id).is_some_and(|it| it.plan.site_check);
             let request = PlanRequest { site_check, ..parse_start(verb, options) };
             let version = if verb == "rollback" { OLD } else { &request.target };
             world.model.target =
@@ -74,6 +75,7 @@ fn parse_start(verb: &str, options: &[&str]) -> PlanRequest {
             "--watch" => {}
             "--to" => request.target = value(),
             "--host" => hosts.push(value().parse().unwrap()),
+            "--canary" if value() == "off" => request.canary = CanarySpec::Off,
             "--rate" => {
                 request.canary = CanarySpec::New { rows_per_second: value().parse().unwrap() }
             }

@@ -1,5 +1,7 @@
 //! The shipped hooks with real HAProxy and nginx on loopback, while the official client keeps opening connections.
 
+mod scripts;
+
 use std::{
     collections::BTreeMap,
     fs,
@@ -14,7 +16,7 @@ use anyhow::{Context, ensure};
 use grayfin_agent::ddb::catalogue;
 use grayfin_types::rollout::RolloutState;
 use integration_tests::suite::{self, CANARY, NOTICE_LIMIT, TO};
-use integration_tests::{Lab, Options, Target, wait};
+use integration_tests::{Lab, Options, Target, ddb::Ddb, wait};
 use rustix::process::{Pid, Signal, kill_process};
 use standin::{config::Role, faults::Kind};
 use tokio::io::AsyncBufReadExt;
@@ -35,7 +37,7 @@ fn repository(path: &str) -> PathBuf {
 }
 
 fn options(has_hooks: bool) -> Options {
-    let hooks = ["before_stop", "admit", "withdraw"]
+    let hooks = ["before_stop", "after_drain", "admit", "withdraw"]
         .map(|name| format!("{name} = [\"bash\", \"hook.sh\"]"));
     let installation_cfg =
         Vec::from_iter(has_hooks.then(|| format!("hooks = {{ {} }}", hooks.join(", "))));
@@ -96,7 +98,6 @@ fn start_nginx(lab: &Lab, port: u16) -> anyhow::Result<Balancer> {
     let config = fs::read_to_string(repository("deploy/load-balancers/nginx.conf"))?
         .replace("/run/nginx.pid", &pid)
         .replace("/etc/nginx/ddb/servers.conf", &servers)
-        .replace("timeout 30s", "timeout 3s")
         .replace("10.0.0.10:8848", &format!("127.0.0.1:{port}"));
     fs::write(&file, config)?;
     let lines = lab
@@ -189,12 +190,18 @@ async fn count_queries(
     Ok(counts)
 }
 
+fn has_balancers() -> bool {
+    let files = ["/usr/sbin/haproxy", "/usr/lib/nginx/modules/ngx_stream_module.so"];
+    let is_installed = files.iter().all(|it| Path::new(it).exists());
+    if !is_installed {
+        suite::skip("it needs Debian's packages haproxy, nginx and libnginx-mod-stream");
+    }
+    is_installed
+}
+
 async fn upgrade_behind(start: fn(&Lab, u16) -> anyhow::Result<Balancer>, has_hooks: bool) {
-    if ["/usr/sbin/haproxy", "/usr/lib/nginx/modules/ngx_stream_module.so"]
-        .iter()
-        .any(|it| !Path::new(it).exists())
-    {
-        return suite::skip("it needs Debian's packages haproxy, nginx and libnginx-mod-stream");
+    if !has_balancers() {
+        return;
     }
     let Some(python) = python() else { return };
     suite::in_lab(&options(has_hooks), async |lab| {
@@ -263,6 +270,31 @@ async fn nginx_does_without_the_hooks() {
     upgrade_behind(start_nginx, false).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn a_long_query_through_a_balancer_is_awaited() {
+    for start in [start_haproxy, start_nginx].into_iter().filter(|_| has_balancers()) {
+        suite::in_lab(&options(true), async |lab| {
+            let port = free_port()?;
+            let _balancer = start(lab, port)?;
+            lab.wait_ready(TO, &CANARY).await?;
+            let mut queries = tokio::task::JoinSet::new();
+            for _ in 0..12 {
+                let client =
+                    Ddb::for_address(format!("127.0.0.1:{port}")).with_timeout(NOTICE_LIMIT);
+                queries.spawn(async move { client.run("sleep(30000)").await });
+            }
+            let id = lab.start_rollout(TO, &CANARY).await?;
+            queries.join_all().await.into_iter().try_for_each(|it| it.map(drop))?;
+            lab.wait_state(&id, RolloutState::Succeeded).await?;
+            let log = lab.cli(&["rollout", "watch", &id, "--from", "1"]).await?.out;
+            ensure!(log.contains("for the queries of"), "{log}");
+            Ok(())
+        })
+        .await;
+    }
+}
+
 /// Has its effect, and then waits for the test: so a kill loses the hook's result.
 const SLOW_HOOK: &str =
     "echo $GRAYFIN_HOOK >> ran\nuntil [ -e pass-$GRAYFIN_HOOK ]; do sleep 0.1; done";
@@ -304,7 +336,7 @@ async fn each_hook_runs_again_after_a_kill_and_the_status_tells_meanwhile() {
         let id = lab
             .start_in_order(&hosts, TO, &[&CANARY[..], &["--pause-after", "first"]].concat())
             .await?;
-        for hook in ["before_stop", "admit"] {
+        for hook in ["before_stop", "after_drain", "admit"] {
             ensure!(kill_within(lab, host, hook).await?.contains("is not admitted"), "{hook}");
         }
         lab.wait_state(&id, RolloutState::Paused).await?;

@@ -73,6 +73,7 @@ mod api;
 mod bad_versions;
 mod bench;
 mod builds;
+mod by_hand;
 mod chaos;
 mod clocks;
 mod compat;

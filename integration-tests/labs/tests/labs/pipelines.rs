@@ -2,12 +2,12 @@
 
 use anyhow::ensure;
 use grayfin_types::Code;
-use integration_tests::suite::{self, CANARY, TO};
+use integration_tests::suite::{self, CANARY};
 use integration_tests::{Lab, Options};
 use standin::{config::Role, faults::Kind};
 
 use crate::{
-    restarts::{options, show},
+    restarts::{configure, options, save_live, show},
     variants::put_package,
     workload::wait_for,
 };
@@ -31,13 +31,19 @@ async fn wait_held_after_one_host(lab: &Lab, id: &str, code: Code) -> anyhow::Re
 }
 
 async fn replication_stops_and_catches_up(mode: &str) {
+    const TO: &str = "3.00.2.4";
     let cluster_cfg = vec![format!("clusterReplicationMode={mode}")];
-    suite::in_lab(&Options { cluster_cfg, ..options() }, async |lab| {
+    let options = Options { version: "3.00.2.1".to_owned(), cluster_cfg, ..options() };
+    suite::in_lab(&options, async |lab| {
+        put_package(lab, TO).await?;
         let set = |state| set_on_all(lab, Role::Controller, Kind::Replication, state);
         set("idle")?;
         let observer = lab.observer()?;
         let id = lab.start_rollout(TO, &CANARY).await?;
         wait_first_lock(lab, &id).await?;
+        // The followers are asked instead.
+        let leader = lab.leader(lab.cluster()).await?.alias();
+        lab.inject_fault(leader, Kind::StrangeAnswer, "getSlaveReplicationQueueStatus")?;
         if mode == "master" {
             lab.cluster()
                 .with_role(Role::Controller)
@@ -80,8 +86,18 @@ async fn a_graph_needs_consent_for_its_state_and_must_run_again() {
                 );
                 set_on_all(lab, Role::DataNode, Kind::StreamGraphs, &graphs)
             };
-            set("running")?;
             put_package(lab, TARGET).await?;
+            set("running,checkpoints,unsaved")?;
+            lab.wait_preflight_refusal(TARGET, &CANARY, &["memory-loss", "graph/bars"]).await?;
+            set_on_all(lab, Role::DataNode, Kind::StrangeAnswer, "getOrcaCheckpointJobInfo")?;
+            lab.wait_ready(TARGET, &CANARY).await?;
+            ensure!(
+                show(lab, &["plan", "--to", TARGET])
+                    .await?
+                    .contains("not judged: whether a restart loses")
+            );
+            set_on_all(lab, Role::DataNode, Kind::StrangeAnswer, "none")?;
+            set("running")?;
             lab.wait_preflight_refusal(TARGET, &CANARY, &["memory-loss", "graph/bars"]).await?;
             let more = [&CANARY[..], &["--accept-loss", "graph/bars"]].concat();
             lab.wait_ready(TARGET, &more).await?;
@@ -106,5 +122,44 @@ async fn a_graph_needs_consent_for_its_state_and_must_run_again() {
             Ok(())
         },
     )
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn orca_is_kept_on_and_graphs_are_judged_while_any_node_lists_them() {
+    const TARGET: &str = "3.00.5.1";
+    suite::in_lab(&Options { version: "3.00.4.1".to_owned(), ..options() }, async |lab| {
+        let set = |graphs| set_on_all(lab, Role::DataNode, Kind::StreamGraphs, graphs);
+        let more = [&CANARY[..], &["--accept-compat-risk", "a test"]].concat();
+        put_package(lab, TARGET).await?;
+        lab.wait_ready(TARGET, &more).await?;
+        set("bars=running")?;
+        lab.wait_preflight_refusal(TARGET, &more, &["stream-graphs", "Orca"]).await?;
+        show(lab, &[&["plan", "--to", TARGET], &more[..]].concat()).await?;
+        save_live(lab, "enableORCA=true").await?;
+        lab.wait_preflight_refusal(TARGET, &more, &["stream-graphs", "Orca"]).await?;
+        for host in &lab.topology().hosts {
+            configure(lab, host.number, "enableORCA=true")?;
+        }
+        lab.wait_ready(TARGET, &more).await?;
+
+        let unreadable = format!("getStreamGraphMeta@{TARGET}");
+        set_on_all(lab, Role::DataNode, Kind::StrangeAnswer, &unreadable)?;
+        let id = lab.start_rollout(TARGET, &more).await?;
+        lab.wait_status(&id, "the second lock", |status| {
+            status.hosts.iter().filter(|it| it.started_ms.is_some()).count() == 2
+        })
+        .await?;
+        set("bars=failed")?;
+        wait_for(lab, &id, Code::GraphStopped).await?;
+        set("bars=running")?;
+        lab.wait_state(&id, grayfin_types::rollout::RolloutState::Succeeded).await?;
+        let output = show(lab, &["rollout", "status", &id]).await?;
+        ensure!(output.contains("no longer judged: `stream-graphs`"), "{output}");
+        let log = lab.cli(&["rollout", "watch", &id, "--from", "1"]).await?.out;
+        ensure!(log.contains("`stream-graphs` is not judged"), "{log}");
+        Ok(())
+    })
     .await;
 }

@@ -68,8 +68,8 @@ pub enum Kind {
     StreamTraffic,
     /// What a controller shows of replication between clusters: `idle`, `advancing` or `stopped`.
     Replication,
-    /// The stream graphs that a data or compute node shows, as `NAME=STATUS`. After the status may come `,engine` and
-    /// `,checkpoints`.
+    /// The stream graphs that a data or compute node shows, as `NAME=STATUS`. After the status may come `,engine`,
+    /// `,checkpoints`, and `,unsaved` if none of them has succeeded yet.
     StreamGraphs,
     /// The [switches](crate::quirks) that the argument lists are on.
     Quirks,

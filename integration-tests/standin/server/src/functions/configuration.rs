@@ -1,6 +1,8 @@
 //! What a node is configured with, and where its files are.
 
+use std::collections::BTreeMap;
 use std::path::Path;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use standin_lang::eval::CallError;
 use standin_lang::value::Value;
@@ -24,7 +26,15 @@ pub(super) const FUNCTIONS: &[Function] = &[
     ),
     f("getClusterNodesCfg", &[], AllowedNodes::Controllers, AllowedUsers::Anybody),
     f("getHomeDir", &[], AllowedNodes::Any, AllowedUsers::Anybody),
+    f("addVolumes", &["volumes"], AllowedNodes::Workers, AllowedUsers::Administrators),
+    f("setMaxMemSize", &["memSizeGB"], AllowedNodes::Any, AllowedUsers::Administrators),
 ];
+
+/// What was changed online. `getConfig` shows it until the process ends, and it has no other effect.
+fn online_settings() -> MutexGuard<'static, BTreeMap<&'static str, String>> {
+    static SETTINGS: Mutex<BTreeMap<&str, String>> = Mutex::new(BTreeMap::new());
+    SETTINGS.lock().unwrap_or_else(PoisonError::into_inner)
+}
 
 /// What guests are told where `enableConfigAccessControl` is on.
 const FOR_GUESTS: [&str; 8] = [
@@ -56,6 +66,20 @@ pub(super) async fn call(call: &mut Call<'_>) -> Outcome {
             Ok(Value::string(node.shared.places.own.display().to_string()))
         }
         "getHomeDir" => Ok(Value::string(node.shared.places.home.display().to_string())),
+        "addVolumes" => {
+            let added = call.texts(0)?;
+            for volume in &added {
+                std::fs::create_dir_all(volume).map_err(|it| CallError::Error(it.to_string()))?;
+            }
+            let current = values(node).into_iter().filter(|(key, _)| key == "volumes");
+            let volumes = Vec::from_iter(current.map(|(_, value)| value).chain(added));
+            online_settings().insert("volumes", volumes.join(","));
+            Ok(Value::Nothing)
+        }
+        "setMaxMemSize" => {
+            online_settings().insert("maxMemSize", call.number(0)?.to_string());
+            Ok(Value::Nothing)
+        }
         _ => Err(CallError::Unknown),
     }
 }
@@ -134,7 +158,7 @@ fn values(node: &Node) -> Vec<(String, String)> {
         add("dfsMetaDir", &dirs.dfs_meta);
     }
     let plain = [("mode", shared.role.as_str().to_owned()), ("localSite", shared.site.to_string())];
-    for (key, value) in plain {
+    for (key, value) in plain.into_iter().chain(online_settings().clone()) {
         all.retain(|(known, _)| known != key);
         all.push((key.to_owned(), value));
     }

@@ -29,10 +29,12 @@ pub(super) const FUNCTIONS: &[Function] = &[
     ),
     f("getStreamGraphMeta", &["name"], AllowedNodes::Workers, AllowedUsers::Users),
     f("getOrcaCheckpointConfig", &["name"], AllowedNodes::Workers, AllowedUsers::Users),
+    f("getOrcaCheckpointJobInfo", &["name"], AllowedNodes::Workers, AllowedUsers::Users),
     f("getOrcaStreamEngineMeta", &["name"], AllowedNodes::Workers, AllowedUsers::Users),
 ];
 
 const ORCA_SINCE: [u32; 4] = [3, 0, 3, 0];
+const ORCA_OFF_BY_DEFAULT: [u32; 4] = [3, 0, 5, 0];
 
 fn table<const N: usize>(columns: [(&str, Vector); N]) -> Outcome {
     Value::table(columns).map_err(|error| CallError::Error(error.to_string()))
@@ -43,6 +45,10 @@ pub(super) fn call(call: &Call<'_>) -> Outcome {
 }
 
 fn replication(call: &Call<'_>) -> Outcome {
+    let since = if call.name.contains("Queue") { [2, 0, 10, 2] } else { [2, 0, 9, 0] };
+    if !call.node.shared.version.is_at_least(since) {
+        return Err(call.not_in_this_version());
+    }
     let fault = call.node.shared.faults.get(Kind::Replication);
     let rows = usize::from(fault.is_some());
     let (finished, backlog, status) = match fault.as_deref() {
@@ -77,6 +83,10 @@ fn graphs(call: &Call<'_>) -> Outcome {
     if !shared.version.is_at_least(ORCA_SINCE) {
         return Err(call.not_in_this_version());
     }
+    if shared.version.is_at_least(ORCA_OFF_BY_DEFAULT) && !shared.is_on("enableORCA") {
+        // The real wording is unknown.
+        return Err(CallError::Error("Orca is not enabled.".to_owned()));
+    }
     let fault = shared.faults.get(Kind::StreamGraphs).unwrap_or_default();
     let graphs: Vec<(&str, &str)> =
         fault.split_whitespace().filter_map(|it| it.split_once('=')).collect();
@@ -95,6 +105,10 @@ fn graphs(call: &Call<'_>) -> Outcome {
     let has = |word| graphs.iter().any(|(graph, words)| *graph == name && words.contains(word));
     if call.name == "getOrcaCheckpointConfig" {
         return Ok(Value::dictionary([("enable", Value::bool(has("checkpoints")))]));
+    }
+    if call.name == "getOrcaCheckpointJobInfo" {
+        let status = if has("unsaved") { "RUNNING" } else { "SUCCESS" };
+        return table([("status", Vector::strings(has("checkpoints").then_some(status)))]);
     }
     table([("type", Vector::strings(has("engine").then_some("ReactiveStateEngine")))])
 }

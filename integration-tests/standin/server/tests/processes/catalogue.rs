@@ -59,7 +59,7 @@ fn arguments(function: &Function) -> Option<Vec<Value>> {
 }
 
 async fn answers_as_listed(version: &'static str) {
-    let cluster = "OLAPCacheEngineSize=1\nTSDBCacheEngineSize=1\nmaxPubConnections=8\n\
+    let cluster = "OLAPCacheEngineSize=1\nTSDBCacheEngineSize=1\nmaxPubConnections=8\nenableORCA=true\n\
         persistenceDir=persisted\nmvccTableRaftGroups=5:node1:comp1\nstreamingRaftGroups=5:node1:comp1\n";
     let options = Options { hosts: 1, version, compute_nodes: true, cluster, ..Options::default() };
     let cluster = Cluster::up(&options).await;

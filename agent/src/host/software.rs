@@ -1,0 +1,226 @@
+//! Compares the software that a process runs with the files that its next start would load.
+//!
+//! That is the executable and the libraries beside it. Those of the system and of plugins write no metadata.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs::{self, File},
+    io,
+    os::unix::fs::{FileExt, MetadataExt},
+    path::{Path, PathBuf},
+};
+
+use grayfin_types::host::ProcessIdentity;
+use procfs_core::{
+    FromRead,
+    process::{MMPermissions, MMapPath, MemoryMap, MemoryMaps},
+};
+
+use crate::{
+    config::Installation,
+    host::started_ms,
+    process::{self, DELETED, installation::HELD, proc_path},
+};
+
+/// Where the system keeps its own libraries.
+pub(crate) const SYSTEM_LIBRARY_DIRS: [&str; 4] = ["/lib/", "/lib64/", "/usr/lib/", "/usr/lib64/"];
+
+const BLOCK_BYTES: usize = 1 << 16;
+
+/// Identifies a file, so that a cached result is not used for another one.
+pub(crate) type FileId = (u64, u64, u64, i64, i64);
+
+pub(crate) fn file_id(path: &Path) -> io::Result<FileId> {
+    let m = fs::metadata(path)?;
+    Ok((m.dev(), m.ino(), m.size(), m.mtime(), m.mtime_nsec()))
+}
+
+/// The executable and the libraries of an installation, by name, with links resolved.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct InstalledFiles {
+    executable: String,
+    server_dir: PathBuf,
+    files: BTreeMap<String, (PathBuf, FileId)>,
+}
+
+impl InstalledFiles {
+    pub(crate) fn list(installation: &Installation) -> Self {
+        let (server_dir, executable) = (&installation.server_dir, &installation.executable);
+        let resolve = |path: PathBuf| {
+            let real = path.canonicalize().ok().filter(|it| it.is_file())?;
+            file_id(&real).ok().map(|id| (real, id))
+        };
+        let names = fs::read_dir(server_dir).into_iter().flatten().flatten();
+        let names = names.filter_map(|it| it.file_name().into_string().ok());
+        let mut files: BTreeMap<_, _> = names
+            .filter(|name| name.contains(".so"))
+            .filter_map(|name| resolve(server_dir.join(&name)).map(|file| (name, file)))
+            .collect();
+        let held = || {
+            let path = server_dir.join(HELD).join(executable);
+            resolve(fs::read_link(&path).map_or(path, |target| server_dir.join(target)))
+        };
+        let found = resolve(installation.executable_path()).or_else(held);
+        files.extend(found.map(|file| (executable.clone(), file)));
+        Self { executable: executable.clone(), server_dir: server_dir.clone(), files }
+    }
+
+    pub(crate) fn get(&self, name: &str) -> Option<&(PathBuf, FileId)> {
+        self.files.get(name)
+    }
+
+    /// The names of the files that a process has loaded, each with whether it still has that content. One that cannot
+    /// be compared has not. Empty if the process has exited. Reads only files that were replaced.
+    pub(crate) fn compare(&self, process: &ProcessIdentity) -> BTreeMap<String, bool> {
+        let running = proc_path(process.pid, "exe");
+        let is_same = self.get(&self.executable).is_some_and(|(path, id)| {
+            file_id(&running).is_ok_and(|it| it == *id)
+                || is_same_file(&running, path).unwrap_or(false)
+        });
+        let mut loaded = BTreeMap::from([(self.executable.clone(), is_same)]);
+        let mappings = library_mappings(process.pid);
+        for (name, (path, _)) in &self.files {
+            if mappings.contains_key(path) {
+                loaded.insert(name.clone(), true);
+            } else if let Some((_, former)) =
+                mappings.iter().find(|(mapped, _)| self.was_at(mapped, name, process))
+            {
+                let is_same = is_same_library(process.pid, former, path).unwrap_or(false);
+                *loaded.entry(name.clone()).or_insert(true) &= is_same;
+            }
+        }
+        if process::has_exited(process) { BTreeMap::new() } else { loaded }
+    }
+
+    pub(crate) fn replaced_under(&self, process: &ProcessIdentity) -> BTreeSet<String> {
+        self.compare(process).into_iter().filter(|(_, is_same)| !is_same).map(|it| it.0).collect()
+    }
+
+    /// Whether a mapped file is the one that had this name: it was deleted, or moved aside as in `libx.so.bak`.
+    fn was_at(&self, mapped: &Path, name: &str, process: &ProcessIdentity) -> bool {
+        let deleted = mapped.to_str().and_then(|it| it.strip_suffix(DELETED)).map(Path::new);
+        let is_new = || {
+            let changed_ms = fs::symlink_metadata(self.server_dir.join(name)).map(|it| {
+                it.ctime().saturating_mul(1_000).saturating_add(it.ctime_nsec() / 1_000_000)
+            });
+            changed_ms.ok() > started_ms(process)
+        };
+        deleted.is_some_and(|it| self.get(name).is_some_and(|(path, _)| path == it))
+            || mapped.file_name().is_some_and(|it| it.to_string_lossy().starts_with(name))
+                && !SYSTEM_LIBRARY_DIRS.iter().any(|dir| mapped.starts_with(dir))
+                && !mapped.iter().any(|part| part == "plugins")
+                && is_new()
+    }
+}
+
+fn library_mappings(pid: u32) -> BTreeMap<PathBuf, Vec<MemoryMap>> {
+    let bytes = fs::read(proc_path(pid, "maps")).unwrap_or_default();
+    let text = String::from_utf8_lossy(&bytes);
+    let mut mappings: BTreeMap<PathBuf, Vec<MemoryMap>> = BTreeMap::new();
+    for line in text.lines().filter(|line| line.contains(".so")) {
+        for mapping in MemoryMaps::from_read(line.as_bytes()).into_iter().flatten() {
+            if let MMapPath::Path(path) = &mapping.pathname {
+                mappings.entry(path.clone()).or_default().push(mapping);
+            }
+        }
+    }
+    mappings
+}
+
+/// Opening a mapped file needs `CAP_SYS_ADMIN`. Without it, the header and the code are compared in memory.
+fn is_same_library(pid: u32, mappings: &[MemoryMap], path: &Path) -> io::Result<bool> {
+    let (start, end) = mappings.first().ok_or(io::ErrorKind::NotFound)?.address;
+    let mapped = proc_path(pid, "map_files").join(format!("{start:x}-{end:x}"));
+    is_same_file(&mapped, path).or_else(|_| is_same_in_memory(pid, mappings, path))
+}
+
+fn is_same_in_memory(pid: u32, mappings: &[MemoryMap], path: &Path) -> io::Result<bool> {
+    let (memory, file) = (File::open(proc_path(pid, "mem"))?, File::open(path)?);
+    let size = file.metadata()?.len();
+    for it in
+        mappings.iter().filter(|it| it.offset == 0 || it.perms.contains(MMPermissions::EXECUTE))
+    {
+        let length = (it.address.1 - it.address.0).min(size.saturating_sub(it.offset));
+        if length == 0 || !is_same_range((&memory, it.address.0), (&file, it.offset), length)? {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+fn is_same_file(one: &Path, other: &Path) -> io::Result<bool> {
+    let (one, other) = (File::open(one)?, File::open(other)?);
+    let length = one.metadata()?.len();
+    Ok(length == other.metadata()?.len() && is_same_range((&one, 0), (&other, 0), length)?)
+}
+
+fn is_same_range(one: (&File, u64), other: (&File, u64), length: u64) -> io::Result<bool> {
+    for at in (0..length).step_by(BLOCK_BYTES) {
+        let size = usize::try_from(length - at).map_or(BLOCK_BYTES, |it| it.min(BLOCK_BYTES));
+        let read = |(file, offset): (&File, u64)| {
+            let mut block = vec![0; size];
+            file.read_exact_at(&mut block, offset + at).map(|()| block)
+        };
+        if read(one)? != read(other)? {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{
+        io::Read,
+        process::{Command, Stdio},
+    };
+
+    use super::*;
+
+    #[test]
+    fn only_a_loaded_file_with_other_content_counts_as_replaced() {
+        let patch = "cp libown.so new && printf x | dd of=new bs=1 seek=9 conv=notrunc status=none";
+        let own = library_mappings(std::process::id());
+        let library = own.keys().find(|it| it.to_string_lossy().contains("libgcc_s")).unwrap();
+        for (change, expected) in [
+            ("touch libown.so $PROGRAM".to_owned(), ""),
+            (
+                "cp libown.so new && mv new libown.so && cp $PROGRAM new && mv new $PROGRAM"
+                    .to_owned(),
+                "",
+            ),
+            ("echo x > libunused.so && echo x > libc.so".to_owned(), ""),
+            (format!("mkdir {HELD} && mv $PROGRAM {HELD}"), ""),
+            (format!("{patch} && mv new libown.so"), "libown.so"),
+            (format!("{patch} && mv libown.so libown.so.bak && mv new libown.so"), "libown.so"),
+            ("mv $PROGRAM old && cp old $PROGRAM && echo >> $PROGRAM".to_owned(), "testnode"),
+            ("rm $PROGRAM".to_owned(), "testnode"),
+        ] {
+            let dir = tempfile::tempdir().unwrap();
+            let (server_dir, executable) = (dir.path().to_owned(), "testnode".to_owned());
+            let installation =
+                Installation { server_dir, executable, ..crate::testing::installation(dir.path()) };
+            let shell = |script: &str| {
+                let mut command = Command::new("sh");
+                command.args(["-c", script]).current_dir(&dir);
+                command.env("PROGRAM", "testnode").env("LIBRARY", library);
+                command
+            };
+            let start = "cp /bin/bash $PROGRAM && cp $LIBRARY libown.so && \
+                export LD_PRELOAD=$PWD/libown.so && exec ./$PROGRAM -c 'echo; read'";
+            let mut child =
+                shell(start).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+            child.stdout.take().unwrap().read_exact(&mut [0]).unwrap();
+            let library = dir.path().canonicalize().unwrap().join("libown.so");
+            let mappings = library_mappings(child.id()).remove(&library).unwrap();
+
+            assert!(shell(&change).status().unwrap().success());
+            let process = process::identify(child.id()).unwrap().unwrap();
+            let replaced = InstalledFiles::list(&installation).replaced_under(&process);
+            let is_same = is_same_in_memory(child.id(), &mappings, &library).unwrap();
+            child.wait().unwrap();
+            assert_eq!(String::from_iter(replaced), expected, "{change}");
+            assert_eq!(is_same, expected != "libown.so", "{change}");
+        }
+    }
+}
