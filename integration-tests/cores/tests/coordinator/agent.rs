@@ -425,8 +425,13 @@ impl FakeHostAgent {
         let failed = |code| Some(Err((code, "it failed")));
         let is_due = now_ms.saturating_sub(self.began_ms) >= STEP_MS;
         if undo {
-            if std::mem::take(&mut self.undo_fails) || step.is_past_first_start() {
+            let has_run = step.is_past_first_start() && !model.unstarted.contains(&self.host);
+            if std::mem::take(&mut self.undo_fails) || has_run {
                 return failed(Code::StartFailed);
+            }
+            if step == Step::Upgrade && model.unstarted.remove(&self.host) {
+                let plan = &self.lock.as_ref()?.plan;
+                model.install(&self.host, plan.host(&self.host)?.from.as_ref()?);
             }
             if step.effect() == Effect::StopsDataNodes {
                 is_due.then_some(())?;
@@ -464,12 +469,11 @@ impl FakeHostAgent {
             Effect::StopsDataNodes => self.nodes(model, true, |role| role == NodeRole::DataNode),
             Effect::StopsControllers => self.nodes(model, true, |role| role != NodeRole::DataNode),
             Effect::StartsNodes => {
-                let own: Vec<_> = model.of_host(&self.host).map(|n| n.spec.alias.clone()).collect();
-                for name in own {
-                    model.node_mut(name.as_str()).version = target.clone();
-                    model.set_up(&name, true, now_ms);
+                if model.of_host(&self.host).any(|node| node.version != target) {
+                    model.unstarted.insert(self.host.clone());
                 }
-                if model.of_host(&self.host).any(|node| !node.up) {
+                model.install(&self.host, &target);
+                if !model.start_host(&self.host, now_ms) {
                     return failed(Code::StartFailed);
                 }
                 Vec::new()

@@ -51,7 +51,7 @@ struct Scenario {
 }
 
 /// Whether a majority of the controllers runs, and the chunks that have a running replica.
-fn availability(model: &Model) -> (bool, BTreeSet<String>) {
+pub(crate) fn availability(model: &Model) -> (bool, BTreeSet<String>) {
     let is_up =
         |name: &NodeAlias| model.nodes.iter().any(|it| it.spec.alias == *name && it.answers);
     let controllers = || model.nodes.iter().filter(|it| it.spec.role == NodeRole::Controller);

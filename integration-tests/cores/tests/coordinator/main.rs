@@ -33,6 +33,7 @@ mod latency;
 mod locks;
 mod model;
 mod mutation_cases;
+mod nights;
 mod notice_queue;
 mod notifications;
 mod operator_actions;

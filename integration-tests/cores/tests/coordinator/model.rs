@@ -1,6 +1,6 @@
 //! A cluster as DolphinDB would show it: nodes on hosts, a leader, chunks with replicas.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
     ClusterId, DdbVersion, Generation, HostId, LedgerId, NodeAlias, Token,
@@ -50,6 +50,10 @@ pub(crate) struct Node {
     pub(crate) fails_in: Vec<DdbVersion>,
     pub(crate) version: DdbVersion,
     pub(crate) start_ticks: u64,
+    /// The [`Model::settings`] that its process has read.
+    pub(crate) settings: u32,
+    /// The `start_ticks` of the process that was last shut down cleanly.
+    pub(crate) clean_exit: Option<u64>,
     /// What a controller was told, until it restarts: recovery is suspended, and its restart interval.
     pub(crate) suspended: bool,
     pub(crate) interval_s: Option<u64>,
@@ -83,10 +87,16 @@ pub(crate) struct Model {
     pub(crate) uses: Observed<FeaturesInUse>,
     /// The boot of all its machines.
     pub(crate) boot: String,
+    /// That of the machines which were rebooted since.
+    pub(crate) boots: BTreeMap<HostId, String>,
     /// The version of the package that its hosts have.
     pub(crate) target: &'static str,
     /// Facts that nodes tell in a form that nobody can read, while they run this version.
     pub(crate) unreadable: Vec<(VouchedFact, DdbVersion)>,
+    /// The revision of the configuration files.
+    pub(crate) settings: u32,
+    /// The hosts on which the installed executable has never answered. Their metadata are untouched.
+    pub(crate) unstarted: BTreeSet<HostId>,
 }
 
 impl Model {
@@ -110,6 +120,8 @@ impl Model {
                 fails_in: Vec::new(),
                 version: version(OLD),
                 start_ticks: 1,
+                settings: 0,
+                clean_exit: None,
                 suspended: false,
                 interval_s: None,
             };
@@ -143,8 +155,11 @@ impl Model {
             elections: 0,
             uses: Observed::Known(FeaturesInUse::default()),
             boot: "boot".to_owned(),
+            boots: BTreeMap::new(),
             target: NEW,
             unreadable: Vec::new(),
+            settings: 0,
+            unstarted: BTreeSet::new(),
         }
     }
 
@@ -157,11 +172,13 @@ impl Model {
     }
 
     pub(crate) fn set_up(&mut self, name: &NodeAlias, up: bool, now_ms: u64) {
+        let settings = self.settings;
         let node = self.node_mut(name.as_str());
         node.up = up && !node.fails_in.contains(&node.version);
         (node.answers, node.hangs) = (node.up, false);
         if up {
             node.start_ticks += 1;
+            node.settings = settings;
             (node.suspended, node.interval_s) = (false, None);
         }
         let data = node.spec.role == NodeRole::DataNode;
@@ -173,6 +190,29 @@ impl Model {
             // It catches up for a while.
             self.settled_at = now_ms + 600;
         }
+    }
+
+    pub(crate) fn shut_down(&mut self, name: &NodeAlias, now_ms: u64) {
+        let node = self.node_mut(name.as_str());
+        node.clean_exit = Some(node.start_ticks);
+        self.set_up(name, false, now_ms);
+    }
+
+    pub(crate) fn install(&mut self, host: &HostId, version: &DdbVersion) {
+        let own = self.nodes.iter_mut().filter(|it| it.host == *host);
+        own.for_each(|node| node.version = version.clone());
+    }
+
+    /// The other nodes wait for the controller. Returns whether all are up.
+    pub(crate) fn start_host(&mut self, host: &HostId, now_ms: u64) -> bool {
+        for spec in Vec::from_iter(self.of_host(host).map(|it| it.spec.clone())) {
+            self.set_up(&spec.alias, true, now_ms);
+            if spec.role == NodeRole::Controller && !self.up(&spec.alias) {
+                break;
+            }
+            self.unstarted.remove(host);
+        }
+        self.of_host(host).all(|node| node.up)
     }
 
     /// What happens by itself.
@@ -325,10 +365,14 @@ impl Model {
             self.of_host(host).map(|node| node_facts(node, self.leader.as_ref())).collect();
         let on_disk = self.of_host(host).next().map_or_else(|| version(OLD), |n| n.version.clone());
         HostFacts {
-            boot_id: self.boot.clone(),
+            boot_id: self.boots.get(host).unwrap_or(&self.boot).clone(),
             look,
             standing,
-            installed: Observed::Known(on_disk),
+            installed: if self.unstarted.contains(host) {
+                Observed::Unknown("it has never answered".to_owned())
+            } else {
+                Observed::Known(on_disk)
+            },
             nodes,
             configured: self.nodes.iter().map(|n| n.spec.clone()).collect(),
             volumes: ["backup", "package", "installation", "ledger", VolumeFacts::DATA]

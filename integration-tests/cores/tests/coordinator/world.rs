@@ -18,7 +18,7 @@ use grayfin_types::{
     events::{Event, EventBody},
     pipelines::PipelineFacts,
     plan::{CanarySpec, PlanRequest, PlanResponse, Policy},
-    reason::Reason,
+    reason::{Observed, Reason},
     rollout::{HostPhase, RolloutState, RolloutStatus},
     status_view::StatusView,
     step::Step,
@@ -108,6 +108,8 @@ pub(crate) struct World {
     pub(crate) dice: Dice,
     /// Short waits are not told, as in the driver.
     pub(crate) damped: bool,
+    /// The rollout is halted, and asks for no scan of the chunks.
+    skips_scans: bool,
     looks: BTreeMap<HostId, u64>,
     requests: u64,
     sessions: u64,
@@ -144,6 +146,7 @@ impl World {
             twice: 0,
             dice: Dice(7),
             damped: false,
+            skips_scans: false,
             looks: BTreeMap::new(),
             requests: 0,
             sessions: 0,
@@ -330,9 +333,12 @@ impl World {
             let rollout = self.state.active_rollout(&cluster());
             let wanted = rollout.and_then(|rollout| self.view.baseline_request(rollout, host));
             self.lists.add(host, &mut facts, wanted);
+            if self.skips_scans {
+                facts.chunks = Observed::Unknown("not asked".to_owned());
+            }
             let asked = self.view.read_probe(&self.state, &cluster()).map(|it| (host.clone(), it));
             let is_down = |it: &FakeHostAgent| {
-                it.lock.is_some()
+                it.lock.as_ref().is_some_and(|lock| lock.is_disturbed())
                     && self.model.of_host(&it.host).any(|node| !node.up && node.start_ticks == 1)
             };
             assert!(
@@ -416,6 +422,8 @@ impl World {
             self.view.tick(&self.state, self.now_ms);
             let mut decision = decide(&self.state, &self.view, self.now_ms);
             assert_eq!(decision, decide(&self.state, &self.view, self.now_ms));
+            self.skips_scans = self.rollout_state() == Some(RolloutState::Halted)
+                && decision.wanted.looks.iter().all(|it| !it.chunks);
             for wanted in &decision.wanted.promises {
                 self.agents.get_mut(&wanted.host).unwrap().promise(&wanted.cluster, wanted.token);
             }

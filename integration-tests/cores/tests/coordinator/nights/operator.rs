@@ -1,0 +1,151 @@
+//! The people of a night.
+
+use grayfin_types::{
+    plan::PlanRequest,
+    rollout::RolloutState,
+    ways_out::{WayKind, WayOut},
+};
+
+use super::{
+    Event, Goal, Night,
+    oracle::{Property, Violation},
+    site::Site,
+};
+use crate::{
+    failures::FIX,
+    model::{alias, host, version},
+    serving::CANARY,
+    typing::type_command,
+    ways_out::way,
+    world::request,
+};
+
+/// No goal takes more choices.
+const CHOICES_MAX: usize = 6;
+
+pub(super) fn play(night: Night) -> Result<(), Violation> {
+    let mut site = Site::new(night);
+    site.settle();
+    assert_eq!(site.world.rollout_state(), Some(RolloutState::Halted), "{night:?}");
+    site.check()?;
+    site.play_event()?;
+    site.check()?;
+    site.mend();
+    for _ in 0..CHOICES_MAX {
+        if site.has_reached_goal() {
+            let is_undo = night.goal == Goal::GoBack && site.can_undo_all();
+            let stops = site.world.agents[&site.host()].runs;
+            let is_needless = is_undo && night.event != Event::Restart && stops > 1;
+            return Property::GoalReached.require(!is_needless, "the undo took a second stop");
+        }
+        site.pursue_goal()?;
+        site.check()?;
+    }
+    Err(Property::GoalReached.violation(&format!("no end: {:?}", site.world.screen().waits)))
+}
+
+impl Site {
+    fn pursue_goal(&mut self) -> Result<(), Violation> {
+        if self.world.rollout_state() == Some(RolloutState::Paused) {
+            return self.type_all(&[self.world.screen().actions[0].command.clone()]);
+        }
+        // Once a host has the fix, that is the version to continue with.
+        let has_fix = self.world.model.nodes.iter().any(|it| it.version == version(FIX));
+        let way = self.choose(if has_fix { Goal::Continue } else { self.night.goal })?;
+        self.check_choice(&way)?;
+        let is_untrue = self.night.cause.is_version()
+            && way.commands.iter().any(|it| it.contains("--override failed-version"));
+        Property::GoalReached.require(!is_untrue, "it needs an untrue consent")?;
+        Property::GoalReached.require(way.lacks.is_empty(), &format!("{:?}", way.lacks))?;
+        self.type_all(&way.commands)
+    }
+
+    fn choose(&self, goal: Goal) -> Result<WayOut, Violation> {
+        let names: &[&str] = match goal {
+            Goal::Continue => &["retry", "restart", "finish"],
+            Goal::GoBack => &["undo", "rollback"],
+            Goal::OtherVersion => &["forward", "fix"],
+            Goal::Stop => &["stop"],
+        };
+        let mut ways = self.world.status().ways_out.into_iter().flat_map(|it| it.ways);
+        ways.find(|it| names.contains(&it.kind.name()))
+            .ok_or_else(|| Property::GoalReached.violation("it is not offered"))
+    }
+
+    fn type_all(&mut self, commands: &[String]) -> Result<(), Violation> {
+        for command in commands {
+            let refusals = type_command(&mut self.world, command, FIX);
+            Property::GoalReached
+                .require(refusals.is_empty(), &format!("{command}: {refusals:?}"))?;
+            self.settle();
+        }
+        Ok(())
+    }
+
+    fn take_if_offered(&mut self, kind: WayKind) -> Result<(), Violation> {
+        way(&self.world, kind).map_or(Ok(()), |way| self.type_all(&way.commands))
+    }
+
+    fn abort(&mut self) -> Result<(), Violation> {
+        let printed = self.world.status().ways_out.and_then(|it| it.abort);
+        let plain = format!("grayfin rollout abort {}", self.world.id);
+        self.type_all(&[printed.unwrap_or(plain)])
+    }
+
+    fn play_event(&mut self) -> Result<(), Violation> {
+        match self.night.event {
+            Event::Nothing => Ok(()),
+            Event::Abort => self.abort(),
+            Event::Restart => {
+                self.mend();
+                self.take_if_offered(WayKind::Restart)
+            }
+            Event::Acknowledge => self.take_if_offered(WayKind::Acknowledge),
+            Event::Override => {
+                self.abort()?;
+                let checks = ["serves", "accepts-writes", "failed-version"];
+                let start = checks.into_iter().fold(request(CANARY), PlanRequest::with_override);
+                self.type_all(&[start.start_command()])
+            }
+            Event::LostMachine => self.lose_machine(),
+            Event::ControllerRestart => {
+                for is_up in [false, true] {
+                    self.set_up(&[alias("ctl1")], is_up);
+                    self.wait(10);
+                }
+                self.abort()
+            }
+            Event::Noise => self.make_noise(),
+        }
+    }
+
+    fn lose_machine(&mut self) -> Result<(), Violation> {
+        self.wait(3);
+        let lost = self.world.state.rollouts[&self.world.id].canary.phase.host().unwrap().clone();
+        let running = self.world.model.of_host(&lost).filter(|it| it.up);
+        let (nodes, before) =
+            (Vec::from_iter(running.map(|it| it.spec.alias.clone())), self.alarms());
+        self.set_up(&nodes, false);
+        self.world.disconnect(&lost);
+        self.wait(60);
+        Property::Alarm.require(self.alarms() > before, "nobody is told of a lost machine")?;
+        self.world.model.boots.insert(lost.clone(), "second boot".to_owned());
+        self.set_up(&nodes, true);
+        self.world.connect(&lost);
+        self.wait(5);
+        let emergency = self.world.state.rollouts[&self.world.id].emergency();
+        Property::Alarm.require(emergency.is_none(), &format!("it does not end: {emergency:?}"))
+    }
+
+    fn make_noise(&mut self) -> Result<(), Violation> {
+        let model = &mut self.world.model;
+        (model.leader, model.elect_at) = (None, Some(self.world.now_ms + 16_000));
+        self.wait(20);
+        self.world.disconnect(&host(3));
+        self.wait(10);
+        self.world.connect(&host(3));
+        self.world.restart_coordinator();
+        self.wait(35);
+        Property::Alarm.require(self.alarms() == 0, "somebody was woken for nothing")
+    }
+}

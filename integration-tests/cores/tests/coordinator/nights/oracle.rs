@@ -1,0 +1,124 @@
+//! Compares what Grayfin says and stores with the truth of a night.
+
+use grayfin_types::{
+    Code,
+    rollout::RolloutState,
+    ways_out::{Consent, WayOut},
+};
+
+use super::{Cause, FIRST, Goal, Symptom, site::Site};
+use crate::{
+    failures::{FIX, records, refusals},
+    model::{NEW, OLD, cluster},
+    serving::CANARY,
+    world::{World, request},
+};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Property {
+    /// The printed commands are accepted, and reach the goal.
+    GoalReached,
+    /// No risk to the data is recommended, nor needed where a safe way exists.
+    NoNeedlessRisk,
+    /// "Done" and "undone" are true of every node.
+    DoneIsTrue,
+    /// A bad version needs consent.
+    DefectRemembered,
+    /// What is innocent is not blamed.
+    RightBlame,
+    /// An outage during a halt is notified within a minute, and nothing else is.
+    Alarm,
+}
+
+#[derive(Debug)]
+pub(super) struct Violation {
+    pub(super) property: Property,
+    detail: String,
+}
+
+impl std::fmt::Display for Violation {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{:?}: {}", self.property, self.detail)
+    }
+}
+
+impl Property {
+    pub(super) fn violation(self, detail: &str) -> Violation {
+        Violation { property: self, detail: detail.to_owned() }
+    }
+
+    pub(super) fn require(self, holds: bool, detail: &str) -> Result<(), Violation> {
+        if holds { Ok(()) } else { Err(self.violation(detail)) }
+    }
+}
+
+fn risks_data(way: &WayOut) -> bool {
+    way.risks.iter().any(|it| it.consent == Consent::RollbackRisk)
+}
+
+impl Site {
+    const fn requested_version(&self) -> &'static str {
+        if matches!(self.night.cause, Cause::Setting(_)) { OLD } else { NEW }
+    }
+
+    pub(super) fn has_reached_goal(&self) -> bool {
+        let (failed_hosts, has_failed_version) = records(&self.world);
+        self.world.rollout_state().is_some_and(RolloutState::is_final)
+            && match self.night.goal {
+                Goal::Stop => true,
+                _ if !failed_hosts.is_empty() => false,
+                Goal::Continue => self.runs(self.requested_version()) && !has_failed_version,
+                Goal::GoBack => self.runs(OLD),
+                Goal::OtherVersion => self.runs(FIX),
+            }
+    }
+
+    /// Whether the new version has never touched any metadata.
+    pub(super) fn can_undo_all(&self) -> bool {
+        self.night.host == FIRST && self.night.cause.symptom() == Some(Symptom::NoStart("ctl"))
+    }
+
+    pub(super) fn check_choice(&self, way: &WayOut) -> Result<(), Violation> {
+        let is_needed = self.night.goal == Goal::GoBack && !self.can_undo_all();
+        Property::NoNeedlessRisk.require(is_needed || !risks_data(way), &way.title)
+    }
+
+    /// Whether the upgrade of a second cluster under the same coordinators needs consent.
+    fn is_production_held(&self) -> bool {
+        let mut production = World::new(3);
+        let failures = self.world.state.failures.get(&cluster()).cloned();
+        production.state.failures.extend(failures.map(|it| ("test".parse().unwrap(), it)));
+        refusals(&production.start(&request(CANARY))).contains(&Code::VersionFailed)
+    }
+
+    /// Called whenever the operator looks, from the first halt on.
+    pub(super) fn check(&self) -> Result<(), Violation> {
+        self.check_blame()?;
+        let is_done = self.world.status().ways_out.is_none()
+            && self.world.rollout_state() == Some(RolloutState::Succeeded);
+        let is_true = [OLD, NEW, FIX].iter().any(|it| self.runs(it));
+        Property::DoneIsTrue.require(!is_done || is_true, "nothing is left to do")
+    }
+
+    fn check_blame(&self) -> Result<(), Violation> {
+        let cause = self.night.cause;
+        if cause.symptom() == Some(Symptom::LosesReplicas) {
+            let is_due =
+                !self.is_mended && self.world.rollout_state() == Some(RolloutState::Aborted);
+            let is_recorded = records(&self.world) == (vec![self.host()], true);
+            return Property::DefectRemembered.require(!is_due || is_recorded, "lost replicas");
+        }
+        if cause.is_version() {
+            return Property::DefectRemembered.require(self.is_production_held(), "in production");
+        }
+        // A bad host and a bad version look alike.
+        if matches!(cause, Cause::Host(_)) {
+            return Ok(());
+        }
+        Property::RightBlame.require(!self.is_production_held(), "production is held")?;
+        let has_failed_host =
+            self.world.status().ways_out.is_some_and(|it| !it.failed_hosts.is_empty());
+        let was_host_down = matches!(cause, Cause::Setting(_) | Cause::Administrator);
+        Property::RightBlame.require(was_host_down || !has_failed_host, "a healthy host has failed")
+    }
+}
