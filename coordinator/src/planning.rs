@@ -120,10 +120,16 @@ pub(crate) async fn ways_out(
     };
     let found = find().await?;
     let way = found.iter().flat_map(|it| &it.ways).find(|way| Some(way.kind) == request.probe);
-    let Some(WayStep::Start(start)) = way.and_then(|way| way.steps.last()) else {
-        return Ok(found);
+    let probed = match way.map(|way| way.steps.last()) {
+        Some(Some(WayStep::Start(start))) => (**start).clone(),
+        // The facts may be from before an abort.
+        None if request.probe.is_some() && found.is_some() => PlanRequest {
+            restart: Some(Vec::new()),
+            ..PlanRequest::new(request.cluster.clone(), "")
+        },
+        Some(_) | None => return Ok(found),
     };
-    probe_for(ctx, &PlanRequest { by, ..(**start).clone() }).await;
+    probe_for(ctx, &PlanRequest { by, ..probed }).await;
     find().await
 }
 

@@ -499,8 +499,9 @@ impl HostLock {
                 f.step, f.code, f.message
             )
         });
-        // `UndoImpossible` is preserved: it means that rolling forward is the only option.
-        let reported_code = if code == Code::UndoImpossible { code } else { Code::UndoFailed };
+        // These two are preserved: as the host is, rolling forward is the only option.
+        let is_refusal = matches!(code, Code::UndoImpossible | Code::ExecutableReplaced);
+        let reported_code = if is_refusal { code } else { Code::UndoFailed };
         self.failure = Some(StepFailure {
             step,
             code: reported_code,

@@ -65,6 +65,13 @@ impl WriteProbes {
         }
     }
 
+    /// A write that could not be sent says nothing about the node.
+    pub(super) fn discard_results(&mut self, alias: &NodeAlias) {
+        if let Some(target) = self.0.get_mut(alias) {
+            target.window = ProbeWindow::default();
+        }
+    }
+
     /// Adds the results to those of other engines' writers; the worse one counts.
     pub(super) fn merge_into(&self, all: &mut BTreeMap<NodeAlias, ProbeResults>) {
         let badness =

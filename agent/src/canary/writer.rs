@@ -548,6 +548,7 @@ impl Writer {
                 Err((why, false))
             }
         };
+        let lacks_login = outcome.is_err() && site.prober.login_failure().await.is_some();
         let mut state = self.shown.state();
         if let Err((_, unknown)) = outcome {
             state.probe_ms = millis(began.elapsed());
@@ -555,6 +556,9 @@ impl Writer {
             self.pending = Some((Batch { attempt: 2, ..batch.clone() }, unknown));
         }
         state.probes.record(&alias, outcome.map_err(|(why, _)| why), began.elapsed());
+        if lacks_login {
+            state.probes.discard_results(&alias);
+        }
         true
     }
 

@@ -3,7 +3,8 @@
 //! If a site enables it, five wrong passwords within ten minutes lock an account for ten minutes, for everybody who
 //! uses it from this address; both numbers are configurable. So an account's first login is made by one connection
 //! alone, a refused login is the last until the file changes, and at most two are in flight at any time. A locked
-//! account is retried every ten minutes: a colleague may have locked it.
+//! account is retried every ten minutes: a colleague may have locked it. During a rollout, one more login on another
+//! host tells a changed password from a node that refuses the right one.
 
 use std::{
     collections::BTreeMap,
@@ -108,8 +109,45 @@ impl Default for CredentialsState {
 struct AccountState {
     proven: bool,
     refused: Option<String>,
+    scope: RefusalScope,
     strange: u32,
     rests_until: Option<Instant>,
+}
+
+/// Who refuses a login.
+#[derive(Default, Clone, PartialEq, Eq)]
+enum RefusalScope {
+    /// Nobody, or only one host.
+    #[default]
+    Limited,
+    /// The host with this address; no other was asked yet.
+    Unconfirmed(String),
+    Everywhere,
+}
+
+impl CredentialsState {
+    /// The states of all accounts with the same login as this one.
+    fn alike(&mut self, account: Account) -> impl Iterator<Item = &mut AccountState> {
+        let logins = self.logins.as_ref().ok();
+        let same = logins
+            .into_iter()
+            .flat_map(|all| all.iter().filter(move |(_, it)| all.get(&account) == Some(it)));
+        let same = Vec::from_iter(same.map(|(it, _)| *it));
+        for account in &same {
+            self.accounts.entry(*account).or_default();
+        }
+        self.accounts.iter_mut().filter(move |(it, _)| same.contains(it)).map(|(_, state)| state)
+    }
+}
+
+/// The one further login after a refusal.
+#[derive(Debug)]
+pub(super) struct SecondLogin {
+    account: Account,
+    generation: u64,
+    pub(super) login: ddb::Login,
+    /// The address of the host that has refused it.
+    pub(super) refused_by: String,
 }
 
 /// The accounts of one installation.
@@ -212,6 +250,7 @@ impl Credentials {
         let user = login.user.clone();
         match standing.refused {
             Some(text) if !is_lockout(&text) => {
+                let text = text.trim_end_matches('.').to_owned();
                 Err(CredentialsError::Refused { user, text, file: self.file.clone() })
             }
             Some(text) if rests => Err(CredentialsError::Locked { user, text }),
@@ -233,11 +272,25 @@ impl Credentials {
         }
         let standing = state.accounts.entry(account).or_default();
         match outcome {
-            Ok(()) => *standing = AccountState { proven: true, ..AccountState::default() },
-            Err(ddb::Error::Refused { text, .. }) => {
+            Ok(()) => {
+                *standing = AccountState { proven: true, ..AccountState::default() };
+                let refused = state.alike(account).filter(|it| it.refused.is_some());
+                refused.for_each(|it| *it = AccountState::default());
+            }
+            Err(ddb::Error::Refused { text, endpoint, .. }) => {
                 let rests_until = is_lockout(text).then(|| Instant::now() + REST);
+                let scope = match &standing.scope {
+                    _ if is_lockout(text) => RefusalScope::Everywhere,
+                    // A login that was in flight earns no further attempt.
+                    known if standing.refused.is_some() => known.clone(),
+                    RefusalScope::Limited
+                    | RefusalScope::Unconfirmed(_)
+                    | RefusalScope::Everywhere => RefusalScope::Unconfirmed(endpoint.host.clone()),
+                };
                 let refused = Some(text.clone());
-                *standing = AccountState { refused, rests_until, ..AccountState::default() };
+                let refusal =
+                    AccountState { refused, scope, rests_until, ..AccountState::default() };
+                state.alike(account).for_each(|it| it.clone_from(&refusal));
             }
             Err(ddb::Error::Server { tag: None, text, .. }) if !is_transient(text) => {
                 standing.strange += 1;
@@ -257,6 +310,47 @@ impl Credentials {
                 | ddb::Error::Request { .. },
             ) => {}
         }
+    }
+
+    /// Counts as used from here on, also if the caller is cancelled.
+    pub(super) fn begin_second_login(&self) -> Option<SecondLogin> {
+        let mut state = self.state();
+        let (account, refused_by) =
+            state.accounts.iter().find_map(|(account, it)| match &it.scope {
+                RefusalScope::Unconfirmed(host) => Some((*account, host.clone())),
+                RefusalScope::Limited | RefusalScope::Everywhere => None,
+            })?;
+        let login = state.logins.as_ref().ok()?.get(&account)?.clone();
+        state.alike(account).for_each(|it| it.scope = RefusalScope::Limited);
+        Some(SecondLogin { account, generation: state.generation, login, refused_by })
+    }
+
+    /// `None` if no other host has judged the password: then it may be tried again.
+    pub(super) fn record_second_login(&self, attempt: SecondLogin, is_refused: Option<bool>) {
+        let scope = match is_refused {
+            Some(true) => RefusalScope::Everywhere,
+            Some(false) => RefusalScope::Limited,
+            None => RefusalScope::Unconfirmed(attempt.refused_by),
+        };
+        let mut state = self.state();
+        if state.generation == attempt.generation {
+            let refused = state.alike(attempt.account).filter(|it| it.refused.is_some());
+            refused.for_each(|it| it.scope.clone_from(&scope));
+        }
+    }
+
+    /// Why no node can be logged in to. A refusal by a single host does not count.
+    pub(crate) fn general_failure(&self) -> Option<String> {
+        let state = self.state();
+        let mut accounts = state.accounts.iter();
+        let refused =
+            accounts.find(|(_, it)| it.scope == RefusalScope::Everywhere).map(|(it, _)| *it);
+        drop(state);
+        self.load_error().or_else(|| Some(self.usable_login(refused?).err()?.to_string()))
+    }
+
+    pub(crate) fn has_refusal(&self) -> bool {
+        self.state().accounts.values().any(|it| it.refused.is_some())
     }
 
     /// Records whether an account may call a function.
@@ -339,7 +433,7 @@ fn is_lockout(text: &str) -> bool {
 }
 
 /// Whether the message means that the node temporarily rejects everybody, whatever the password.
-fn is_transient(text: &str) -> bool {
+pub(super) fn is_transient(text: &str) -> bool {
     let lower = text.to_ascii_lowercase();
     ddb::is_shutdown_message(text)
         || ["connection", "initializ", "not ready", "not available", "leader", "s00006"]

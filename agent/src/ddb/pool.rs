@@ -16,7 +16,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use crate::ddb::{
     CallOptions, Connection, Endpoint, Error, Tls, Value,
-    accounts::{Credentials, CredentialsError},
+    accounts::{Credentials, CredentialsError, is_transient},
     catalogue::{Account, Function, PartialApplication, Script},
 };
 
@@ -262,8 +262,7 @@ impl Pool {
         deadline: Duration,
     ) -> Result<PooledConnection<'_>, QueryError> {
         let key = (endpoint(spec), account);
-        let has_it = |tls: &&Tls| !tls.controllers_only || spec.role == NodeRole::Controller;
-        let tls = self.tls.as_ref().filter(has_it);
+        let tls = self.tls_for(spec);
         let (connection, generation) = if account == Account::Guest {
             let opened = Connection::open(&key.0, None, tls, deadline).await?;
             (opened, self.credentials.generation())
@@ -275,6 +274,34 @@ impl Pool {
             (opened?, attempt.generation)
         };
         Ok(self.lease(key, generation, connection, false))
+    }
+
+    fn tls_for(&self, spec: &NodeSpec) -> Option<&Tls> {
+        self.tls.as_ref().filter(|tls| !tls.controllers_only || spec.role == NodeRole::Controller)
+    }
+
+    /// Tries a refused login on the first of these nodes that is on another host, and answers.
+    pub(crate) async fn confirm_refusal(&self, nodes: &[NodeSpec], deadline: Duration) {
+        let Some(attempt) = self.credentials.begin_second_login() else { return };
+        let mut is_refused = None;
+        for spec in nodes.iter().filter(|it| it.address != attempt.refused_by) {
+            let (endpoint, tls) = (endpoint(spec), self.tls_for(spec));
+            // A node that hangs might count the attempt later.
+            if Connection::open(&endpoint, None, tls, deadline).await.is_err() {
+                continue;
+            }
+            match Connection::open(&endpoint, Some(&attempt.login), tls, deadline).await {
+                Err(Error::Server { tag, text, .. }) if tag.is_some() || is_transient(&text) => {}
+                outcome @ (Ok(_) | Err(Error::Refused { .. })) => {
+                    is_refused = Some(outcome.is_err());
+                    break;
+                }
+                // It may have been counted, so only one more node is asked.
+                Err(_) if is_refused.is_some() => break,
+                Err(_) => is_refused = Some(false),
+            }
+        }
+        self.credentials.record_second_login(attempt, is_refused);
     }
 
     fn lease(

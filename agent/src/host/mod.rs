@@ -4,6 +4,7 @@
 //! port or its log file decides.
 
 pub mod config_files;
+pub(crate) mod exits;
 pub(crate) mod homes;
 pub mod logs;
 pub(crate) mod moved;

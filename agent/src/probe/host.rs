@@ -185,8 +185,13 @@ impl Prober {
                 unit: unit(spec),
                 lan_cluster: node::lan_cluster(&settings, spec),
                 last_words,
+                clean_exit: self.0.exits.clean_exit(&spec.alias),
             })
             .collect();
+        let login_failure = match standing.open_lock {
+            Some(_) => self.login_failure().await,
+            None => self.0.pool.credentials().general_failure(),
+        };
         let has_nodes_file = local.configured.nodes.known().is_some_and(Option::is_some);
         let facts = HostFacts {
             cluster: self.0.installation.cluster.clone(),
@@ -224,6 +229,7 @@ impl Prober {
             problems,
             notes: blocking.notes,
             other_tools: blocking.other_tools,
+            login_failure,
             // The link adds this, too.
             temporary: None,
             traffic: None,
@@ -500,6 +506,9 @@ impl Inner {
     ) -> FileSystemFacts {
         let log = |spec: &NodeSpec| (self.start_marker(local, spec), self.exit_error(local, spec));
         let logs = own.iter().map(log).collect();
+        for spec in own {
+            self.exits.observe(&spec.alias, local.process_state(spec), &self.log_path(local, spec));
+        }
         let installed = self.installed_version(local, own, answers);
         let (mut volumes, mut problems) =
             self.host_cache.volumes.probe(&self.installation, &self.state_dir);

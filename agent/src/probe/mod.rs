@@ -20,6 +20,7 @@ mod init_script;
 mod leader;
 mod licence;
 mod live_config;
+mod login;
 mod memory;
 mod node;
 pub mod node_control;
@@ -241,6 +242,9 @@ struct Inner {
     write_targets: Mutex<Option<(Instant, Vec<NodeAlias>)>>,
     /// Serializes calls of `getClusterPerf`.
     cluster_turn: tokio::sync::Mutex<()>,
+    /// Held while a refused login is tried on another host.
+    login_turn: tokio::sync::Mutex<()>,
+    exits: crate::host::exits::ExitWatcher,
     host_cache: host::Cache,
     workloads: Mutex<BTreeMap<NodeAlias, workload::NodeWorkload>>,
     pipelines: tokio::sync::Mutex<pipelines::PipelineProbe>,
@@ -331,6 +335,8 @@ impl Prober {
             read_probes: Mutex::new(None),
             write_targets: Mutex::new(None),
             cluster_turn: tokio::sync::Mutex::new(()),
+            login_turn: tokio::sync::Mutex::new(()),
+            exits: crate::host::exits::ExitWatcher::default(),
             host_cache: host::Cache::default(),
             workloads: Mutex::default(),
             pipelines: tokio::sync::Mutex::default(),

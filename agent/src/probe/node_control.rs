@@ -135,6 +135,11 @@ pub trait NodeControl: Send + Sync + 'static {
         Box::pin(std::future::ready(false))
     }
 
+    /// Why the host agent cannot log in, if no single host is the cause.
+    fn login_failure(&self) -> Boxed<'_, Option<String>> {
+        Box::pin(std::future::ready(None))
+    }
+
     /// The version of the installed executable, if a node that ran it has answered.
     fn installed_version(&self) -> Boxed<'_, Option<DdbVersion>> {
         Box::pin(std::future::ready(None))
@@ -534,6 +539,10 @@ fn node_aliases(nodes: &[NodeSpec]) -> Vec<NodeAlias> {
 }
 
 impl NodeControl for ProbedNodes {
+    fn login_failure(&self) -> Boxed<'_, Option<String>> {
+        Box::pin(self.0.login_failure())
+    }
+
     fn installed_version(&self) -> Boxed<'_, Option<DdbVersion>> {
         let inner = Arc::clone(&self.0.0);
         Box::pin(run_blocking(move || inner.recorded_version()))

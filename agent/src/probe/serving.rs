@@ -85,6 +85,9 @@ impl Prober {
             probes.iter_mut().for_each(|probes| self.start_due_reads(probes, false));
         }
         let facts = self.cluster_facts(chunks, list).await;
+        if request.is_some_and(|it| it.rollout.is_some()) {
+            self.login_failure().await;
+        }
         let reads = match request {
             Some(request) => Observed::Known(self.collect_reads(request, &facts).await),
             None => Observed::Unknown("no node was queried yet".to_owned()),
@@ -151,6 +154,7 @@ impl Prober {
                 (self.clone(), node.spec.clone(), probes.request.canary.clone());
             let (table, window, created) =
                 (Arc::clone(&probes.table), Arc::clone(&node.window), node.created);
+            let is_for_plan = probes.request.rollout.is_none();
             let (running, ended) = watch::channel(());
             let task = tokio::spawn(async move {
                 let _running = running;
@@ -158,10 +162,23 @@ impl Prober {
                 let read = tokio::time::timeout(prober.0.options.read, read).await;
                 match read.unwrap_or_else(|_| Err("it did not answer in time".to_owned())) {
                     Ok(latency) => window.lock().record_success(latency),
+                    // A query that could not be sent says nothing about the node.
+                    Err(_) if prober.is_login_at_fault(is_for_plan).await => {
+                        *window.lock() = ProbeWindow::default();
+                    }
                     Err(why) => window.lock().record_failure(&why, millis(created.elapsed())),
                 }
             });
             node.last = Some(ProbeTask { started: Instant::now(), task, ended });
+        }
+    }
+
+    /// A plan spends no second login: any refusal blocks it.
+    async fn is_login_at_fault(&self, is_for_plan: bool) -> bool {
+        if is_for_plan {
+            self.0.pool.credentials().general_failure().is_some()
+        } else {
+            self.login_failure().await.is_some()
         }
     }
 

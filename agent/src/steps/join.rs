@@ -31,7 +31,7 @@ use crate::{
         node_accounts::ensure_same_accounts,
         node_identity::{ensure_same_nodes, unacknowledged},
         start_logs::{StartProgress, describe_waiting, log_excerpt, log_marks},
-        starting::{is_version_match, runs_installed_executable},
+        starting::{blame_login, is_version_match, runs_installed_executable},
         systemd::{move_into_scopes, start_dependent_units},
     },
 };
@@ -71,6 +71,7 @@ impl HostStep for JoinStep {
         let mut unreadable_since = None;
         loop {
             let (mut waiting, mut unreadable) = (Vec::new(), 0);
+            let mut may_lack_login = true;
             for node in host.local_nodes(ctx, |_| true).await? {
                 let probe = ctx
                     .with_deadline(host.nodes(ctx).probe_node(ctx, &node, &log_marks(ctx)?))
@@ -85,6 +86,7 @@ impl HostStep for JoinStep {
                         }
                     }
                     Some(why) => {
+                        may_lack_login &= probe.answered && probe.ready != Observed::Known(false);
                         unreadable +=
                             usize::from(probe.answered && probe.version.known().is_none());
                         waiting.push((node, why));
@@ -109,7 +111,12 @@ impl HostStep for JoinStep {
                 let message = format!("{}; {missing}", error.message);
                 let timed_out = error.code == Code::StepTimeout;
                 let code = if timed_out { Code::JoinFailed } else { error.code };
-                return Err(StepError::new(code, message));
+                let error = StepError::new(code, message);
+                return Err(if may_lack_login {
+                    blame_login(host, ctx, error).await
+                } else {
+                    error
+                });
             }
         }
         ensure_same_nodes(host, ctx).await?;

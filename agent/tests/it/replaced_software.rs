@@ -78,3 +78,19 @@ async fn a_retry_installs_nothing_older_than_what_has_run_meanwhile() {
     host.fake.set(|inner| inner.installed = "3.00.5.1".parse().ok());
     assert_eq!(host.run(Step::Guard).await.unwrap_err().code, Code::Downgrade);
 }
+
+#[tokio::test]
+async fn a_retry_without_an_undo_stops_no_further_node_while_the_guard_refuses() {
+    let host = Host::up().await;
+    host.run_to(Step::Quiesce).await;
+    patch(&host);
+    host.undo(Step::Quiesce).await.unwrap_err();
+    let running = host.count();
+    host.run(Step::Guard).await.unwrap();
+    host.fake.set(|inner| inner.guard_refuses_from = Some(0));
+    host.run(Step::Stop).await.unwrap_err();
+    assert_eq!(host.count(), running);
+    host.fake.set(|inner| inner.guard_refuses_from = None);
+    host.run(Step::Stop).await.unwrap();
+    assert_eq!(host.count(), 0);
+}

@@ -124,8 +124,8 @@ impl<'a> Applier<'a> {
             Cmd::StagingDisturbed { rollout, watched, reason } => {
                 self.halt_disturbed_staging(rollout, watched, reason)
             }
-            Cmd::WatchProcesses { rollout, host, watched, exits } => {
-                self.watch_processes(rollout, host, watched, exits)
+            Cmd::WatchProcesses { rollout, host, watched, exits, clean_exits } => {
+                self.watch_processes(rollout, host, watched, exits, clean_exits)
             }
             Cmd::RecordProbes { rollout, before, after } => {
                 self.record_probes(rollout, before, after.as_ref())
@@ -166,6 +166,10 @@ impl<'a> Applier<'a> {
                 self.apply_site_check(rollout, result, findings)
             }
             Cmd::HostRecovered { rollout, host } => self.clear_recovered_host(rollout, host),
+            Cmd::VersionProven { rollout } => self.record_proven_version(rollout),
+            Cmd::RecordHaltCauses { rollout, seq, causes } => {
+                self.record_halt_causes(rollout, *seq, causes)
+            }
             Cmd::RecordHaltCause { rollout, seq, cause } => {
                 self.record_halt_cause(rollout, *seq, cause)
             }
@@ -257,18 +261,21 @@ impl<'a> Applier<'a> {
 
     /// Halts the rollout: the lock stays and an operator decides.
     pub(crate) fn halt(&mut self, rollout: &RolloutId, reason: Reason) {
+        let halted_ms = self.is_after_format_14().then_some(self.at_ms);
         let Some(entry) = self.state.rollouts.get_mut(rollout) else { return };
         if entry.state.is_final() {
             return;
         }
+        let (earlier_causes, waits) = (entry.standing_causes(), entry.waiting.clone());
         entry.halted = Some(reason.clone());
-        entry.halt_cause = None;
+        (entry.halt_cause, entry.halted_ms) = (None, halted_ms);
         entry.hosts.iter_mut().for_each(HostRun::on_check_failed);
         if entry.keeps_verdicts() {
             entry.hosts.iter_mut().for_each(HostRun::discard_timing);
         }
         self.set_waiting(rollout, vec![reason]);
         self.set_state(rollout, RolloutState::Halted);
+        self.collect_halt_causes(rollout, earlier_causes, waits);
     }
 
     /// Records what a rollout waits for, and emits an event if that changed.

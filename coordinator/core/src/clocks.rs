@@ -113,7 +113,7 @@ impl Applier<'_> {
         for id in running {
             let Some(rollout) = self.state.rollouts.get_mut(&id) else { continue };
             rollout.jumped_ms = rollout.jumped_ms.saturating_add(jump_since(rollout.started_ms));
-            rollout.waiting_since_ms.iter_mut().for_each(shift);
+            rollout.waiting_since_ms.iter_mut().chain(&mut rollout.halted_ms).for_each(shift);
             self.state.notices.waits.get_mut(&id).into_iter().for_each(shift);
             for run in &mut rollout.hosts {
                 run.unmeasured |=

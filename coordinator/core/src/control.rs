@@ -369,9 +369,9 @@ impl Applier<'_> {
                 return refuse_up(id, &host);
             }
             (HostPhase::Failed | HostPhase::Working { .. }, _) => {
-                return wrong_state(format!(
-                    "nodes of `{host}` may be down, so it cannot be left out: bring it up first with `grayfin rollout rollback-host {id}` or `grayfin rollout abort {id}`"
-                ));
+                return wrong_state(self.former_skip_refusal(id, &host).unwrap_or_else(|| format!(
+                    "nodes of `{host}` may be down, so it cannot be left out: `grayfin explain {id}` says how it comes up"
+                )));
             }
             (HostPhase::Done | HostPhase::Skipped, _) => {
                 return wrong_state(format!("`{host}` is done or left out already"));

@@ -10,6 +10,7 @@ use grayfin_types::{
     reason::Reason,
     rollout::{CanaryStatus, DataLoss, LossAcknowledgement, RolloutState, UnverifiedRows},
     text::format_count,
+    ways_out::halt_remedy,
 };
 
 use crate::{
@@ -181,7 +182,7 @@ pub(crate) fn rest_obstacle(rollout: &Rollout) -> Option<Reason> {
 }
 
 /// Describes what the last read-back found missing.
-pub(crate) fn missing_rows(Rollout { id: rollout, canary, .. }: &Rollout) -> Reason {
+pub(crate) fn missing_rows(Rollout { cluster, canary, .. }: &Rollout) -> Reason {
     let total = canary.total(None);
     Reason::new(
         Code::CanaryLoss,
@@ -192,7 +193,8 @@ pub(crate) fn missing_rows(Rollout { id: rollout, canary, .. }: &Rollout) -> Rea
             total.lost_examples.join(", ")
         ),
         format!(
-            "find out what became of them before continuing; `grayfin rollout resume {rollout}` reads them back again, `grayfin rollout abort {rollout}` ends"
+            "find out what became of them before continuing, which reads them back again; {}",
+            halt_remedy(cluster)
         ),
     )
 }
@@ -212,8 +214,8 @@ pub(crate) fn vanished_table(rollout: &Rollout) -> Option<Reason> {
             "canary",
             "its table has vanished, with rows that DolphinDB had acknowledged",
             format!(
-                "find out whether somebody dropped it, and whether other tables are missing. Then `grayfin rollout abort {}`",
-                rollout.id
+                "find out whether somebody dropped it, and whether other tables are missing; {}",
+                halt_remedy(&rollout.cluster)
             ),
         )
     })

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use grayfin_types::{
-    ClusterId, Code, HostId, Incarnation, OrderNumber, RolloutId, RolloutKind, Term, Token,
+    ClusterId, Code, HostId, Incarnation, OrderNumber, RolloutId, Term, Token,
     events::EventBody,
     host_sequence::SequenceState,
     lost_state::Readmit,
@@ -12,6 +12,7 @@ use grayfin_types::{
     rule::{check_rule, mutant_active},
     step::Step,
     text::quoted,
+    ways_out::halt_remedy,
 };
 
 use crate::{
@@ -495,54 +496,17 @@ impl Applier<'_> {
         message: &str,
     ) -> Reason {
         let entry = self.state.rollouts.get(rollout);
-        let controlled = entry.filter(|r| r.plan.kind().controls_nodes());
-        let sequence = controlled.and_then(|r| r.host(host)).and_then(|run| run.sequence());
-        let cluster = entry.map(|r| &r.cluster);
-        let read_only =
-            cluster.and_then(|c| operator_actions::read_only_reason(self.state, c, host, true));
-        let offers_leave_down = read_only.is_none()
-            && entry.is_some_and(|it| it.keeps_verdicts())
-            && operator_actions::can_leave_down(sequence);
-        let lacks_undo = self.is_after_format_14()
-            && entry.is_some_and(|it| it.plan.lacks_undo(host))
-            && matches!(sequence, Some(SequenceState::Failed { first_start: false, .. }));
-        let mut remedy = match (read_only, entry.map(|it| it.plan.kind())) {
+        let read_only = entry
+            .and_then(|it| operator_actions::read_only_reason(self.state, &it.cluster, host, true));
+        let remedy = match (read_only, entry.filter(|it| it.plan.kind().controls_nodes())) {
             (Some(why), _) => why.remedy,
-            (None, _) if lacks_undo => {
-                format!(
-                    "fix the cause, then `grayfin rollout retry {rollout}`: this host has no undo"
-                )
+            (None, Some(entry)) => {
+                self.former_step_remedy(entry, host).unwrap_or_else(|| halt_remedy(&entry.cluster))
             }
-            (None, Some(RolloutKind::Restart)) => {
-                operator_actions::next_restart_action(rollout, sequence)
-            }
-            (None, Some(RolloutKind::Rollback)) => {
-                operator_actions::next_rollback_action(rollout, sequence)
-            }
-            (None, Some(RolloutKind::Upgrade | RolloutKind::Turn) | None) => {
-                operator_actions::next_action(rollout, sequence)
-            }
+            (None, None) => format!(
+                "`grayfin rollout retry {rollout}`, or end the rollout with `grayfin rollout abort {rollout}`"
+            ),
         };
-        let is_failure = offers_leave_down
-            && self.knows_causes()
-            && operator_actions::is_left_down_at_abort(sequence);
-        if let Some(cluster) = cluster.filter(|_| is_failure) {
-            let repair = grayfin_types::ways_out::repair_command(cluster);
-            remedy = if entry.is_some_and(|it| it.plan.kind().replaces_software()) {
-                format!(
-                    "`{repair}` leads out of it; or fix the cause, then `grayfin rollout retry {rollout}`"
-                )
-            } else {
-                format!(
-                    "`{repair}` leads out of it; or fix the cause, such as a wrong setting, then `grayfin rollout retry {rollout}`"
-                )
-            };
-        } else if offers_leave_down && !lacks_undo {
-            let command = operator_actions::RolloutAction::LeaveDown.command(rollout);
-            remedy = format!(
-                "{remedy}. If the host cannot come up, `{command}` ends the rollout, so that another one can repair it"
-            );
-        }
         Reason::new(code, host.to_string(), message, remedy)
     }
 }

@@ -2,6 +2,8 @@
 //!
 //! The host stays disturbed (S1). Its agent has a mark of that, and promises nothing; the record here follows that mark.
 
+use std::collections::BTreeSet;
+
 use grayfin_types::{
     ClusterId, Code, HostId, RolloutId, Token,
     host_sequence::{LeaveDownStatus, LeftDown, SequenceState},
@@ -235,6 +237,8 @@ impl Applier<'_> {
             node: None,
             evidence: truncate_foreign(message).into_owned(),
             cause: self.failure_cause(*code),
+            other_codes: BTreeSet::new(),
+            spares_host: false,
         };
         let record = self.insert_failure(
             &mark.cluster,

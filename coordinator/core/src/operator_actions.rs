@@ -21,63 +21,6 @@ use crate::{
     verdicts::{Clearing, verdict},
 };
 
-/// Describes the commands with which an operator continues after a halt.
-pub fn next_action(rollout: &RolloutId, sequence: Option<&SequenceState>) -> String {
-    match sequence {
-        Some(SequenceState::Failed { code: Code::UndoImpossible, .. }) => format!(
-            "fix the cause, then `grayfin rollout retry {rollout}`; Grayfin cannot roll back: the metadata of the host differs from its backup"
-        ),
-        Some(SequenceState::Failed { first_start: true, .. }) => format!(
-            "fix the cause, then `grayfin rollout retry {rollout}`; if that does not help, see `grayfin explain {rollout}`"
-        ),
-        Some(SequenceState::Failed { .. }) => format!(
-            "fix the cause, then `grayfin rollout retry {rollout}`; or roll back to the old version with `grayfin rollout rollback-host {rollout}`"
-        ),
-        Some(SequenceState::Refused { .. } | SequenceState::Undone { .. }) => format!(
-            "fix the cause, then `grayfin rollout retry {rollout}`; or leave the host on the old version with `grayfin rollout skip {rollout}`; or end the rollout with `grayfin rollout abort {rollout}`"
-        ),
-        Some(SequenceState::Up) => format!(
-            "fix the cause, then `grayfin rollout resume {rollout}`; or end the rollout with `grayfin rollout abort {rollout}`; the host is up"
-        ),
-        Some(SequenceState::Running { .. } | SequenceState::Lent | SequenceState::Closed)
-        | None => format!(
-            "`grayfin rollout retry {rollout}`, or end the rollout with `grayfin rollout abort {rollout}`"
-        ),
-    }
-}
-
-/// The same in a restart.
-pub fn next_restart_action(rollout: &RolloutId, sequence: Option<&SequenceState>) -> String {
-    match sequence {
-        Some(SequenceState::Failed { .. }) => format!(
-            "fix the cause, such as a wrong setting, then `grayfin rollout retry {rollout}`; no other host is stopped meanwhile"
-        ),
-        Some(SequenceState::Refused { .. } | SequenceState::Undone { .. }) => format!(
-            "fix the cause, then `grayfin rollout retry {rollout}`; or leave the host out with `grayfin rollout skip {rollout}`; or end the rollout with `grayfin rollout abort {rollout}`"
-        ),
-        Some(
-            SequenceState::Up
-            | SequenceState::Running { .. }
-            | SequenceState::Lent
-            | SequenceState::Closed,
-        )
-        | None => next_action(rollout, sequence),
-    }
-}
-
-/// The same in a rollback, where "the old version" could be either.
-pub(crate) fn next_rollback_action(
-    rollout: &RolloutId,
-    sequence: Option<&SequenceState>,
-) -> String {
-    if matches!(sequence, Some(SequenceState::Failed { .. })) {
-        return format!(
-            "if the older version is at fault, end the rollout, and upgrade to a version with the fix. Otherwise fix the cause, then `grayfin rollout retry {rollout}`"
-        );
-    }
-    next_restart_action(rollout, sequence)
-}
-
 /// Says how to start a node that nothing may restart.
 pub(crate) fn start_now_remedy(host: &HostId, node: &NodeFacts) -> String {
     let NodeSpec { role, address, port, .. } = &node.spec;
@@ -205,8 +148,17 @@ pub(crate) fn host_without_undo(rollout: &Rollout) -> Option<&HostRun> {
     rollout.current_host().filter(|run| {
         let would_undo = matches!(run.phase(), HostPhase::Working { step } if step < Step::Upgrade)
             || has_failed_before_start(run);
-        would_undo && run.may_be_down() && rollout.plan.lacks_undo(&run.host)
+        would_undo && run.may_be_down() && lacks_undo(rollout, run)
     })
+}
+
+/// Whether a host's files were replaced: before the plan, or during its stop.
+pub(crate) fn lacks_undo(rollout: &Rollout, run: &HostRun) -> bool {
+    rollout.plan.lacks_undo(&run.host)
+        || matches!(
+            run.sequence(),
+            Some(SequenceState::Failed { code: Code::ExecutableReplaced, first_start: false, .. })
+        )
 }
 
 /// Whether a plain abort would fail like the step before it. Missing objects do not keep a host from coming up.

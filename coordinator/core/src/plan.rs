@@ -38,6 +38,15 @@ use crate::{
 /// The step after which there is no automatic rollback (S12).
 pub const POINT_OF_NO_RETURN: &str = "start: the new version rewrites the metadata. Before it every step is undone automatically, after it a host only goes forward";
 
+/// The version that a plan is for.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Target<'a> {
+    /// The one that follows from the request.
+    Requested,
+    /// A fix of this version, which has no name yet. No host runs it, and nothing is known of its package.
+    FixOf(&'a DdbVersion),
+}
+
 /// Builds a plan, or reports what blocks it. `policy` is the cluster's configured policy; the request overrides it.
 pub fn build(
     state: &State,
@@ -47,10 +56,26 @@ pub fn build(
     hasher: Hasher<'_>,
     now_ms: u64,
 ) -> PlanResponse {
+    build_for(state, view, (request, Target::Requested), policy, hasher, now_ms)
+}
+
+/// A fix without a name gets findings, and no plan.
+pub(crate) fn build_for(
+    state: &State,
+    view: &View,
+    (request, target): (&PlanRequest, Target<'_>),
+    policy: &Policy,
+    hasher: Hasher<'_>,
+    now_ms: u64,
+) -> PlanResponse {
     if request.kind().starts_known_version() && state.hosts_of(&request.cluster).next().is_none() {
         return unknown_cluster(state, request);
     }
-    let target = match resolve_target(state, view, request) {
+    let (resolved, is_named) = match target {
+        Target::Requested => (resolve_target(state, view, request), true),
+        Target::FixOf(version) => (Ok(version.clone()), false),
+    };
+    let target = match resolved {
         Ok(target) => target,
         Err(why) => return blocked_response("target", why),
     };
@@ -59,7 +84,7 @@ pub fn build(
     }
     let policy = effective_policy(policy, request, view);
     let overrides = overrides::requested(request);
-    let (done, todo) = partition_hosts(state, view, request, &target);
+    let (done, todo) = partition_hosts(state, view, request, is_named.then_some(&target));
     let input = GateInput {
         state,
         view,
@@ -86,6 +111,16 @@ pub fn build(
     let refuse_override = |why| blocking_finding("overrides", why);
     findings.extend(overrides::invalid(request).map(refuse_override));
     findings.extend(invalid_change(request));
+    if !is_named {
+        findings.retain(|it| Gate::OF_VERSION.iter().all(|gate| gate.name() != it.gate));
+        return PlanResponse {
+            plan: None,
+            findings,
+            ready: false,
+            assessment: None,
+            preflight: None,
+        };
+    }
     let plan = assemble_plan(&input, request, &overrides, &done, hasher);
     findings.extend(plan.as_ref().and_then(plugins_in_script_mode));
     let widened = plan.iter().flat_map(|plan| overrides::widened(&input, request, plan));
@@ -294,7 +329,7 @@ fn partition_hosts(
     state: &State,
     view: &View,
     request: &PlanRequest,
-    target: &DdbVersion,
+    target: Option<&DdbVersion>,
 ) -> (Vec<HostId>, Vec<HostId>) {
     let done = |host: &HostId| match (&request.turn, &request.restart) {
         (Some(turn), _) => turn.host != *host,
@@ -302,10 +337,12 @@ fn partition_hosts(
         (None, None) if !request.repair.is_empty() && !request.repair.contains(host) => true,
         // It has never finished its `join`, whatever runs there now.
         (None, None) if state.is_left_down(&request.cluster, host) => false,
-        (None, None) => view.facts(host, &request.cluster).is_some_and(|seen| {
-            is_done(&seen.value, target)
-                || has_nothing_to_roll_back(state, request, &seen.value, target)
-        }),
+        (None, None) => {
+            view.facts(host, &request.cluster).zip(target).is_some_and(|(seen, target)| {
+                is_done(&seen.value, target)
+                    || has_nothing_to_roll_back(state, request, &seen.value, target)
+            })
+        }
     };
     state.hosts_of(&request.cluster).map(|e| e.host.clone()).partition(done)
 }
@@ -326,7 +363,7 @@ fn has_nothing_to_roll_back(
 }
 
 /// Returns whether a host needs no upgrade: every node reports the target version, and the installation on disk agrees.
-fn is_done(facts: &HostFacts, target: &DdbVersion) -> bool {
+pub(crate) fn is_done(facts: &HostFacts, target: &DdbVersion) -> bool {
     let answers =
         |probe: &Observed<DdbVersion>| probe.known().is_some_and(|v| is_target(v, target));
     !facts.nodes.is_empty()

@@ -117,6 +117,8 @@ impl Applier<'_> {
             exits: BTreeMap::new(),
             waits_at_halt: Vec::new(),
             halt_cause: None,
+            halt_causes: None,
+            has_proven_version: false,
             unapplied_settings: Vec::new(),
             accepted_old_nodes: BTreeSet::new(),
             accepted_failures: self.failures_accepted_by(&start.plan),
@@ -130,6 +132,7 @@ impl Applier<'_> {
             waiting: Vec::new(),
             waiting_since_ms: None,
             halted: None,
+            halted_ms: None,
             leader: None,
             leader_changes: 0,
             last_seq: Seq(0),
@@ -235,6 +238,7 @@ impl Applier<'_> {
         host: &HostId,
         watched: &WatchedProcesses,
         exits: &BTreeMap<NodeAlias, Reason>,
+        clean_exits: &BTreeSet<NodeAlias>,
     ) -> Response {
         let Some(entry) = self.state.rollouts.get_mut(id).filter(|r| !r.state.is_final()) else {
             return Response::ignored("there is no such unfinished rollout");
@@ -249,7 +253,13 @@ impl Applier<'_> {
         run.watched = Some(watched.clone());
         run.exits = run.exits.saturating_add(exits.len() as u64);
         entry.exits.extend(exits.clone());
-        exits.values().for_each(|exit| self.record_verdict(id, exit));
+        for (node, exit) in exits {
+            if clean_exits.contains(node) {
+                self.record_clean_exit(id, host, node, exit);
+            } else {
+                self.record_verdict(id, exit);
+            }
+        }
         Response::Done
     }
 

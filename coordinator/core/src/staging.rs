@@ -11,6 +11,7 @@ use grayfin_types::{
     rule::mutant_active,
     step::Step,
     text::format_time_progress,
+    ways_out::halt_remedy,
 };
 
 use crate::{
@@ -90,9 +91,10 @@ impl Applier<'_> {
             // The rollout ends without that host.
             return;
         }
-        let remedy = format!(
-            "fix it on `{host}`, then `grayfin rollout retry {rollout}`; or leave the host out with `grayfin rollout skip {rollout} --host {host}`"
-        );
+        let Some(entry) = self.state.rollouts.get(rollout) else { return };
+        let remedy = self
+            .former_staging_remedy(rollout, host)
+            .unwrap_or_else(|| halt_remedy(&entry.cluster));
         self.halt(rollout, Reason::new(code, host.to_string(), message, remedy));
     }
 
@@ -341,7 +343,8 @@ impl RolloutDecider<'_> {
                 changed.join(", ")
             ),
             format!(
-                "find out what ended it, and keep it from doing so; then `grayfin rollout resume {id}` prepares the other hosts one at a time, or `grayfin rollout abort {id}` ends"
+                "find out what ended it, and keep it from doing so; {}",
+                halt_remedy(&self.rollout.cluster)
             ),
         );
         let watched = StagingWatch {

@@ -65,6 +65,7 @@ pub(super) fn cluster(
 
 fn ways(found: Option<WaysOut>) -> Vec<v1::WayOut> {
     let way = |it: WayOut| v1::WayOut {
+        goal: it.goal.map(|goal| goal.name().to_owned()).unwrap_or_default(),
         kind: it.kind.name().to_owned(),
         title: it.title,
         commands: it.commands,

@@ -244,7 +244,7 @@ impl Error {
 
     /// Creates the error for a confirmation that was not given. No page could add anything.
     pub(crate) fn unconfirmed(message: impl Into<String>) -> Self {
-        Self { exit: Exit::Refused, code: Some(Code::Aborted), ..Self::usage(message) }
+        Self { exit: Exit::Refused, ..Self::usage(message) }
     }
 
     /// Creates the error for a prompt without a terminal.

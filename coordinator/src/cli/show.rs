@@ -342,7 +342,10 @@ pub(crate) fn draw_explanation(explained: &Explanation, width: usize) -> Text {
     if let Some((host, why)) = &explained.next {
         out.paragraph(Tone::Plain, "next:     ", &format!("{host}, {why}"), width);
     }
-    out.paragraph(Tone::Plain, "rollback: ", &explained.way_back, width);
+    let mut ways = explained.ways_out.iter().flat_map(|it| &it.ways);
+    if !ways.any(|way| way.kind.goal() == Some(grayfin_types::ways_out::Goal::GoBack)) {
+        out.paragraph(Tone::Plain, "rollback: ", &explained.way_back, width);
+    }
     for remains in &explained.way_forward {
         out.paragraph(Tone::Plain, "repair:   ", remains, width);
     }

@@ -535,7 +535,7 @@ db2
         text.paragraph(Tone::Plain, "you: ", &format!("«a ` b» {command} now"), 29);
         let (mut screen, size) = (Screen::default(), TerminalSize { rows: 24, columns: 30 });
         assert!(screen.render_frame(&text, size, false).contains(command));
-        assert!(screen.render_frame(&text, size, false).starts_with("\x1b[5A"));
+        assert!(screen.render_frame(&text, size, false).starts_with("\x1b[5A\r\x1b[0J"));
         text.truncate(3, size.columns);
         assert_eq!(text.height(), 1);
     }

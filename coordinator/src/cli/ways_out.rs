@@ -1,42 +1,77 @@
 //! Draws the ways out of a failure.
 
-use grayfin_language::translate;
-use grayfin_types::ways_out::WaysOut;
+use grayfin_types::ways_out::{WayOut, WayStep, WaysOut};
 
 use crate::cli::text::{Text, Tone};
 
-/// Draws the list with its commands. `remedies` adds how to get what a way lacks.
-pub(super) fn draw(out: &mut Text, found: &WaysOut, remedies: bool, width: usize) {
-    out.paragraph(Tone::Title, "", &found.heading(), width);
-    for (number, way) in (1..).zip(&found.ways) {
-        out.paragraph(Tone::Plain, &format!("{number}. "), &found.describe(way), width);
-        if let Some(lack) = way.describe_lack() {
+/// Draws the four goals, and the other ways below them. `draw_way` adds the lines under a title.
+fn draw_goals(
+    out: &mut Text,
+    found: &WaysOut,
+    width: usize,
+    draw_way: impl Fn(&mut Text, &WayOut),
+) {
+    for item in found.menu() {
+        let tone = match item.way {
+            Ok(_) if item.is_recommended => Tone::Title,
+            Ok(_) => Tone::Plain,
+            Err(_) => Tone::Faint,
+        };
+        out.paragraph(
+            tone,
+            &format!("{}. ", item.number),
+            &item.text(|way| way.title.clone()),
+            width,
+        );
+        item.way.into_iter().for_each(|way| draw_way(out, way));
+    }
+    for way in found.other_ways() {
+        out.paragraph(Tone::Plain, "Or: ", &way.title, width);
+        draw_way(out, way);
+    }
+    found.notes.iter().for_each(|note| out.paragraph(Tone::Faint, "", note, width));
+}
+
+/// Draws what `rollout repair` asks about.
+pub(super) fn draw_menu(found: &WaysOut, width: usize) -> Text {
+    let mut out = Text::default();
+    found.failures.iter().for_each(|failure| out.paragraph(Tone::Bad, "", failure, width));
+    // The urgency is that of a failure.
+    let impact = [&found.serves, &found.urgency].into_iter().filter(|_| found.is_repair());
+    for line in impact.chain([&found.progress]).filter(|it| !it.is_empty()) {
+        out.paragraph(Tone::Plain, "", line, width);
+    }
+    out.blank_line();
+    draw_goals(&mut out, found, width, |out, way| {
+        out.paragraph_of_names(Tone::Faint, "   ", &format!("--way {}", way.kind.name()), width);
+        let package = way
+            .steps
+            .contains(&WayStep::AddPackage)
+            .then(|| "it needs `grayfin package add FILE` first".to_owned());
+        for lack in package.into_iter().chain(way.describe_lack()) {
             out.paragraph(Tone::Wait, "   ", &lack, width);
         }
-        if let Some(why) = way.lacks.first().filter(|_| remedies) {
-            out.paragraph(Tone::Plain, "   ", &why.remedy, width);
-        }
-    }
-    let notes = found.unchecked_note().map(str::to_owned).into_iter().chain(found.abort_note());
-    let notes: Vec<String> = notes.map(|note| translate(&note).into_owned()).collect();
-    if !notes.is_empty() {
-        out.paragraph_of_names(Tone::Plain, "", &notes.join(" ").replace("。 ", "。"), width);
-    }
+    });
+    out
 }
 
-/// Draws the list without its commands, and with only the code of what a way lacks.
-pub(super) fn draw_titles(out: &mut Text, found: &WaysOut, width: usize) {
-    out.paragraph(Tone::Title, "", &found.heading(), width);
-    for (number, way) in (1..).zip(&found.ways) {
-        out.paragraph(Tone::Plain, &format!("{number}. "), &way.title, width);
-        if let Some(why) = way.lacks.first() {
-            out.paragraph(Tone::Wait, "   ", &format!("not possible yet ({})", why.code), width);
-        }
-    }
-}
-
-/// Draws the whole list below something else.
+/// Draws the ways with their commands, below something else.
 pub(super) fn append(out: &mut Text, found: &WaysOut, width: usize) {
     out.blank_line();
-    draw(out, found, true, width);
+    if !found.progress.is_empty() {
+        out.paragraph(Tone::Plain, "", &found.progress, width);
+    }
+    out.paragraph(Tone::Title, "", &found.heading(), width);
+    draw_goals(out, found, width, |out, way| {
+        for command in &way.commands {
+            out.paragraph_of_names(Tone::Faint, "   ", &format!("`{command}`"), width);
+        }
+        if let Some((lack, why)) = way.describe_lack().zip(way.lacks.first()) {
+            out.paragraph(Tone::Wait, "   ", &lack, width);
+            out.paragraph(Tone::Plain, "   ", &why.remedy, width);
+        }
+    });
+    if let Some(note) = found.unchecked_note() {
+        out.paragraph(Tone::Plain, "", note, width);
+    }
 }

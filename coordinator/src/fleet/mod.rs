@@ -91,14 +91,14 @@ impl FleetService {
     }
 
     /// A repeated request finds its fleet rollout started, and is not judged again.
-    fn unmatched_approval(
+    fn start_blocker(
         &self,
         wanted: &FleetRequest,
         fleet_rollout: &FleetRolloutId,
     ) -> Option<String> {
         let state = self.ctx.store.state();
         let strategy = fleet::find_strategy(state.fleet.settings(), &wanted.strategy).ok()?;
-        fleet::unmatched_approval(&state, &strategy)
+        fleet::start_blocker(&state, &strategy)
             .filter(|_| !state.fleet.fleet_rollouts.contains_key(fleet_rollout))
     }
 
@@ -255,7 +255,7 @@ impl Fleet for FleetService {
         let target = parse_version(&wanted.target)?;
         let fleet_rollout = fleet_rollout_id_for(&request_id);
         require_leader(&self.ctx).await?;
-        if let Some(why) = self.unmatched_approval(&wanted, &fleet_rollout) {
+        if let Some(why) = self.start_blocker(&wanted, &fleet_rollout) {
             let code = Code::BadRequest.to_string();
             return Ok(Response::new(CampaignStarted { campaign: String::new(), code, why }));
         }

@@ -279,11 +279,14 @@ impl Message {
         ];
         let mut said = lines.map(|line| language.translate(&line).into_owned()).to_vec();
         if let Some(found) = ways_out {
-            let heading = [found.heading()].into_iter().chain(found.abort_note());
-            said.extend(heading.map(|line| language.translate(&line).into_owned()));
-            for (number, way) in (1..).zip(&found.ways) {
-                said.push(format!("{number}. {}", language.translate(&found.describe(way))));
-                said.extend(way.describe_lack().map(|line| language.translate(&line).into_owned()));
+            said.extend(
+                [&found.progress, &found.heading()].map(|it| language.translate(it).into_owned()),
+            );
+            for item in found.menu() {
+                let text = item.text(|way| way.title.clone());
+                said.push(format!("{}. {}", item.number, language.translate(&text)));
+                let lack = item.way.ok().and_then(|way| way.describe_lack());
+                said.extend(lack.map(|line| language.translate(&line).into_owned()));
             }
         }
         [self.subject()]

@@ -91,6 +91,14 @@ pub(super) fn is_notable(event: &Event) -> bool {
         )
 }
 
+/// Of the failed attempts at a step, only the last. The folded list has them all.
+fn notable_events<'a>(events: &[&'a Event]) -> Vec<&'a Event> {
+    let notable = Vec::from_iter(events.iter().copied().filter(|it| is_notable(it)));
+    let step = |event: &Event| locked_report(event).map(|report| (report.step, report.undo));
+    let attempts = notable.chunk_by(|one, next| step(one).is_some() && step(one) == step(next));
+    attempts.filter_map(|run| run.last().copied()).collect()
+}
+
 /// `is_whole`: the events begin with the rollout's first.
 pub(super) fn folded_events(
     page_ctx: &PageContext<'_>,
@@ -111,7 +119,7 @@ pub(super) fn folded_events(
                     }
                 })),
             }
-            @for it in events.iter().filter(|it| is_notable(it)) { (event_row(page_ctx, it)) }
+            @for it in notable_events(&events) { (event_row(page_ctx, it)) }
         }
     }
 }

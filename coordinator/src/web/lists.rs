@@ -10,7 +10,7 @@ use grayfin_coordinator_core::{
 };
 use grayfin_language::translate;
 use grayfin_types::{
-    ClusterId,
+    ClusterId, DdbVersion,
     fleet::ClusterLine,
     host::{NodeFacts, NodeSpec},
     reason::{Observed, Reason},
@@ -221,13 +221,14 @@ pub(super) fn cluster_page(page_ctx: &PageContext<'_>, name: &str, query: &Query
         @if let Some(why) = &nodes.mixed_versions {
             .note.wait { p { (LocalizedText(&why.evidence)) " (" (why.code) ")" } p { (LocalizedText(&why.remedy)) } }
         }
-        @if let Some(found) = &ways_out { (super::page::render_ways_out(found)) }
+        @if let Some(found) = &ways_out { (super::page::render_ways_out(found, &Markup::default())) }
         @if let Some(line) = &line { p.faint { (LocalizedText(&format!("Maintenance window: {}. ", line.window.text))) (format_labels(line)) } }
     };
     let mut hosts = lists::enrolled_hosts(page_ctx.state, page_ctx.view, page_ctx.now_ms);
     page_ctx.ctx.refusals.annotate_hosts(&mut hosts, page_ctx.state, &page_ctx.ctx.config);
     hosts.retain(|line| line.clusters.contains(&cluster));
-    let hosts = html! { h2 { (translate("Hosts")) } (query.render_list(&hosts, "None has joined.", |line| host_row(page_ctx, &cluster, line))) };
+    let usual = usual_version(page_ctx, &cluster);
+    let hosts = html! { h2 { (translate("Hosts")) } (query.render_list(&hosts, "None has joined.", |line| host_row(page_ctx, &cluster, line, usual))) };
     let rollouts = html! {
         @if !rollouts.is_empty() { h2 { (translate("Rollouts")) } @for told in &rollouts { (rollout_row(page_ctx, told)) } }
     };
@@ -244,7 +245,26 @@ fn format_address(NodeSpec { address, port, .. }: &NodeSpec) -> String {
     if address.contains(':') { format!("[{address}]:{port}") } else { format!("{address}:{port}") }
 }
 
-fn host_row(page_ctx: &PageContext<'_>, cluster: &ClusterId, line: &HostLine) -> Markup {
+/// The version that most nodes of a cluster run.
+fn usual_version<'a>(page_ctx: &PageContext<'a>, cluster: &ClusterId) -> Option<&'a DdbVersion> {
+    let facts =
+        page_ctx.state.hosts_of(cluster).filter_map(|it| page_ctx.view.facts(&it.host, cluster));
+    let mut versions =
+        Vec::from_iter(facts.flat_map(|it| &it.value.nodes).filter_map(|it| it.version.known()));
+    versions.sort();
+    versions
+        .chunk_by(|one, next| one.has_same_numbers(next))
+        .max_by_key(|it| it.len())?
+        .first()
+        .copied()
+}
+
+fn host_row(
+    page_ctx: &PageContext<'_>,
+    cluster: &ClusterId,
+    line: &HostLine,
+    usual: Option<&DdbVersion>,
+) -> Markup {
     let seen = page_ctx.view.facts(&line.host, cluster);
     let middle = html! {
         @for node in seen.iter().flat_map(|seen| &seen.value.nodes) {
@@ -256,7 +276,10 @@ fn host_row(page_ctx: &PageContext<'_>, cluster: &ClusterId, line: &HostLine) ->
             div {
                 (node.spec.alias) " " span class={ "word " (tone) } { (translate(word)) } " "
                 @if is_leader(node) { (badge(Tone::Plain, "leads")) " " }
-                span.faint { (format_address(&node.spec)) ", " (translate(&node.spec.role.to_string())) @if let Some(version) = node.version.known() { ", " (version) } }
+                @if let Some(version) = node.version.known() {
+                    @if usual.is_none_or(|it| it.has_same_numbers(version)) { (version) } @else { span.badge.wait { (version) } } " "
+                }
+                span.faint { (format_address(&node.spec)) ", " (translate(&node.spec.role.to_string())) }
             }
         }
         @for problem in &line.problems { p.note.wait { (problem.subject) ": " (LocalizedText(&problem.detail)) " (" (problem.code) ")" } }

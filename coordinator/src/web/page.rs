@@ -8,7 +8,7 @@ use grayfin_types::{
     rollout::{RolloutState, RolloutStatus},
     status_view::{RolloutHealth, StatusView},
     text::{format_count, format_duration},
-    ways_out::WaysOut,
+    ways_out::{WayOut, WaysOut, repair_command},
 };
 use jiff::tz::TimeZone;
 use maud::{DOCTYPE, Markup, PreEscaped, Render, html};
@@ -254,20 +254,27 @@ pub(super) fn render_remedy(who: Option<Responsible>, remedy: &str) -> Option<Ma
     Some(html! { b { (translate(&format!("{}: ", who.describe()))) } (LocalizedText(remedy)) })
 }
 
-/// The same list as on the command line.
-pub(super) fn render_ways_out(found: &WaysOut) -> Markup {
+/// The one command to type, and its goals. The commands for work by hand are folded, with `others` among them.
+pub(super) fn render_ways_out(found: &WaysOut, others: &Markup) -> Markup {
     html! {
-        p { b { (LocalizedText(&found.heading())) } }
-        @if let Some(note) = found.abort_note() { p { (LocalizedText(&note)) } }
+        p.command { code { (repair_command(&found.cluster)) } }
+        @if !found.progress.is_empty() { p { (LocalizedText(&found.progress)) } }
         ol {
-            @for way in &found.ways {
-                li {
-                    (LocalizedText(&found.describe(way)))
-                    @if let Some(lack) = way.describe_lack() { p.faint { (LocalizedText(&lack)) } }
+            @for item in found.menu() {
+                @let text = item.text(|way| way.title.clone());
+                li class=[item.way.is_err().then_some("faint")] {
+                    @if item.is_recommended { b { (LocalizedText(&text)) } } @else { (LocalizedText(&text)) }
+                    @if let Some(lack) = item.way.ok().and_then(WayOut::describe_lack) { p.faint { (LocalizedText(&lack)) } }
                 }
             }
         }
-        @if let Some(note) = found.unchecked_note() { p.faint { (translate(note)) } }
+        details id={ "by-hand-" (found.cluster) } {
+            summary { (translate("Step by step")) }
+            @for way in &found.ways { p { (LocalizedText(&way.describe())) } }
+            @for note in &found.notes { p { (LocalizedText(note)) } }
+            (others)
+            @if let Some(note) = found.unchecked_note() { p.faint { (translate(note)) } }
+        }
     }
 }
 

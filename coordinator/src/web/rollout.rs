@@ -137,10 +137,16 @@ fn headline(
         || status.unacknowledged_loss().is_some();
     let outlook = stands
         .then(|| impact::for_rollout(page_ctx.state, page_ctx.view, rollout, page_ctx.now_ms));
+    // The headline of a halt or a pause begins with the word of its badge.
+    let names_state = word == status.state.to_string()
+        && matches!(status.state, RolloutState::Halted | RolloutState::Paused);
     html! {
-        p.lead { (badge(tone, &word)) " " (LocalizedText(&now.now)) }
+        p.lead {
+            @if names_state { b class={ "word " (tone) } { (LocalizedText(&now.now)) } }
+            @else { (badge(tone, &word)) " " (LocalizedText(&now.now)) }
+        }
         @if let Some(outlook) = outlook {
-            div class={ "note " (if outlook.urgent { Tone::Bad } else { Tone::Good }) } {
+            div class={ "note " (if outlook.urgent { Tone::Bad } else if outlook.is_whole { Tone::Good } else { Tone::Wait }) } {
                 p { (LocalizedText(&outlook.serves)) } p { b { (LocalizedText(&outlook.urgency)) } }
             }
         }
@@ -203,11 +209,13 @@ fn actions_section(status: &RolloutStatus, now: &StatusView) -> Markup {
     let found = status.ways_out.as_ref();
     let wanted = !now.actions.is_empty()
         && !matches!(now.standing, RolloutHealth::Working | RolloutHealth::Waiting);
+    let others = html! {
+        @for action in now.actions.iter().filter(|it| found.is_none_or(|found| !found.has_command(&it.command))) { p { code { (action.command) } " " span.faint { (LocalizedText(&action.effect)) } } }
+    };
     html! {
         @if wanted || found.is_some() {
             h2 { (translate("What you can type")) }
-            @if let Some(found) = found { (super::page::render_ways_out(found)) }
-            @for action in now.actions.iter().filter(|it| found.is_none_or(|found| !found.has_command(&it.command))) { p { code { (action.command) } " " span.faint { (LocalizedText(&action.effect)) } } }
+            @if let Some(found) = found { (super::page::render_ways_out(found, &others)) } @else { (others) }
         }
     }
 }
@@ -345,7 +353,14 @@ fn checks_section(
         open.into_iter().partition(|it| is_recovering && it.who == Some(Responsible::Automatic));
     html! {
         h2 { (translate(&title)) }
-        @for it in &open { (check_row(it)) }
+        @if rollout.state == RolloutState::Halted && !open.is_empty() {
+            details #failing open[is_report] {
+                summary { (translate("Not passing during the halt")) " (" (open.len()) ")" }
+                @for it in &open { (check_row(it)) }
+            }
+        } @else {
+            @for it in &open { (check_row(it)) }
+        }
         @if !usual.is_empty() {
             details #recovering {
                 summary { (translate("Waiting for the cluster to recover, as usual after a host")) " (" (usual.len()) ")" }

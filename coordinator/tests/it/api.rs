@@ -168,7 +168,7 @@ fn an_upgrade_is_planned_started_steered_and_watched() {
             .unwrap()
             .into_inner()
             .rollouts;
-        assert_eq!(ended.ways_out.len(), 1, "the skipped host is left to do");
+        assert_eq!(ended.ways_out[0].kind, "finish", "the skipped host is left to do");
         assert_eq!(listed, [v1::Rollout { ways_out: Vec::new(), ..ended }]);
         running.stop().await.unwrap();
     });

@@ -24,8 +24,10 @@ use crate::{
 };
 
 /// Kinds that nothing here commits, each with the reason.
-const ELSEWHERE: [(&str, &str); 14] = [
-    ("record_halt_cause", "the cause of a halt comes or goes; the next leader sees that again"),
+const ELSEWHERE: [(&str, &str); 16] = [
+    ("version_proven", "a failed version passes its last soak; the next leader repeats the soak"),
+    ("record_halt_cause", "only logs of format 14 have it"),
+    ("record_halt_causes", "the cause of a halt comes or goes; the next leader sees that again"),
     (
         "host_recovered",
         "a failed host passes its soak; this comes before the soak's end, so the next leader repeats the soak",

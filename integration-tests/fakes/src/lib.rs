@@ -75,6 +75,7 @@ pub fn host(cluster: &ClusterId, host: &HostId) -> HostFacts {
         replaced_files: Some([].into()),
         nodes_file: None,
         orca_settings: Vec::new(),
+        login_failure: None,
     }
 }
 
@@ -89,6 +90,7 @@ pub fn node(spec: NodeSpec) -> NodeFacts {
         start_marker: None,
         unit: String::new(),
         lan_cluster: None,
+        clean_exit: None,
         last_words: String::new(),
     }
 }

@@ -113,6 +113,9 @@ pub struct NodeFacts {
     /// If it has no process: the error that it exited with, and the log that contains it. Empty if there is none.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub last_words: String,
+    /// Its last process that has ended, if the log shows a clean shutdown of it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub clean_exit: Option<ProcessIdentity>,
 }
 
 impl NodeFacts {
@@ -412,6 +415,9 @@ pub struct HostFacts {
     /// Other tools that are about to take this host down, or change its software.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub other_tools: Vec<Problem>,
+    /// Why its host agent cannot log in, if no single host is the cause.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub login_failure: Option<String>,
     /// The temporary settings of this host's controller; `None` until it was queried, and from a host agent that
     /// predates this field.
     #[serde(default)]

@@ -1,8 +1,44 @@
 //! The ways out of a failure. The coordinator judges and words them, so that every screen shows the same list.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use crate::{ClusterId, HostId, RolloutId, plan::PlanRequest, reason::Reason, text::shell_quote};
+
+/// What an operator wants after a failure.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Goal {
+    Continue,
+    GoBack,
+    OtherVersion,
+    Stop,
+}
+
+impl Goal {
+    /// In the order of their numbers on every screen.
+    pub const ALL: [Self; 4] = [Self::Continue, Self::GoBack, Self::OtherVersion, Self::Stop];
+
+    /// As in JSON.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Continue => "continue",
+            Self::GoBack => "go_back",
+            Self::OtherVersion => "other_version",
+            Self::Stop => "stop",
+        }
+    }
+
+    const fn label(self) -> &'static str {
+        match self {
+            Self::Continue => "continue",
+            Self::GoBack => "go back",
+            Self::OtherVersion => "another version",
+            Self::Stop => "stop here",
+        }
+    }
+}
 
 /// What a way out does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -17,8 +53,12 @@ pub enum WayKind {
     Rollback,
     Restart,
     Acknowledge,
-    /// Give the remaining hosts the version that the others have.
+    /// Upgrade or restart the remaining hosts.
     Finish,
+    /// Restore a host on which the new version has never run.
+    Undo,
+    /// End the rollout, and start no other.
+    Stop,
     /// Not known to this reader.
     #[serde(other)]
     Other,
@@ -26,8 +66,27 @@ pub enum WayKind {
 
 impl WayKind {
     /// Those that `rollout repair` takes.
-    pub const REPAIRS: [Self; 6] =
-        [Self::Retry, Self::Fix, Self::Forward, Self::Rollback, Self::Restart, Self::Acknowledge];
+    pub const REPAIRS: [Self; 9] = [
+        Self::Retry,
+        Self::Restart,
+        Self::Finish,
+        Self::Undo,
+        Self::Rollback,
+        Self::Forward,
+        Self::Fix,
+        Self::Stop,
+        Self::Acknowledge,
+    ];
+
+    pub const fn goal(self) -> Option<Goal> {
+        match self {
+            Self::Retry | Self::Restart | Self::Finish => Some(Goal::Continue),
+            Self::Undo | Self::Rollback => Some(Goal::GoBack),
+            Self::Forward | Self::Fix => Some(Goal::OtherVersion),
+            Self::Stop => Some(Goal::Stop),
+            Self::Acknowledge | Self::Other => None,
+        }
+    }
 
     /// The value of `--way`.
     pub const fn name(self) -> &'static str {
@@ -39,6 +98,8 @@ impl WayKind {
             Self::Restart => "restart",
             Self::Acknowledge => "acknowledge",
             Self::Finish => "finish",
+            Self::Undo => "undo",
+            Self::Stop => "stop",
             Self::Other => "other",
         }
     }
@@ -128,6 +189,9 @@ impl WayStep {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WayOut {
     pub kind: WayKind,
+    /// That of its kind.
+    #[serde(default)]
+    pub goal: Option<Goal>,
     /// What it does, and when to choose it.
     pub title: String,
     /// In order, with the consents that they need. Words in capitals are to be filled in.
@@ -148,6 +212,42 @@ pub struct WayOut {
     pub steps: Vec<WayStep>,
 }
 
+/// What has become of the last upgrade, rollback or restart that was requested for a cluster.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Outcome {
+    /// Something has failed, or hosts remain.
+    #[default]
+    Open,
+    Done,
+    /// Every host runs the version from before.
+    Undone,
+    /// Not every node is seen to run, or rows are missing.
+    #[serde(other)]
+    Unknown,
+}
+
+/// A goal, with its best way or the reason why it has none.
+#[derive(Debug, Clone, Copy)]
+pub struct MenuItem<'a> {
+    pub number: usize,
+    pub goal: Goal,
+    pub way: Result<&'a WayOut, &'a str>,
+    pub is_recommended: bool,
+}
+
+impl MenuItem<'_> {
+    /// `describe` words the way.
+    pub fn text(&self, describe: impl Fn(&WayOut) -> String) -> String {
+        let goal = self.goal.label();
+        match self.way.map(describe) {
+            Ok(way) if self.is_recommended => format!("{goal} (recommended): {way}"),
+            Ok(way) => format!("{goal}: {way}"),
+            Err(why) => format!("{goal} (not available): {why}"),
+        }
+    }
+}
+
 /// What has failed in a cluster, and the ways out, best first.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WaysOut {
@@ -165,17 +265,48 @@ pub struct WaysOut {
     /// Whether it can wait.
     pub urgency: String,
     pub ways: Vec<WayOut>,
+    /// Why the other goals have no way.
+    #[serde(default)]
+    pub unavailable: BTreeMap<Goal, String>,
+    /// Its best way never risks data.
+    #[serde(default)]
+    pub recommended: Option<Goal>,
+    #[serde(default)]
+    pub outcome: Outcome,
+    /// The hosts that still lack the upgrade, rollback or restart.
+    #[serde(default)]
+    pub remaining_hosts: Vec<HostId>,
+    /// These two in a sentence.
+    #[serde(default)]
+    pub progress: String,
+    /// How failures are cleared by hand.
+    #[serde(default)]
+    pub notes: Vec<String>,
 }
 
 impl WaysOut {
-    /// Whether `rollout repair` takes these ways. The others stop healthy hosts.
-    pub const fn is_repair(&self) -> bool {
-        self.rollout.is_some() || !self.failed_hosts.is_empty()
+    /// The four goals.
+    pub fn menu(&self) -> impl Iterator<Item = MenuItem<'_>> {
+        (1..).zip(Goal::ALL).map(|(number, goal)| {
+            let why = self.unavailable.get(&goal);
+            let why = why.map_or("this coordinator does not offer it", String::as_str);
+            let way = self.ways.iter().find(|way| way.kind.goal() == Some(goal)).ok_or(why);
+            MenuItem { number, goal, way, is_recommended: self.recommended == Some(goal) }
+        })
     }
 
-    /// A way's commands, but for the abort that all share.
-    pub fn own_commands<'a>(&'a self, way: &'a WayOut) -> impl Iterator<Item = &'a String> {
-        way.commands.iter().filter(|command| Some(*command) != self.abort.as_ref())
+    /// The ways that have no number.
+    pub fn other_ways(&self) -> impl Iterator<Item = &WayOut> {
+        self.ways.iter().filter(|way| self.menu().all(|item| item.way != Ok(way)))
+    }
+
+    pub fn way(&self, kind: WayKind) -> Option<&WayOut> {
+        self.ways.iter().find(|way| way.kind == kind)
+    }
+
+    /// Whether a rollout stands, or a host has failed.
+    pub const fn is_repair(&self) -> bool {
+        self.rollout.is_some() || !self.failed_hosts.is_empty()
     }
 
     pub fn has_command(&self, command: &String) -> bool {
@@ -184,23 +315,7 @@ impl WaysOut {
 
     /// The line above the list.
     pub fn heading(&self) -> String {
-        if self.is_repair() {
-            format!("Type `{}`. It takes one of these ways out:", repair_command(&self.cluster))
-        } else {
-            format!("Left to do in {}, one of these:", self.cluster)
-        }
-    }
-
-    /// What stands between the heading and the list.
-    pub fn abort_note(&self) -> Option<String> {
-        let abort = self.abort.as_ref()?;
-        Some(format!("By hand, each but a retry begins with `{abort}`"))
-    }
-
-    /// A way in one sentence.
-    pub fn describe(&self, way: &WayOut) -> String {
-        let commands: Vec<String> = self.own_commands(way).map(|it| format!("`{it}`")).collect();
-        format!("{}: {}", way.title, commands.join("; "))
+        format!("Type `{}`, and choose one of these:", repair_command(&self.cluster))
     }
 
     /// What stands below the list.
@@ -215,6 +330,27 @@ impl WaysOut {
 }
 
 impl WayOut {
+    /// A way without risks, whose commands are those of its steps.
+    pub fn new(kind: WayKind, title: String, steps: Vec<WayStep>) -> Self {
+        Self {
+            kind,
+            goal: kind.goal(),
+            title,
+            commands: steps.iter().map(WayStep::command).collect(),
+            risks: Vec::new(),
+            lacks: Vec::new(),
+            package_wait: None,
+            unchecked: false,
+            steps,
+        }
+    }
+
+    /// Its title and its commands.
+    pub fn describe(&self) -> String {
+        let commands: Vec<String> = self.commands.iter().map(|it| format!("`{it}`")).collect();
+        format!("{}: {}", self.title, commands.join("; "))
+    }
+
     /// Says what would refuse it.
     pub fn describe_lack(&self) -> Option<String> {
         let Reason { code, subject, evidence, .. } = self.lacks.first()?;
@@ -224,6 +360,11 @@ impl WayOut {
 
 pub fn repair_command(cluster: &ClusterId) -> String {
     format!("grayfin rollout repair {cluster}")
+}
+
+/// How the remedy of every halt ends.
+pub fn halt_remedy(cluster: &ClusterId) -> String {
+    format!("choose a way out with `{}`", repair_command(cluster))
 }
 
 /// What `rollout repair` asks the coordinator.
@@ -236,10 +377,13 @@ pub struct WaysRequest {
     pub fix: Option<crate::DdbVersion>,
     /// The checks that the operator overrides.
     pub overrides: Vec<String>,
+    /// The client knows `undo` and `stop`, and wants every [`Outcome`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub knows_goals: bool,
 }
 
 impl WaysRequest {
     pub const fn new(cluster: ClusterId) -> Self {
-        Self { cluster, probe: None, fix: None, overrides: Vec::new() }
+        Self { cluster, probe: None, fix: None, overrides: Vec::new(), knows_goals: true }
     }
 }

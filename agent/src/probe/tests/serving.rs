@@ -53,6 +53,27 @@ async fn each_node_is_queried_itself_and_at_most_once_a_second() {
 }
 
 #[tokio::test]
+async fn a_refused_login_excuses_a_node_only_if_another_host_refuses_it_too() {
+    for refusing in [1, 2] {
+        let cluster = cluster_with_table().await;
+        let (pool, deadline) = (cluster.prober.pool(), Duration::from_secs(60));
+        for node in cluster.data.iter().take(refusing) {
+            *node.login_error.lock().unwrap() =
+                Some("The user name or password is incorrect.".to_owned());
+            pool.evict(&node.spec);
+        }
+        // Under another name, it is on another host than the rest.
+        let mut first = cluster.data[0].spec.clone();
+        "localhost".clone_into(&mut first.address);
+        pool.open(&first, catalogue::Account::Operate, deadline).await.unwrap_err();
+        assert_eq!(pool.credentials().general_failure(), None);
+        pool.confirm_refusal(&[first, cluster.data[1].spec.clone()], deadline).await;
+        assert_eq!(cluster.prober.login_failure().await.is_some(), refusing == 2);
+        assert_eq!(probe(&cluster, &request(None)).await[0].failure.is_some(), refusing == 1);
+    }
+}
+
+#[tokio::test]
 async fn a_plan_waits_for_a_node_that_hangs_and_a_timeout_is_a_failure() {
     let cluster = cluster_with_table().await;
     cluster.data[1].stuck.send_replace(Some("loadTable"));

@@ -184,7 +184,10 @@ pub(super) async fn start_worker_nodes(host: &HostSteps, ctx: &Context) -> Resul
         starting.spawn(allow_blocking(start.in_current_span()));
     }
     let specs: Vec<NodeSpec> = by_leader.iter().map(|one| one.spec.clone()).collect();
-    start_through_leader(host, ctx, &specs).await?;
+    let mut accepted = 0;
+    if let Err(error) = start_through_leader(host, ctx, &specs, &mut accepted).await {
+        return Err(if accepted == 0 { blame_login(host, ctx, error).await } else { error });
+    }
     while let Some(started) = starting.join_next().await {
         started
             .map_err(|e| StepError::new(Code::Internal, format!("a start broke off: {e}")))??;
@@ -192,16 +195,27 @@ pub(super) async fn start_worker_nodes(host: &HostSteps, ctx: &Context) -> Resul
     Ok(())
 }
 
+/// For a wait that has timed out although no node has failed: names the host agent's login, if that is refused.
+pub(super) async fn blame_login(host: &HostSteps, ctx: &Context, error: StepError) -> StepError {
+    if !matches!(error.code, Code::StartFailed | Code::JoinFailed | Code::StepTimeout) {
+        return error;
+    }
+    let failure = host.nodes(ctx).login_failure().await;
+    failure.map_or(error, |why| StepError::new(Code::CredentialsRefused, why))
+}
+
+/// `accepted` counts the requests that the leader has accepted.
 async fn start_through_leader(
     host: &HostSteps,
     ctx: &Context,
     specs: &[NodeSpec],
+    accepted: &mut u32,
 ) -> Result<(), StepError> {
     let limit = Duration::from_millis(ctx.plan().policy.start_timeout_ms).min(ctx.remaining());
     let (deadline, mut still) = (ctx.now() + limit, StartProgress::new(ctx, limit));
     let mut asked_at: Option<Instant> = None;
     let (mut again, mut after_line, mut apart) = (ASK_AGAIN, ASK_AGAIN, ASK_AGAIN);
-    let (attempts, mut taken) = (ctx.plan().policy.start_attempts.max(1), 0);
+    let attempts = ctx.plan().policy.start_attempts.max(1);
     let mut pace = RetrySchedule::new(ctx, limit);
     let mut why = String::new();
     let (mut poller, mut up_since) = (host.log_poller(ctx).await?, None);
@@ -226,7 +240,7 @@ async fn start_through_leader(
         if gone || ctx.now() >= deadline {
             let (said, has_port) = describe_missing(host, ctx, &missing).await?;
             let left = pace.remaining(ctx, has_port);
-            let in_vain = ctx.has_first_start() && taken >= attempts && left.is_zero();
+            let in_vain = ctx.has_first_start() && *accepted >= attempts && left.is_zero();
             if in_vain || ctx.now() >= deadline {
                 let names = format_aliases(missing.iter().map(|node| &node.spec.alias));
                 let text = format!("{names} did not start{why}{said}");
@@ -248,7 +262,7 @@ async fn start_through_leader(
             (why, again, after_line) =
                 match ctx.with_deadline(host.nodes(ctx).request_start(ctx, &wanted)).await? {
                     StartRequestOutcome::Accepted => {
-                        taken += 1;
+                        *accepted += 1;
                         ("; the leading controller accepted the request".to_owned(), apart, apart)
                     }
                     StartRequestOutcome::Rejected(text) => {

@@ -10,6 +10,7 @@ use grayfin_types::{
     rollout::{HostPhase, RolloutState},
     rule::{check_rule, mutant_active},
     text::{format_duration, format_time_progress},
+    ways_out::halt_remedy,
 };
 
 use crate::{
@@ -221,7 +222,16 @@ impl<'a> RolloutDecider<'a> {
         }
         // An abort records the reason of the halt, so a failure comes before a mere wait.
         let failure = self.waiting.iter().find(|why| verdict(why.code).failure.is_some());
-        let first = failure.or_else(|| self.waiting.first()).cloned();
+        // Without a login, nodes only seem to fail. What a scan of the chunks has found is real.
+        let is_scanned =
+            |why: &&Reason| verdict(why.code).check().is_some_and(gates::Gate::scans_chunks);
+        let login = self.waiting.iter().find(|why| why.code == Code::CredentialsRefused);
+        let first = failure
+            .filter(is_scanned)
+            .or(login)
+            .or(failure)
+            .or_else(|| self.waiting.first())
+            .cloned();
         let why = first.map_or_else(
             || soaking_reason(run, "the check does not end".to_owned()),
             |first| Reason {
@@ -231,15 +241,23 @@ impl<'a> RolloutDecider<'a> {
                     run.host,
                     first.evidence
                 ),
-                remedy: format!(
-                    "{}; then `grayfin rollout resume {}`",
-                    first.remedy, self.rollout.id
-                ),
+                remedy: self.timeout_remedy(&first),
                 ..first
             },
         );
         let rollout = self.rollout.id.clone();
         self.commands.push(Cmd::Halt { rollout, reason: why });
+    }
+
+    fn timeout_remedy(&self, why: &Reason) -> String {
+        if self.rollout.plan.kind().is_turn() {
+            return format!("{}; then `grayfin rollout resume {}`", why.remedy, self.rollout.id);
+        }
+        let mut exited = self.exited_nodes().into_iter();
+        let old_node = exited
+            .find(|(_, node)| why.is_about(&node.spec.alias) && self.rollout.is_old_node_down(why));
+        let start = old_node.map(|(host, node)| operator_actions::start_now_remedy(host, node));
+        format!("{}; {}", start.as_ref().unwrap_or(&why.remedy), halt_remedy(&self.rollout.cluster))
     }
 
     /// Brings the held host up, stops the canary, reads its rows back, and ends the rollout.
@@ -321,6 +339,7 @@ impl View {
     /// Applies the changes caused by time alone. Call it before each [`crate::decide::decide()`].
     pub fn tick(&mut self, state: &State, now_ms: u64) {
         self.advance_clock(state, now_ms);
+        self.track_alarms(state, now_ms);
         for rollout in state.unfinished_rollouts() {
             self.sample_soak(state, &rollout.cluster, now_ms, false);
         }
@@ -439,8 +458,12 @@ impl RolloutDecider<'_> {
             .map_or(0, |stage| self.now_ms.saturating_sub(stage.at_ms));
         let is_timed_out = waited_ms > rollout.plan.policy.recover_timeout_ms;
         // The state of a disconnected host agent's host is unknown, and no other host agent claims its nodes.
-        let is_unobserved =
-            |code: Code| matches!(code, Code::AgentMissing | Code::FactStale | Code::FactUnknown);
+        let is_unobserved = |code: Code| {
+            matches!(
+                code,
+                Code::AgentMissing | Code::FactStale | Code::FactUnknown | Code::CredentialsRefused
+            )
+        };
         if !blockers.is_empty()
             && (!is_timed_out || blockers.iter().any(|why| is_unobserved(why.code)))
         {

@@ -1,9 +1,8 @@
-//! Watches a halted rollout: whether the cause of its halt still stands (S7), and whether things get worse.
+//! Watches a halted rollout: whether more nodes fail.
 
 use grayfin_types::{
     Code, NodeAlias,
-    host::{NodeSpec, ProcessState},
-    ids::NodeRole,
+    host::NodeSpec,
     reason::{Decision, Reason},
 };
 
@@ -11,15 +10,20 @@ use crate::{
     decide::RolloutDecider,
     gates::{self, Gate, GatePhase},
     operator_actions::start_now_remedy,
-    state::{HaltCause, Rollout, commands::Cmd, rollout::is_emergency},
+    state::{HostRun, Rollout, rollout::is_emergency},
     verdicts::verdict,
-    view::live_canary_status,
 };
 
-/// Whether the chunks are scanned during a halt: for the advice to stop a failing node, and while they are its cause.
+/// Whether the chunks are scanned during a halt: while nodes fail, so that a lost last copy is seen, and while the
+/// chunks are a cause.
 pub(super) fn needs_chunks(rollout: &Rollout) -> bool {
-    let check = standing_cause(rollout).and_then(|why| verdict(why.code).check());
-    rollout.is_halted_by_probes() || check.is_some_and(Gate::scans_chunks)
+    let mut checks =
+        rollout.standing_causes().into_iter().filter_map(|it| verdict(it.code).check());
+    rollout.is_halted_by_probes()
+        || !rollout.exits.is_empty()
+        || rollout.hosts.iter().any(HostRun::may_be_down)
+        || rollout.halted.as_ref().is_some_and(|why| why.code == Code::NodeDown)
+        || checks.any(Gate::scans_chunks)
 }
 
 /// Whether the status advises to stop a node, since it fails its clients.
@@ -27,27 +31,20 @@ fn may_be_stopped(rollout: &Rollout, node: &NodeAlias) -> bool {
     rollout.is_halted_by_probes() && rollout.probes_after.iter().any(|it| it.fails_clients(node))
 }
 
-/// What an abort would record now.
-fn standing_cause(rollout: &Rollout) -> Option<&Reason> {
-    match &rollout.halt_cause {
-        None => rollout.pending_failure(),
-        Some(HaltCause::Standing(why)) => Some(why),
-        Some(HaltCause::Gone) => None,
-    }
-}
-
 impl RolloutDecider<'_> {
     pub(super) fn watch_halt(&mut self) {
         self.set_canary_rate(true);
         self.count_vanished_rows();
-        let (rollout, seq) = (self.rollout.id.clone(), self.rollout.last_seq);
-        let change = self.halt_cause_change();
-        self.commands.extend(change.map(|cause| Cmd::RecordHaltCause { rollout, seq, cause }));
-        self.waiting
-            .extend(self.rollout.waiting.iter().filter(|why| !is_emergency(why.code)).cloned());
+        let rollout = self.rollout;
+        let lasts = |why: &&Reason| {
+            rollout.halted.as_ref() == Some(why) || why.code != Code::CredentialsRefused
+        };
+        self.waiting.extend(
+            rollout.waiting.iter().filter(|why| !is_emergency(why.code)).filter(lasts).cloned(),
+        );
         self.report_failing_clients();
         self.report_exits();
-        self.report_outage();
+        self.report_alarms();
     }
 
     /// Adds the upgraded nodes that have begun to fail queries or writes, so that an abort records them.
@@ -63,7 +60,7 @@ impl RolloutDecider<'_> {
                 .iter()
                 .any(|it| verdict(it.code).fails_clients() && it.subject_key() == why.subject_key())
             {
-                self.wait(why);
+                self.wait(self.with_halt_remedy(&why));
             }
         }
     }
@@ -96,60 +93,5 @@ impl RolloutDecider<'_> {
             let evidence = format!("this {role} of {host} is down while the rollout is halted");
             self.wait(Reason::new(Code::SecondHostDown, alias.as_str(), evidence, remedy));
         }
-    }
-
-    /// Names a lost quorum, a chunk without a replica, and writes that fail.
-    fn report_outage(&mut self) {
-        let input = self.gate_input(GatePhase::Permit, None);
-        // Without a leader nobody lists the cluster's nodes, so this counts processes. An election is no outage.
-        let is_controller = |spec: &&NodeSpec| spec.role == NodeRole::Controller;
-        let hosts = || self.rollout.plan.hosts.iter();
-        let controllers = hosts().flat_map(|it| &it.nodes).filter(is_controller).count();
-        let nodes =
-            hosts().filter_map(|it| input.host_facts(&it.host).ok()).flat_map(|it| &it.nodes);
-        let exited = nodes.filter(|it| it.process == ProcessState::Absent).map(|it| &it.spec);
-        let lacks_quorum =
-            controllers > 0 && exited.filter(is_controller).count() >= controllers.div_ceil(2);
-        let quorum =
-            lacks_quorum.then(|| "no majority of the DolphinDB controllers is up".to_owned());
-        let chunk = gates::unavailable_chunk(&input)
-            .map(|example| format!("no node that is up has a current copy of {example}"));
-        let canary = live_canary_status(self.rollout, Some(self.view)).problem;
-        let writes = canary.map(|problem| format!("test writes fail: {problem}"));
-        let remedy = "call whoever is responsible for DolphinDB now; `grayfin hosts` shows which nodes are down";
-        for (subject, evidence) in [("quorum", quorum), ("chunks", chunk), ("canary", writes)] {
-            self.waiting
-                .extend(evidence.map(|it| Reason::new(Code::HaltWorsened, subject, it, remedy)));
-        }
-    }
-
-    /// `None` also while facts are missing.
-    fn halt_cause_change(&self) -> Option<HaltCause> {
-        let rollout = self.rollout;
-        let standing = standing_cause(rollout);
-        let code = standing.or_else(|| rollout.pending_failure())?.code;
-        let (check, has_failed_start) = (verdict(code).check()?, rollout.has_failed_start());
-        // A start that has failed is recorded already, or has a cause that no check of running nodes can see.
-        if has_failed_start && check == Gate::Versions {
-            return None;
-        }
-        let input = self.gate_input(GatePhase::After, rollout.last_started_host());
-        // The probes rest until the host is up, and the cluster cannot recover before.
-        let others = if has_failed_start { Vec::new() } else { gates::evaluate_all(&input) };
-        let mut findings = gates::evaluate_gates([check], &input);
-        let is_excused = findings.iter().any(|it| it.note.is_some() || it.overridden.is_some());
-        findings.extend(others);
-        let reasons = gates::failures(&findings);
-        if let Some(why) = reasons.iter().find(|why| verdict(why.code).is_pending_at_halt()) {
-            let is_known = matches!(&rollout.halt_cause, Some(HaltCause::Standing(_)))
-                && reasons.iter().any(|why| why.code == code);
-            return (!is_known).then(|| HaltCause::Standing(why.clone()));
-        }
-        let needed =
-            [Some(check), Some(Gate::FactsFresh), (!has_failed_start).then_some(Gate::Serves)];
-        let passes = needed.into_iter().flatten().all(|gate| gate.evaluate(&input).is_pass());
-        // A check that never saw what a host agent reported cannot tell that it is gone.
-        let was_seen = !has_failed_start || rollout.halt_cause.is_some();
-        (standing.is_some() && passes && was_seen && !is_excused).then_some(HaltCause::Gone)
     }
 }

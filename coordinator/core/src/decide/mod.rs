@@ -30,8 +30,10 @@
 //! 3. Decide again, on the new state. [`waiting`](Decision::waiting) is for operators, and determines how soon to
 //!    probe.
 
+mod alarms;
 mod final_settings;
 mod follow;
+mod halt_causes;
 mod halted;
 mod late_soak;
 mod new_version;
@@ -58,7 +60,7 @@ use grayfin_types::{
 };
 
 use crate::{
-    gates::{GateInput, GatePhase, traffic::Traffic},
+    gates::{GateInput, GatePhase, host_agents::login_failures, traffic::Traffic},
     locks,
     operator_actions::{self, start_agent_remedy},
     state::{
@@ -273,8 +275,31 @@ impl<'a> RolloutDecider<'a> {
         !self.waiting.is_empty()
     }
 
+    /// A refused login comes first, in place of the missing answers that it causes.
+    fn report_login_failures(&mut self) {
+        let mut failures = login_failures(&self.gate_input(GatePhase::Grant, None));
+        if failures.is_empty() {
+            return;
+        }
+        if self.rollout.state == RolloutState::Halted {
+            let is_named = |why: &Reason| {
+                self.waiting
+                    .iter()
+                    .any(|it| it.code == why.code && it.subject_key() == why.subject_key())
+            };
+            failures.retain(|why| !is_named(why));
+            self.waiting.append(&mut failures);
+        } else {
+            let effects =
+                [Code::CredentialsRefused, Code::FactUnknown, Code::NodeProbed, Code::CanaryDown];
+            self.waiting.retain(|why| !effects.contains(&why.code));
+            self.waiting.splice(..0, failures);
+        }
+    }
+
     /// Adds this rollout's commands and wait reasons to the decision.
     fn finish(mut self, decision: &mut Decision) {
+        self.report_login_failures();
         self.waiting.truncate(REASONS_MAX);
         let is_advancing = !self.commands.is_empty();
         self.record_transient();
@@ -286,6 +311,8 @@ impl<'a> RolloutDecider<'a> {
             });
         }
         self.record_judged_probes();
+        // It must come before any command that emits an event.
+        decision.commands.extend(self.halt_causes_change());
         if !self.waiting.is_empty() {
             decision.waiting.insert(self.rollout.id.clone(), self.waiting);
         }

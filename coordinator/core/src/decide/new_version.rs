@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use grayfin_types::{
-    RolloutKind,
     reason::{Decision, Finding, Reason},
     rollout::{HostPhase, RolloutState},
     rule::mutant_active,
+    ways_out::halt_remedy,
 };
 
 use crate::{
@@ -46,6 +46,7 @@ impl RolloutDecider<'_> {
                 host: host.clone(),
                 watched,
                 exits: changes.exits,
+                clean_exits: changes.clean_exits,
             }));
         }
     }
@@ -62,25 +63,13 @@ impl RolloutDecider<'_> {
     fn exit_halt_reason(&self) -> Option<Reason> {
         // A log line says more than any other evidence, and makes it the longest. The status lists the other exits.
         let first = self.rollout.exits.values().rev().max_by_key(|why| why.evidence.len())?;
-        let id = &self.rollout.id;
-        let remedy = match self.rollout.plan.kind() {
-            RolloutKind::Restart => {
-                format!(
-                    "find the cause in its log, and start it if it is down. If no changed setting is at fault, `grayfin rollout resume {id}`; otherwise `grayfin rollout abort {id}`, and undo the change"
-                )
-            }
-            RolloutKind::Rollback => {
-                format!(
-                    "find the cause in its log. The older version may have damaged its files: `grayfin rollout abort {id}`, and upgrade to a version with the fix. Only if the rollback is not at fault: start it, then `grayfin rollout resume {id}`"
-                )
-            }
-            RolloutKind::Upgrade | RolloutKind::Turn => {
-                format!(
-                    "find the cause in its log, and start it if it is down. If the new version is not at fault, `grayfin rollout resume {id}`; otherwise `grayfin rollout abort {id}` leaves the other hosts on the old version"
-                )
-            }
-        };
-        Some(Reason { remedy, ..first.clone() })
+        Some(self.with_halt_remedy(first))
+    }
+
+    /// For what a node has shown. The advice of its check is for a rollout that still waits.
+    pub(super) fn with_halt_remedy(&self, why: &Reason) -> Reason {
+        let remedy = format!("find the cause in its log; {}", halt_remedy(&self.rollout.cluster));
+        Reason { remedy, ..why.clone() }
     }
 
     /// A check that probes the upgraded nodes blocks when one of them keeps failing.
@@ -95,10 +84,10 @@ impl RolloutDecider<'_> {
         let mut failed = findings.iter().filter(|finding| !gates::is_passing(finding));
         let blocking = failed.find(|finding| matches!(finding.decision, Decision::Block { .. }))?;
         let why = blocking.decision.reasons().first()?;
-        let remedy = format!(
-            "{}. If you have repaired it: `grayfin rollout resume {}`",
-            why.remedy, self.rollout.id
-        );
+        if verdict(why.code).fails_clients() {
+            return Some(self.with_halt_remedy(why));
+        }
+        let remedy = format!("{}; {}", why.remedy, halt_remedy(&self.rollout.cluster));
         Some(Reason { remedy, ..why.clone() })
     }
 
@@ -134,6 +123,9 @@ impl RolloutDecider<'_> {
                 });
             }
         }
+        if gates::failures::proves_version(&input, rollout, findings) {
+            self.commands.push(Cmd::VersionProven { rollout: rollout.id.clone() });
+        }
     }
 
     /// Records how the old nodes answer, before the next host. Returns false while that is not known.
@@ -156,6 +148,7 @@ impl RolloutDecider<'_> {
     pub(super) fn record_judged_probes(&mut self) {
         let is_verdict = |command: &Cmd| {
             matches!(command, Cmd::Close { .. } | Cmd::Halt { .. })
+                || matches!(command, Cmd::SkipDone { host, .. } if self.rollout.plan.soak_first.contains(host))
                 || matches!(command, Cmd::Waiting { reasons, .. } if reasons.iter().any(|why| verdict(why.code).is_probe_result))
         };
         if !self.commands.iter().any(is_verdict) {

@@ -31,13 +31,27 @@ impl Applier<'_> {
         self.drop_empty_failures();
     }
 
+    pub(crate) fn record_proven_version(&mut self, id: &RolloutId) -> Response {
+        let Some(rollout) = self.state.rollouts.get_mut(id).filter(|it| !it.state.is_final())
+        else {
+            return Response::ignored("there is no such unfinished rollout");
+        };
+        rollout.has_proven_version = true;
+        Response::Done
+    }
+
     /// Called when a rollout succeeds.
     pub(super) fn clear_proven_version(&mut self, id: &RolloutId) {
+        let is_proven = |it: &&Rollout| {
+            let mut failed = self.state.failed_hosts(&it.cluster);
+            it.has_proven_version && !failed.any(|host| host.failure.is_of(&it.plan.target))
+        };
         if let Some(rollout) = self
             .state
             .rollouts
             .get(id)
             .filter(|it| it.plan.kind().is_upgrade() && !it.plan.is_repair())
+            .filter(|it| is_proven(it) || !self.is_after_format_14())
             && let Some(failures) = self.state.failures.get_mut(&rollout.cluster)
         {
             failures.versions.retain(|failure| !failure.is_of(&rollout.plan.target));

@@ -1,10 +1,11 @@
 //! Failed hosts and failed versions (S7). [`crate::verdicts`] says what fails them.
 //!
-//! A failure is recorded with its verdict, and no command on the rollout erases it. A host is cleared by a passed soak;
-//! a version, when an upgrade to it succeeds. An operator can clear both.
+//! A failure is recorded with its verdict, and no command on the rollout erases it. It ends only when its own check
+//! passes in a soak, or when an operator clears it.
 
 mod clearing;
 mod consent;
+pub(crate) mod halt_causes;
 mod recording;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -164,4 +165,10 @@ pub(crate) fn unfinished_soak<'a>(
     let last =
         own.filter(|it| it.host(host).is_some_and(has_judged)).max_by_key(|it| it.started_ms);
     last.filter(|it| it.host(host).is_some_and(|run| !run.soaked))
+}
+
+/// Whether the soak after a host's upgrade was cut short, and no operator has cleared the host.
+pub(crate) fn owes_soak(state: &State, cluster: &ClusterId, host: &HostId) -> bool {
+    let upgrade = unfinished_soak(state, cluster, host).filter(|it| it.plan.kind().is_upgrade());
+    upgrade.and_then(|it| it.host(host)).is_some_and(|run| run.acknowledged.is_none())
 }

@@ -3,22 +3,27 @@
 use std::collections::BTreeSet;
 
 use grayfin_types::{
-    ClusterId, Code, HostId, NodeAlias, RolloutId, Seq, host_sequence::SequenceState,
+    ClusterId, Code, HostId, NodeAlias, RolloutId, host_sequence::SequenceState, plan::Plan,
     reason::Reason, rollout::RolloutState, step::Step, text::truncate_foreign,
 };
 
 use crate::{
     apply::Applier,
     data_loss,
-    state::{
-        ClusterFailures, FailedHost, Failure, FailureCause, HaltCause, HostRun, Rollout,
-        commands::Response,
-    },
+    state::{FailedHost, Failure, FailureCause, HostRun, Rollout, State},
     verdicts::{Cause, Clearing, Recording, verdict},
 };
 
 /// Far more than a cluster ever sees; it bounds what a host agent's reports can add.
 const VERSIONS_MAX: usize = 100;
+
+/// What is known of a failure beyond its code.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Circumstance {
+    Ordinary,
+    FailedStart,
+    CleanExit,
+}
 
 pub(crate) fn is_failed_start(step: Step, code: Code) -> bool {
     step.is_past_first_start() && verdict(code).is_recorded(Recording::AtFailedStart)
@@ -55,49 +60,37 @@ pub(crate) fn spares_version(rollout: &Rollout, why: &Reason) -> bool {
     is_spared && rollout.keeps_verdicts()
 }
 
+/// Whether a plan only soaks failed hosts, in the version that they ran before they failed.
+fn only_checks_undo(state: &State, plan: &Plan) -> bool {
+    let previous = |host: &HostId| {
+        let failed_in = &state.failed_host(&plan.cluster, host)?.failure.rollout;
+        state.rollouts.get(failed_in)?.plan.host(host)?.from.as_ref()
+    };
+    plan.is_repair()
+        && plan.hosts.iter().all(|host| host.already_done)
+        && plan
+            .repair
+            .iter()
+            .all(|host| previous(host).is_some_and(|it| it.has_same_numbers(&plan.target)))
+        && state.failed_version(&plan.cluster, &plan.target).is_none()
+}
+
 impl Applier<'_> {
     /// Records what has halted a rollout. Other nodes that fail their probes are among its waits.
     pub(crate) fn record_halt_failures(&mut self, id: &RolloutId, why: &Reason) {
-        if let Some(rollout) = self.state.rollouts.get_mut(id).filter(|it| it.keeps_verdicts()) {
-            let waits = rollout.waiting.iter();
-            let pending = waits.filter(|it| verdict(it.code).is_recorded(Recording::AtAbort));
-            rollout.waits_at_halt = pending.cloned().collect();
-        }
+        self.keep_waits_at_halt(id);
         if verdict(why.code).is_recorded(Recording::AtHalt) {
             self.record_verdict(id, why);
             self.record_waits(id, |code| verdict(code).fails_clients());
         }
     }
 
-    pub(crate) fn record_halt_cause(
-        &mut self,
-        id: &RolloutId,
-        seq: Seq,
-        cause: &HaltCause,
-    ) -> Response {
-        let is_same_halt = |it: &&mut Rollout| it.last_seq == seq && it.pending_failure().is_some();
-        let Some(rollout) = self.state.rollouts.get_mut(id).filter(is_same_halt) else {
-            return Response::ignored("the rollout is not in that halt any more");
-        };
-        rollout.halt_cause = Some(cause.clone());
-        Response::Done
-    }
-
     /// Called before a rollout changes its state.
     pub(crate) fn update_failures(&mut self, id: &RolloutId, to: RolloutState) {
-        let Some(rollout) = self.state.rollouts.get_mut(id) else { return };
-        let (halt, cause) = (rollout.pending_failure().cloned(), rollout.halt_cause.take());
-        let is_halted = rollout.state == RolloutState::Halted;
-        let waits = if is_halted { std::mem::take(&mut rollout.waits_at_halt) } else { Vec::new() };
-        let is_given_up = matches!(to, RolloutState::Aborting | RolloutState::Failed);
-        if is_given_up && cause != Some(HaltCause::Gone) {
-            waits.iter().for_each(|why| self.record_verdict(id, why));
-            self.record_waits(id, |code| {
-                verdict(code).fails_clients() || verdict(code).is_recorded(Recording::AtAbort)
-            });
-            let standing =
-                if let Some(HaltCause::Standing(why)) = cause { Some(why) } else { halt };
-            standing.inspect(|why| self.record_standing(id, why));
+        if self.is_after_format_14() {
+            self.update_halt_causes(id, to);
+        } else {
+            self.update_former_halt_cause(id, to);
         }
         if to.is_final() {
             self.record_lost_rows(id);
@@ -107,7 +100,7 @@ impl Applier<'_> {
         }
     }
 
-    fn record_waits(&mut self, id: &RolloutId, counts: impl Fn(Code) -> bool) {
+    pub(crate) fn record_waits(&mut self, id: &RolloutId, counts: impl Fn(Code) -> bool) {
         let waits = self.state.rollouts.get(id).map(|it| it.waiting.clone()).unwrap_or_default();
         for why in waits.iter().filter(|why| counts(why.code)) {
             self.record_verdict(id, why);
@@ -125,7 +118,7 @@ impl Applier<'_> {
     }
 
     /// Records a reason that may name no node: then it counts against the host that was started last.
-    fn record_standing(&mut self, id: &RolloutId, why: &Reason) {
+    pub(crate) fn record_standing(&mut self, id: &RolloutId, why: &Reason) {
         let rollout = self.state.rollouts.get(id).filter(|_| self.knows_causes());
         let Some((rollout, last)) = rollout.and_then(|it| Some((it, it.last_started_host()?)))
         else {
@@ -143,7 +136,9 @@ impl Applier<'_> {
             format!("{}: {}", why.subject, why.evidence)
         };
         let why = Reason::new(why.code, "", evidence, "");
-        self.record_failure(id, &host, None, &why, has_failed_start);
+        let circumstance =
+            if has_failed_start { Circumstance::FailedStart } else { Circumstance::Ordinary };
+        self.record_failure(id, &host, None, &why, circumstance);
     }
 
     pub(crate) fn record_verdict(&mut self, id: &RolloutId, why: &Reason) {
@@ -152,7 +147,17 @@ impl Applier<'_> {
         // An old node shows only what the upgrade of another host may have caused.
         let is_old = self.knows_causes() && rollout.upgraded_hosts().all(|run| run.host != *host);
         let host = rollout.last_started_host().filter(|_| is_old).unwrap_or(host).clone();
-        self.record_failure(id, &host, node.cloned(), why, false);
+        self.record_failure(id, &host, node.cloned(), why, Circumstance::Ordinary);
+    }
+
+    pub(crate) fn record_clean_exit(
+        &mut self,
+        id: &RolloutId,
+        host: &HostId,
+        node: &NodeAlias,
+        why: &Reason,
+    ) {
+        self.record_failure(id, host, Some(node.clone()), why, Circumstance::CleanExit);
     }
 
     /// A start counts even if it was undone.
@@ -166,7 +171,13 @@ impl Applier<'_> {
         | SequenceState::Undone { step, code, message, .. } = sequence
             && is_failed_start(*step, *code)
         {
-            self.record_failure(id, host, None, &Reason::new(*code, "", message, ""), true);
+            self.record_failure(
+                id,
+                host,
+                None,
+                &Reason::new(*code, "", message, ""),
+                Circumstance::FailedStart,
+            );
         }
     }
 
@@ -184,7 +195,7 @@ impl Applier<'_> {
         host: &HostId,
         node: Option<NodeAlias>,
         why: &Reason,
-        has_failed_start: bool,
+        circumstance: Circumstance,
     ) {
         let Some(rollout) = self.state.rollouts.get(id).filter(|it| it.keeps_verdicts()) else {
             return;
@@ -197,6 +208,7 @@ impl Applier<'_> {
             |node: &NodeAlias| planned.iter().flat_map(|it| &it.nodes).all(|it| it.alias != *node);
         // Somebody may have dropped the canary's table.
         let is_doubtful = node.as_ref().is_some_and(is_foreign)
+            || circumstance == Circumstance::CleanExit
             || why.code == Code::CanaryLoss && rollout.canary.table_vanished;
         let failure = Failure {
             rollout: id.clone(),
@@ -207,10 +219,23 @@ impl Applier<'_> {
             node: node.clone(),
             evidence: truncate_foreign(&why.evidence).into_owned(),
             cause: if is_doubtful { FailureCause::Unknown } else { self.failure_cause(why.code) },
+            other_codes: BTreeSet::new(),
+            spares_host: self.is_after_format_14() && rollout.is_old_node_down(why),
         };
-        let is_blamed = rollout.plan.kind().is_upgrade() && !spares_version(rollout, why);
+        let is_blamed = rollout.plan.kind().is_upgrade()
+            && !spares_version(rollout, why)
+            && !(self.is_after_format_14() && only_checks_undo(self.state, &rollout.plan));
+        if failure.spares_host {
+            if is_blamed {
+                self.insert_version_failure(&rollout.cluster.clone(), &failure);
+            }
+            return;
+        }
         // The nodes that come after the one that did not start were never tried.
-        let unstarted = planned.filter(|_| has_failed_start).into_iter().flat_map(|it| &it.nodes);
+        let unstarted = planned
+            .filter(|_| circumstance == Circumstance::FailedStart)
+            .into_iter()
+            .flat_map(|it| &it.nodes);
         let nodes: Vec<NodeAlias> = unstarted.map(|it| it.alias.clone()).chain(node).collect();
         let lacks_memory =
             verdict(why.code).failure.is_some_and(|it| it.check == Clearing::MemoryLoss);
@@ -225,24 +250,41 @@ impl Applier<'_> {
         record.memory.extend(memory);
     }
 
+    fn insert_version_failure(&mut self, cluster: &ClusterId, failure: &Failure) {
+        let keeps_codes = self.is_after_format_14();
+        let versions = &mut self.state.failures.entry(cluster.clone()).or_default().versions;
+        let earlier = versions.iter().find(|known| known.is_of(&failure.version)).cloned();
+        let is_known = |known: &Failure| {
+            known.rollout == failure.rollout
+                && known.cause >= failure.cause
+                && known.spares_host <= failure.spares_host
+        };
+        // Weaker evidence does not excuse a version, nor hide what a host has shown.
+        let would_hide = failure.spares_host && earlier.as_ref().is_some_and(|it| !it.spares_host);
+        if !would_hide && !versions.iter().any(is_known) {
+            let cause = earlier.iter().map(|it| it.cause).fold(failure.cause, Ord::max);
+            versions.retain(|known| !known.is_of(&failure.version));
+            versions.push(Failure { cause, ..failure.clone() });
+            versions.drain(..versions.len().saturating_sub(VERSIONS_MAX));
+        }
+        if let Some(known) =
+            versions.iter_mut().find(|it| keeps_codes && it.is_of(&failure.version))
+        {
+            known.other_codes.extend(earlier.iter().chain([failure]).flat_map(Failure::codes));
+            known.other_codes.remove(&known.code);
+        }
+    }
+
     pub(crate) fn insert_failure(
         &mut self,
         cluster: &ClusterId,
         failure: Failure,
         blames_version: bool,
     ) -> &mut FailedHost {
-        let ClusterFailures { hosts, versions } =
-            self.state.failures.entry(cluster.clone()).or_default();
-        let is_known =
-            |known: &Failure| known.rollout == failure.rollout && known.cause >= failure.cause;
-        if blames_version && !versions.iter().any(is_known) {
-            // Weaker evidence does not excuse a version.
-            let earlier = versions.iter().find(|known| known.is_of(&failure.version));
-            let cause = earlier.map_or(failure.cause, |known| known.cause.max(failure.cause));
-            versions.retain(|known| !known.is_of(&failure.version));
-            versions.push(Failure { cause, ..failure.clone() });
-            versions.drain(..versions.len().saturating_sub(VERSIONS_MAX));
+        if blames_version {
+            self.insert_version_failure(cluster, &failure);
         }
+        let hosts = &mut self.state.failures.entry(cluster.clone()).or_default().hosts;
         let record = hosts.entry(failure.host.clone()).or_insert_with(|| FailedHost {
             failure: failure.clone(),
             nodes: BTreeSet::new(),

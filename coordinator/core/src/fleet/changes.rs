@@ -180,8 +180,8 @@ impl Applier<'_> {
             Ok(strategy) => strategy,
             Err(why) => return Response::refused(Code::NoSuchObject, why),
         };
-        let assign = if self.knows_causes() { fleet::assign_waves } else { fleet::select_waves };
-        let waves = assign(self.state, &strategy);
+        let mut waves = fleet::assign_waves(self.state, &strategy);
+        self.promote_failed_clusters(&mut waves, &strategy);
         if waves.of.is_empty() {
             let why = "no wave selects a cluster that has host agents";
             return Response::refused(Code::NoSuchObject, why);

@@ -153,7 +153,7 @@ impl<'a> FleetRolloutView<'a> {
         self.against_all.as_ref()
     }
 
-    /// The same for one cluster. A repair does not wait for a wave's other clusters: they may be waiting for it.
+    /// The same for one cluster. A left-down host does not wait for a wave's other clusters: they may be waiting for it.
     pub(super) fn blocker_of_all(&self, is_repair: bool) -> Option<&Reason> {
         let is_held = self.fleet_rollout.paused || self.fleet_rollout.against.is_some();
         self.global_blocker().filter(|_| is_held || !is_repair)
@@ -172,7 +172,8 @@ impl<'a> FleetRolloutView<'a> {
         if let Some(why) = found {
             return Some(Blocker::Found(why));
         }
-        if let Some(why) = self.blocker_of_all(self.state.has_failed_hosts(cluster)) {
+        let is_left_down = self.state.failed_hosts(cluster).any(|it| it.left_down.is_some());
+        if let Some(why) = self.blocker_of_all(is_left_down) {
             return Some(Blocker::All(why));
         }
         match self.fleet_rollout.stage {
@@ -495,7 +496,7 @@ pub fn plan(
             active.id, active.target
         )),
         None if of.is_empty() => Some("no wave selects a cluster that has host agents".to_owned()),
-        None => crate::fleet::unmatched_approval(state, strategy),
+        None => crate::fleet::start_blocker(state, strategy),
     };
     let proven = proofs::find_unaccepted_proof(state, view, of.keys(), target);
     let mut warnings: Vec<String> =

@@ -20,6 +20,7 @@ use grayfin_types::{
     reason::Reason,
     rollout::HostPhase,
     status_view::{CheckResult, PreflightOutcome},
+    ways_out::repair_command,
 };
 
 use self::eligibility::{FleetRolloutView, Reachability};
@@ -60,19 +61,9 @@ pub fn find_strategy(settings: Option<&FleetConfig>, name: &str) -> Result<Strat
     Err(format!("there is no strategy `{}`; {known}", grayfin_types::text::truncate_foreign(name)))
 }
 
-/// Assigns the clusters to waves. One with a failed host goes first, but passes no wave that needs an approval.
-pub fn assign_waves(state: &State, strategy: &Strategy) -> Waves {
-    let mut waves = select_waves(state, strategy);
-    for (_, wave) in waves.of.iter_mut().filter(|(cluster, _)| state.has_failed_hosts(cluster)) {
-        let up_to_own = strategy.waves.get(..=*wave).unwrap_or_default();
-        *wave = up_to_own.iter().rposition(|it| it.approval).unwrap_or(0);
-    }
-    waves
-}
-
 /// Assigns every cluster that has hosts to the first wave that selects it. A wave with a size limit takes the smallest
 /// clusters: less is at stake there.
-fn select_waves(state: &State, strategy: &Strategy) -> Waves {
+pub fn assign_waves(state: &State, strategy: &Strategy) -> Waves {
     let hosts = |cluster: &ClusterId| state.hosts_of(cluster).count();
     let mut left: Vec<(usize, ClusterId)> = state
         .hosts
@@ -99,9 +90,28 @@ fn select_waves(state: &State, strategy: &Strategy) -> Waves {
     waves
 }
 
+/// Says why a fleet rollout cannot start with a strategy.
+pub fn start_blocker(state: &State, strategy: &Strategy) -> Option<String> {
+    unmatched_approval(state, strategy).or_else(|| blocked_wave(state, strategy))
+}
+
+/// A left-down host holds back its partners, and the other clusters of its machine. No later wave could repair it.
+fn blocked_wave(state: &State, strategy: &Strategy) -> Option<String> {
+    let waves = assign_waves(state, strategy).of;
+    waves.iter().find_map(|(cluster, wave)| {
+        let shared = state.hosts_of(cluster).flat_map(|host| &host.clusters);
+        let related = BTreeSet::from_iter(shared.chain(state.fleet.partners(cluster)).cloned());
+        let (later, record) = state.left_down_hosts(&related).find(|(it, _)| waves.get(it) > Some(wave))?;
+        let (host, repair) = (&record.failure.host, repair_command(later));
+        Some(format!(
+            "{host} of {later} is left down, and would block {cluster} in an earlier wave. Repair it first: `{repair}`"
+        ))
+    })
+}
+
 /// Says why a strategy cannot be used, if a wave with an approval selects no cluster of the whole fleet. The clusters
 /// that it was meant for would be upgraded in a later wave, unasked.
-pub fn unmatched_approval(state: &State, strategy: &Strategy) -> Option<String> {
+fn unmatched_approval(state: &State, strategy: &Strategy) -> Option<String> {
     let clusters = state.hosts.clusters();
     let joined = || clusters.iter().filter(|it| state.hosts_of(it).next().is_some());
     let mut guarded = strategy.waves.iter().filter(|wave| wave.approval);

@@ -7,9 +7,9 @@ use grayfin_types::{
 };
 
 use crate::{
-    failures::{has_soaked, unfinished_soak},
+    failures::{has_soaked, owes_soak, unfinished_soak},
     gates::{Gate, GateInput, GateResult, GateVerdict, serving, subscriptions},
-    state::{FailedHost, Failure, FailureCause, Rollout, State},
+    state::{FailedHost, Failure, FailureCause, HostRun, Rollout, State},
     verdicts::{Clearing, Verdict, verdict},
 };
 
@@ -24,26 +24,20 @@ pub(super) fn failed_version(input: &GateInput<'_>) -> GateResult {
     {
         verdict.note = other_cluster_notes(input).into_iter().next();
     }
-    let is_repair = input.hosts.iter().any(|host| input.is_repair(host));
     for (cluster, failure) in input.state.blocking_failures(input.cluster, input.target) {
         let is_own = cluster == input.cluster;
         let evidence = if is_own { failure.describe() } else { failure.describe_in(cluster) };
         let why = |remedy| Reason::new(Code::VersionFailed, cluster.as_str(), evidence, remedy);
         match input.rollout {
-            Some(rollout) if !is_repair && !is_accepted(rollout, failure) => {
+            Some(rollout) if !is_accepted(rollout, failure) => {
                 let id = &rollout.id;
                 verdict.wait(why(format!(
                     "`grayfin rollout abort {id}`, and upgrade to a version with the fix. Only if this version was not at fault: `grayfin rollout resume {id} --override failed-version=REASON`"
                 )));
             }
-            None if is_own && (!input.hosts.is_empty() || input.state.has_failed_hosts(cluster))
-                || !input.hosts.is_empty() && !is_repair =>
-            {
+            None if !input.hosts.is_empty() || is_own && input.state.has_failed_hosts(cluster) => {
                 verdict.block(why(start_remedy(input)));
             }
-            None if is_repair => verdict.set_note(
-                "this version has failed in another cluster: failed hosts get it, and the rollout then waits for your consent".to_owned(),
-            ),
             Some(_) | None => {}
         }
     }
@@ -119,10 +113,18 @@ pub(crate) fn hosts_to_soak(input: &GateInput<'_>, staying: &[HostId]) -> Vec<Ho
     let is_due = |host: &HostId, is_unproven: bool| {
         input.is_failed_host(host) || !input.hosts.is_empty() && (is_unproven || is_cut_short(host))
     };
+    let provable = input.state.failed_version(input.cluster, input.target);
+    let provable = provable.filter(|it| {
+        input.is_overridden(Gate::FailedVersion.name()) && is_provable(input.state, it)
+    });
     let must_soak = |host: &&HostId| match input.kind {
         // The repair of another host waits for no soak.
         RolloutKind::Upgrade | RolloutKind::Rollback if input.keeps_version(host) => false,
-        RolloutKind::Upgrade => is_due(host, !has_soaked(&upgrades, host)),
+        RolloutKind::Upgrade => {
+            is_due(host, !has_soaked(&upgrades, host))
+                || input.hosts.is_empty() && provable.is_some_and(|it| it.host == **host)
+                || owes_soak(input.state, input.cluster, host)
+        }
         RolloutKind::Rollback => {
             is_due(host, input.state.rolled_back_from(input.cluster, host).is_some())
         }
@@ -176,7 +178,52 @@ pub(crate) fn has_recovered(
         && !reasons.any(|why| record.nodes.iter().any(|node| why.is_about(node)))
 }
 
-/// Whether a check has judged the host of `input` during a soak, and passes.
+/// Whether an operator has cleared the host of a failure.
+pub(crate) fn is_acknowledged(state: &State, failure: &Failure) -> bool {
+    let since = state.rollouts.get(&failure.rollout);
+    let later = state.rollouts.values().filter(|it| {
+        since.is_some_and(|since| it.cluster == since.cluster && it.started_ms >= since.started_ms)
+    });
+    later.filter_map(|it| it.host(&failure.host)).any(|run| run.acknowledged.is_some())
+}
+
+/// Whether a soak could clear a version. With an acknowledged host, what some checks compare with is gone.
+pub(crate) fn is_provable(state: &State, failure: &Failure) -> bool {
+    let compares = |gate| {
+        matches!(gate, Gate::MemoryLoss | Gate::Subscriptions | Gate::Latency | Gate::ReplicasWhole)
+    };
+    !is_acknowledged(state, failure)
+        || !failure.codes().filter_map(|it| verdict(it).check()).any(compares)
+}
+
+/// Whether this is the last soak of an upgrade, and passes every check with which its version has failed here.
+pub(crate) fn proves_version(
+    input: &GateInput<'_>,
+    rollout: &Rollout,
+    findings: &[Finding],
+) -> bool {
+    let is_last = input.kind.is_upgrade()
+        && !rollout.plan.is_repair()
+        && rollout.hosts.iter().all(HostRun::is_upgraded);
+    let failure = input.state.failed_version(input.cluster, input.target);
+    let Some(failure) = failure.filter(|it| is_last && is_provable(input.state, it)) else {
+        return false;
+    };
+    let accepted_then =
+        input.state.rollouts.get(&failure.rollout).map(|it| &it.plan.accepted_losses);
+    let accepts_more =
+        input.accepted_losses.iter().any(|it| accepted_then.is_none_or(|all| !all.contains(it)));
+    let hosts = Vec::from_iter(rollout.hosts.iter().map(|run| run.host.clone()));
+    let input = GateInput { hosts: &hosts, ..*input };
+    failure.codes().filter_map(|code| verdict(code).check()).all(|gate| {
+        // Writes are not judged on a node that fails queries.
+        let is_waived = gate == Gate::MemoryLoss && accepts_more
+            || gate == Gate::AcceptsWrites && input.is_overridden(Gate::Serves.name());
+        !is_waived && has_passed(&input, gate, findings)
+    })
+}
+
+/// Whether a check has judged the hosts of `input` during a soak, and passes.
 fn has_passed(input: &GateInput<'_>, gate: Gate, findings: &[Finding]) -> bool {
     let has_probes = || serving::probed_nodes(input).is_ok();
     if input.is_overridden(gate.name()) {
@@ -194,7 +241,7 @@ fn has_passed(input: &GateInput<'_>, gate: Gate, findings: &[Finding]) -> bool {
     } else if gate == Gate::StreamGraphs {
         !super::pipelines::Kind::Graphs.has_recovered(input)
     } else if Gate::PROBES.contains(&gate) {
-        !has_probes()
+        !has_probes() || gate == Gate::Latency && super::latency::may_be_slow(input)
     } else {
         gate.spec().needs_every_node && input.has_failed_replicas()
     };

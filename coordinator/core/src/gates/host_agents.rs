@@ -203,8 +203,21 @@ fn open_lock_reasons(
     why(format!("{works}, which the coordinators do not know", works = lock_evidence), remedy)
 }
 
+/// The host agents that cannot log in to DolphinDB. Before the start, `host-checks` names them.
+pub(crate) fn login_failures(input: &GateInput<'_>) -> Vec<Reason> {
+    let is_needed = input.rollout.is_some() && input.kind.controls_nodes();
+    let hosts = input.state.hosts_of(input.cluster).filter(|_| is_needed).map(|it| &it.host);
+    let failure = |host: &HostId| {
+        let evidence = input.view.facts(host, input.cluster)?.value.login_failure.as_ref()?;
+        let remedy =
+            "correct the credentials file on every host; the host agents notice that automatically";
+        Some(Reason::new(Code::CredentialsRefused, host.as_str(), evidence, remedy))
+    };
+    hosts.filter_map(failure).collect()
+}
+
 pub(super) fn facts_fresh(input: &GateInput<'_>) -> GateResult {
-    let mut verdict = GateVerdict::default();
+    let mut verdict = GateVerdict { waits: login_failures(input), ..GateVerdict::default() };
     for enrolment in input.state.hosts_of(input.cluster) {
         if let Err(why) = input.host_facts(&enrolment.host) {
             verdict.wait(why);

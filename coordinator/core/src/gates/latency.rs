@@ -23,6 +23,8 @@ use crate::gates::{
 /// Shorter times count as this one: among them, noise makes large ratios.
 const FLOOR_US: u64 = 10_000;
 
+const NO_CONTROL: &str = "no old node to compare with";
+
 /// No slowdown, in percent.
 const UNCHANGED: u64 = 100;
 
@@ -77,9 +79,7 @@ pub fn judge<'a>(
         let lasting = slower(now.lower_quartile).filter(|_| now.successes >= WINDOW);
         match (slower(now.latency), lasting) {
             (None, _) => Speed::Fine,
-            (Some((_, None)), _) if !is_control_due => {
-                Speed::NotJudged("no old node to compare with")
-            }
+            (Some((_, None)), _) if !is_control_due => Speed::NotJudged(NO_CONTROL),
             (_, Some((call, Some(_)))) => {
                 Speed::Slow { before_us: call(before), now_us: call(now.latency) }
             }
@@ -87,6 +87,14 @@ pub fn judge<'a>(
         }
     };
     now.upgraded.iter().map(|(alias, now)| (alias, judge_node(alias, now))).collect()
+}
+
+/// Whether a node of the input's hosts is slower than before, and no old node shows whether the load is the cause.
+pub(super) fn may_be_slow(input: &GateInput<'_>) -> bool {
+    let (Ok(now), Some(rollout)) = (snapshot(input), input.rollout) else { return false };
+    let speeds = judge(&rollout.probes_before, &now, input.policy.slow_factor);
+    let mut nodes = input.hosts.iter().flat_map(|host| input.nodes_of(host).unwrap_or_default());
+    nodes.any(|node| speeds.get(&node) == Some(&Speed::NotJudged(NO_CONTROL)))
 }
 
 pub(super) fn latency(input: &GateInput<'_>) -> GateResult {

@@ -71,6 +71,19 @@ impl Gate {
     pub(crate) const PROBES: [Self; 4] =
         [Self::Serves, Self::AcceptsWrites, Self::Latency, Self::Subscriptions];
 
+    /// The checks that judge the target or its package.
+    pub(crate) const OF_VERSION: [Self; 9] = [
+        Self::FailedVersion,
+        Self::Compat,
+        Self::StartBlockers,
+        Self::Downgrade,
+        Self::Variant,
+        Self::Package,
+        Self::Room,
+        Self::Plugins,
+        Self::Licence,
+    ];
+
     /// The name that operators see and that `--override` takes.
     pub const fn name(self) -> &'static str {
         self.spec().name

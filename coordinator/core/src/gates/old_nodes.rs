@@ -1,7 +1,7 @@
 //! The check that old nodes keep serving beside upgraded ones (S7). Finishing the upgrade may be the cure, or may spread
 //! the cause, so an operator chooses.
 
-use grayfin_types::{Code, reason::Reason};
+use grayfin_types::{Code, reason::Reason, ways_out::halt_remedy};
 
 use crate::gates::{
     Gate, GateInput, GateResult, GateVerdict,
@@ -36,16 +36,12 @@ pub(super) fn old_nodes_serve(input: &GateInput<'_>) -> GateResult {
         format!("not upgraded yet, and queries fail that worked before the first host: {error}")
     };
     if has_lasted(input, streak) {
-        let id = &rollout.id;
-        let remedy = if is_rollback {
-            format!(
-                "see the log. Damage may be spreading: `grayfin rollout abort {id}`, and ask the vendor. Only if the rollback is not at fault: `grayfin rollout resume {id}`"
-            )
+        let advice = if is_rollback {
+            "see the log, and ask the vendor, since damage may be spreading"
         } else {
-            format!(
-                "see the log. If the versions do not work side by side, finishing may be the cure: `grayfin rollout resume {id}` upgrades these nodes next. `grayfin rollout abort {id}` leaves the versions mixed"
-            )
+            "see the log. If the versions do not work side by side, continuing may be the cure"
         };
+        let remedy = format!("{advice}; {}", halt_remedy(input.cluster));
         verdict.block(Reason::new(Code::OldNodeFails, names.join(", "), evidence, remedy));
     } else {
         let remedy = "see the log. If this lasts, the rollout halts, and you choose";

@@ -3,7 +3,7 @@
 //! A process is compared with the one that was recorded, so an exit is seen however quickly the node is started again,
 //! and however long nobody probed it. The record is part of the replicated state.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
     Code, HostId, NodeAlias,
@@ -23,6 +23,8 @@ pub(crate) struct ProcessChanges {
     /// The new record, if it differs.
     pub(crate) watched: Option<WatchedProcesses>,
     pub(crate) exits: BTreeMap<NodeAlias, Reason>,
+    /// Those of them that were clean shutdowns.
+    pub(crate) clean_exits: BTreeSet<NodeAlias>,
     /// Why some processes cannot be compared now.
     unknown: Vec<Reason>,
 }
@@ -108,8 +110,14 @@ fn compare_host(input: &GateInput<'_>, run: &HostRun) -> Result<ProcessChanges, 
         if running.nodes.get(alias) == Some(key) {
             continue;
         }
-        match find_exit(input, host, facts, alias) {
-            Ok(exit) => drop(changes.exits.insert(alias.clone(), exit)),
+        let mut clean_exits =
+            facts.nodes.iter().filter(|it| it.spec.alias == *alias).flat_map(|it| &it.clean_exit);
+        let is_clean = clean_exits.any(|process| process.key(&facts.boot_id) == *key);
+        match find_exit(input, host, facts, alias, is_clean) {
+            Ok(exit) => {
+                changes.exits.insert(alias.clone(), exit);
+                changes.clean_exits.extend(is_clean.then(|| alias.clone()));
+            }
             Err(why) => {
                 changes.unknown.push(why);
                 running.nodes.insert(alias.clone(), key.clone());
@@ -132,6 +140,7 @@ fn find_exit(
     host: &HostId,
     facts: &HostFacts,
     alias: &NodeAlias,
+    is_clean: bool,
 ) -> Result<Reason, Reason> {
     let unknown = |why: &str| {
         GateInput::unknown_host_fact(host, &format!("whether `{alias}` was restarted"), why)
@@ -157,7 +166,9 @@ fn find_exit(
             format!("this {role} has exited after the upgrade of {host}, and was started again")
         }
     };
-    if !node.last_words.is_empty() {
+    if is_clean {
+        evidence = format!("{evidence}; its log shows a clean shutdown");
+    } else if !node.last_words.is_empty() {
         evidence = format!("{evidence}; {}", node.last_words);
     }
     let remedy = format!(

@@ -13,7 +13,8 @@ impl Applier<'_> {
         self.form >= 14
     }
 
-    /// A command of an earlier format treats every host as if it had an undo, and stores no time of a baseline.
+    /// A command of an earlier format treats every host as if it had an undo, and stores no time of a baseline. It
+    /// keeps one cause of a halt, clears a version at any success, and lets an old node fail an upgraded host.
     ///
     /// Needed up to format 14.
     pub(crate) const fn is_after_format_14(&self) -> bool {

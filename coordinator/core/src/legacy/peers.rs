@@ -6,6 +6,7 @@ use grayfin_types::{
     reason::Reason,
     rollout::RolloutState,
     status_view::{OperatorAction, RolloutHealth, StatusView},
+    ways_out::{Outcome, WayKind, WaysOut},
 };
 
 use crate::{
@@ -109,4 +110,16 @@ impl Applier<'_> {
         let remedy = "upgrade Grayfin on this host, then type the command with `--override` again";
         self.halt_by_decision(id, &Reason::new(Code::BadRequest, host.as_str(), evidence, remedy));
     }
+}
+
+/// An older command line would take `undo` and `stop` for one way, and reads any answer as work that is left.
+///
+/// Needed up to format 14.
+pub(crate) fn ways_without_goals(mut found: WaysOut) -> Option<WaysOut> {
+    found.ways.retain(|way| !matches!(way.kind, WayKind::Undo | WayKind::Stop));
+    if found.failed_hosts.is_empty() && found.rollout.is_some() {
+        // It would end after the abort.
+        found.ways.retain(|way| way.kind == WayKind::Retry);
+    }
+    (found.outcome == Outcome::Open && !found.ways.is_empty()).then_some(found)
 }

@@ -22,9 +22,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     FORM,
+    legacy::failures::HaltCause,
     state::NodesByCluster,
     state::{
-        HaltCause, StagingWatch, WatchedProcesses,
+        StagingWatch, WatchedProcesses,
         fleet::FleetCmd,
         joining::{Admission, GroupChangeRequest},
         proofs::TrialObservation,
@@ -136,6 +137,9 @@ pub enum Cmd {
         watched: WatchedProcesses,
         /// The nodes that have exited, each with what was seen.
         exits: BTreeMap<NodeAlias, Reason>,
+        /// Those of them that were shut down cleanly.
+        #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+        clean_exits: BTreeSet<NodeAlias>,
     },
     /// Results of the read probe are kept for comparison (S7).
     RecordProbes {
@@ -262,7 +266,11 @@ pub enum Cmd {
     },
     /// A failed host has passed a soak.
     HostRecovered { rollout: RolloutId, host: HostId },
-    /// The checks show whether the cause of a halt still stands. `seq` is the last event that the leader knew.
+    /// The last soak of an upgrade has passed every check with which its version had failed.
+    VersionProven { rollout: RolloutId },
+    /// The causes of a halt have changed. `seq` is the last event that the leader knew.
+    RecordHaltCauses { rollout: RolloutId, seq: Seq, causes: Vec<Reason> },
+    /// The same in logs of format 14.
     RecordHaltCause { rollout: RolloutId, seq: Seq, cause: HaltCause },
     /// The site check has a new result.
     SiteChecked {
@@ -355,6 +363,8 @@ kinds! {
     Former => "former",
     LeaderSeen => "leader_seen",
     HostRecovered => "host_recovered",
+    VersionProven => "version_proven",
+    RecordHaltCauses => "record_halt_causes",
     RecordHaltCause => "record_halt_cause",
     SiteChecked => "site_checked",
     Waiting => "waiting",

@@ -30,6 +30,12 @@ pub struct Failure {
     pub evidence: String,
     #[serde(default, skip_serializing_if = "super::is_default")]
     pub cause: FailureCause,
+    /// For a version: the other ways in which it has failed.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub other_codes: BTreeSet<Code>,
+    /// For a version: an old node was down, and the host has not failed.
+    #[serde(default, skip_serializing_if = "super::is_default")]
+    pub spares_host: bool,
 }
 
 /// How strongly a failure speaks against its version, weakest first. In its own cluster each needs consent.
@@ -65,13 +71,25 @@ impl Failure {
         self.version.has_same_numbers(version) && self.version.has_same_variant(version)
     }
 
+    pub(crate) fn codes(&self) -> impl Iterator<Item = Code> {
+        [self.code].into_iter().chain(self.other_codes.iter().copied())
+    }
+
     pub fn describe(&self) -> String {
         let (Self { rollout, host, version, .. }, evidence) = (self, self.evidence_with_node());
+        if self.spares_host {
+            return format!(
+                "in rollout {rollout}, an old node went down beside {version}: {evidence}"
+            );
+        }
         format!("in rollout {rollout}, {host} failed with {version}: {evidence}")
     }
 
     /// The same for an operator of another cluster.
     pub(crate) fn describe_in(&self, cluster: &ClusterId) -> String {
+        if self.spares_host {
+            return format!("{cluster}: {}", self.describe());
+        }
         let (Self { rollout, host, version, .. }, evidence) = (self, self.evidence_with_node());
         format!(
             "{version} has failed in the cluster {cluster}, on {host} in rollout {rollout}: {evidence}"

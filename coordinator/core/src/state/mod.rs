@@ -45,8 +45,8 @@ pub use joining::{
 };
 pub use proofs::{PROVEN_MAX, ProofRecord, Proofs, Trial, TrialStage, VersionPair};
 pub use rollout::{
-    CanaryPhase, CanaryRun, CheckMoment, CheckVerdict, HaltCause, ReadBackRound, Rollout,
-    StagingWatch, WriterStatus,
+    CanaryPhase, CanaryRun, CheckMoment, CheckVerdict, ReadBackRound, Rollout, StagingWatch,
+    WriterStatus,
 };
 pub use upgrades::UpgradeRecord;
 

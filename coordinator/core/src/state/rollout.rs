@@ -18,6 +18,7 @@ use grayfin_types::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    legacy::failures::HaltCause,
     state::{
         OrderBody,
         host_run::{HostRun, StagingProgress},
@@ -86,12 +87,18 @@ pub struct Rollout {
     /// The exits of upgraded nodes for which no operator has resumed the rollout yet (S7).
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub exits: BTreeMap<NodeAlias, Reason>,
-    /// What it waited for when it halted, as far as an abort records that.
+    /// The causes of a halt of format 14.
     #[serde(default, rename = "slow_at_halt", skip_serializing_if = "Vec::is_empty")]
     pub waits_at_halt: Vec<Reason>,
-    /// What has become of the cause of its halt; `None` until a check has seen that.
+    /// What has become of them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub halt_cause: Option<HaltCause>,
+    /// Read it with [`Self::standing_causes`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub halt_causes: Option<Vec<Reason>>,
+    /// Its last soak has passed every check with which its version had failed.
+    #[serde(default, skip_serializing_if = "super::is_default")]
+    pub has_proven_version: bool,
     /// What differed from the configuration at the end.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unapplied_settings: Vec<PendingSetting>,
@@ -125,6 +132,9 @@ pub struct Rollout {
     pub waiting_since_ms: Option<u64>,
     /// Why it is halted.
     pub halted: Option<Reason>,
+    /// When it halted last, milliseconds since 1970. `None` before format 15.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub halted_ms: Option<u64>,
     /// The leading DolphinDB controller as last seen.
     pub leader: Option<NodeAlias>,
     /// How often the leader changed.
@@ -133,15 +143,6 @@ pub struct Rollout {
     pub last_seq: Seq,
     /// The last event's hash.
     pub last_hash: String,
-}
-
-/// What the checks see during a halt. An abort records only a cause that stands (S7).
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum HaltCause {
-    /// The first cause, or another failure that has outlasted it.
-    Standing(Reason),
-    Gone,
 }
 
 pub const fn is_emergency(code: Code) -> bool {
@@ -289,6 +290,21 @@ impl Rollout {
             && self.all_staged()
             && !self.current_host().is_some_and(is_before_start);
         is_pending.then_some(why)
+    }
+
+    /// The causes of its halt whose checks have not passed since (S7). After an abort, those that stood then.
+    pub fn standing_causes(&self) -> Vec<Reason> {
+        self.halt_causes.clone().unwrap_or_else(|| self.former_halt_causes())
+    }
+
+    /// Whether a node of a host that it has not upgraded is down.
+    pub(crate) fn is_old_node_down(&self, why: &Reason) -> bool {
+        let is_old = |host: &HostId| {
+            self.last_started_host() != Some(host)
+                && self.upgraded_hosts().all(|run| run.host != *host)
+        };
+        let old = self.plan.hosts.iter().filter(|it| is_old(&it.host));
+        why.code == Code::NodeDown && old.flat_map(|it| &it.nodes).any(|it| why.is_about(&it.alias))
     }
 
     /// The first thing that has gone wrong while a host is down or the rollout is halted. It cannot wait.

@@ -226,6 +226,10 @@ pub(super) fn annotate_down_hosts(
             "down, waits for its repair".clone_into(&mut line.step);
         } else if has_exited_nodes(&line.host) {
             "a node is down; waits for its turn".clone_into(&mut line.step);
+        } else if rollout.state == RolloutState::Halted
+            && view.is_some_and(|view| !view.is_connected(&line.host))
+        {
+            "its host agent is not connected".clone_into(&mut line.step);
         }
     }
 }
@@ -410,6 +414,16 @@ pub(crate) fn add_obstacles(
     }
     if rollout.halted.is_some() {
         waiting.extend(rollout.exits.values().filter(|exit| !is_named(rollout, exit)).cloned());
+    }
+    for why in
+        rollout.standing_causes().into_iter().filter(|_| rollout.state == RolloutState::Halted)
+    {
+        if !waiting.iter().any(|it| it.code == why.code || it.subject_key() == why.subject_key()) {
+            waiting.push(Reason {
+                remedy: grayfin_types::ways_out::halt_remedy(&rollout.cluster),
+                ..why
+            });
+        }
     }
     waiting.extend(stop_advice::for_halt(state, view, rollout, now_ms));
     if rollout.state.is_final() {
@@ -600,7 +614,7 @@ fn describe_host_rollback(rollout: &Rollout, run: &HostRun) -> String {
             "no: {target} is starting on `{host}`, and it rewrites the metadata; the upgrade must be finished"
         ),
         Some(SequenceState::Failed { .. } | SequenceState::Running { .. })
-            if rollout.plan.lacks_undo(host) =>
+            if operator_actions::lacks_undo(rollout, run) =>
         {
             format!("no: `{host}` has no undo, because its files were replaced")
         }

@@ -1,7 +1,7 @@
 //! The impact of a halt, for whoever is on call: is the database available, and can it wait until morning?
 
 use grayfin_types::{
-    Code,
+    Code, NodeAlias,
     host::{NodeFacts, ProcessState},
     rollout::RolloutState,
     text::format_count,
@@ -28,12 +28,15 @@ pub struct ImpactSummary {
     pub urgent: bool,
     /// The urgency as text.
     pub urgency: String,
+    /// The database serves, and every node is up.
+    #[serde(skip)]
+    pub is_whole: bool,
 }
 
 impl ImpactSummary {
     fn urgent(serves: String) -> Self {
         let urgency = "It cannot wait: call whoever is responsible for DolphinDB now.".to_owned();
-        Self { serves, urgent: true, urgency }
+        Self { serves, urgent: true, urgency, is_whole: false }
     }
 }
 
@@ -73,7 +76,7 @@ pub fn for_rollout(state: &State, view: &View, rollout: &Rollout, now_ms: u64) -
     } else {
         format!("It can wait until the morning{careful}.")
     };
-    ImpactSummary { serves, urgent: false, urgency }
+    ImpactSummary { serves, urgent: false, urgency, is_whole: !down }
 }
 
 /// Assesses all clusters that are being upgraded: an urgent one determines the result.
@@ -90,7 +93,7 @@ pub fn for_fleet(state: &State, view: &View, now_ms: u64) -> ImpactSummary {
         _ => "Each cluster that is being upgraded serves.",
     };
     let urgency = "It can wait until the morning.".to_owned();
-    ImpactSummary { serves: serves.to_owned(), urgent: false, urgency }
+    ImpactSummary { serves: serves.to_owned(), urgent: false, urgency, is_whole: false }
 }
 
 /// A description and whether nodes are down, if the database is available; otherwise why it may not be.
@@ -143,18 +146,33 @@ fn availability_from_hosts(input: &GateInput<'_>) -> Availability {
             .filter(|it| !matches!(it.process, ProcessState::Running(_)) || is_silent(it));
         down.extend(ended.map(|node| node.spec.alias.as_str()));
     }
+    let is_down = |node: &NodeAlias| down.contains(&node.as_str());
+    let mut failed =
+        input.state.failed_hosts(input.cluster).filter(|it| !it.nodes.iter().all(is_down));
+    let fails_clients = |code: &Code| verdict(*code).fails_clients();
+    if let Some(record) = failed.find(|it| it.codes.iter().any(fails_clients)) {
+        return Err(format!("The database may not serve: {}.", record.failure.describe()));
+    }
     if down.is_empty() {
-        let mut failed = input.state.failed_hosts(input.cluster);
-        let fails_clients = |code: &Code| verdict(*code).fails_clients();
-        if let Some(record) = failed.find(|it| it.codes.iter().any(fails_clients)) {
-            return Err(format!("The database may not serve: {}.", record.failure.describe()));
-        }
         return Ok((describe_down_nodes(&down), false));
     }
-    Err(format!(
+    let text = format!(
         "{} Nobody checks any more whether the database serves.",
         describe_down_nodes(&down)
-    ))
+    );
+    if can_spare(input, &down) { Ok((text, true)) } else { Err(text) }
+}
+
+/// Whether these nodes are all on one failed host, which was stopped under S4, and the last scan has no chunk only there.
+fn can_spare(input: &GateInput<'_>, down: &[&str]) -> bool {
+    let failed = input.state.failed_hosts(input.cluster);
+    let mut nodes = failed.filter_map(|it| input.nodes_of(&it.failure.host).ok());
+    let scan = input.view.clusters.get(input.cluster).and_then(|it| it.chunks.as_ref());
+    let lost =
+        scan.map(|it| it.facts.count_under_replicated(1, |node| !down.contains(&node.as_str())));
+    nodes.any(|own| down.iter().all(|name| own.iter().any(|it| it.as_str() == *name)))
+        && input.state.dead_hosts(input.cluster).is_empty()
+        && matches!(lost, None | Some(Ok((0, _))))
 }
 
 fn describe_down_nodes(down: &[&str]) -> String {

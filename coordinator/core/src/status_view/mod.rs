@@ -49,6 +49,10 @@ pub fn build(
     wall_ms: u64,
 ) -> StatusView {
     let mut now = from_status(status, wall_ms);
+    if now.standing == RolloutHealth::Halted {
+        // An alarm begins a new wait, and no new halt.
+        now.since_ms = rollout.halted_ms.or(now.since_ms);
+    }
     now.actions = available_actions(state, rollout, wall_ms);
     hosts::annotate_staging(rollout, &mut now.hosts);
     hosts::annotate_failed_checks(rollout, &mut now.hosts);
@@ -532,9 +536,11 @@ fn group_waits(
     who: impl Fn(Code) -> Responsible,
 ) -> Vec<Wait> {
     let mut waits: Vec<Wait> = Vec::new();
-    // Each node that has gone down has its own start command.
+    // Each node that has gone down has its own start command, and each alarm its own evidence.
     let shares_line = |one: &Reason, other: &Reason| {
-        one.code == other.code && (!is_emergency(one.code) || one.remedy == other.remedy)
+        one.code == other.code
+            && (!is_emergency(one.code) || one.remedy == other.remedy)
+            && (one.code != Code::HaltWorsened || one.evidence == other.evidence)
     };
     for (at, reason) in reasons.iter().enumerate() {
         if reasons.iter().take(at).any(|earlier| shares_line(earlier, reason)) {

@@ -156,6 +156,8 @@ pub struct View {
     pub checks_since: BTreeMap<(RolloutId, HostId, OrderNumber), u64>,
     /// Since when each rollout has waited for something other than what is recorded.
     pub waits_since: BTreeMap<RolloutId, u64>,
+    /// Since when each possible outage of a halted rollout's cluster has lasted, by its subject.
+    pub alarms_since: BTreeMap<(RolloutId, String), u64>,
     /// Since when each rollout has had its lock without a change of its state.
     pub held: BTreeMap<RolloutId, Timestamped<(Token, RolloutState)>>,
     /// Since when time counts for upgrades that may prove something, with what is recorded, and whether it counts.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use grayfin_types::{
-    Code,
+    Code, DdbVersion, HostId,
     host_sequence::{LeftDown, SequenceState},
     reason::Observed,
     rollout::RolloutState,
@@ -13,7 +13,10 @@ use grayfin_types::{
 use crate::{
     apply::assume,
     left_down::disk_risk,
-    operator_actions::{is_busy, is_left_down_at_abort, locked_host, read_only_reason},
+    operator_actions::{
+        has_failed_before_start, host_without_undo, is_busy, is_left_down_at_abort,
+        is_undo_impossible, locked_host, read_only_reason,
+    },
     state::{HostRun, Rollout, State},
     verdicts::verdict,
     view::View,
@@ -33,12 +36,30 @@ pub(super) fn is_decision_due(state: &State, rollout: &Rollout) -> bool {
         && !rollout.current_host().is_some_and(is_out_of_reach)
 }
 
+/// Says why an abort cannot end a rollout.
+pub(super) fn abort_blocker(rollout: &Rollout) -> Option<String> {
+    if let Some(HostRun { host, .. }) = host_without_undo(rollout) {
+        let id = &rollout.id;
+        return Some(if rollout.plan.lacks_undo(host) {
+            format!("{host} has no undo, so it must come up first")
+        } else {
+            format!(
+                "files of {host} were replaced. Only once they are put back: `grayfin rollout abort {id}`"
+            )
+        });
+    }
+    let HostRun { host, .. } = rollout.current_host().filter(|run| is_undo_impossible(run))?;
+    Some(format!("the metadata of {host} differs from its backup, so it must come up first"))
+}
+
 /// A cluster after the abort of its rollout.
 pub(super) struct Ending {
     pub(super) step: WayStep,
     pub(super) disk_risk: Option<String>,
     /// The abort starts nodes, so what is seen now says little.
     pub(super) starts_nodes: bool,
+    /// The host whose steps it undoes, with the version that this restores.
+    pub(super) restored: Option<(HostId, DdbVersion)>,
     pub(super) state: State,
     pub(super) view: View,
 }
@@ -58,20 +79,22 @@ impl Ending {
             applier.state.locks.remove(cluster);
             applier.set_state(id, RolloutState::Aborted);
         });
+        let undone = locked.filter(|run| has_failed_before_start(run));
+        let restored = undone
+            .and_then(|run| Some((run.host.clone(), rollout.plan.host(&run.host)?.from.clone()?)));
         let mut view = view.for_plan(state, cluster);
         let host = locked.and_then(|run| view.hosts.get_mut(&run.host));
         if let Some(facts) = host.and_then(|it| it.facts.get_mut(cluster)) {
             let facts = &mut Arc::make_mut(facts).value;
             facts.standing.open_lock = None;
-            // The host agent identifies an executable that has never answered.
-            if facts.newest_version().is_none() {
-                let installed = match left_down {
-                    Some(_) => Some(rollout.plan.target_of(&facts.host)),
-                    None => rollout.plan.host(&facts.host).and_then(|it| it.from.as_ref()),
-                };
-                if let Some(version) = installed {
-                    facts.installed = Observed::Known(version.clone());
-                }
+            if let Some((_, version)) = &restored {
+                facts.installed = Observed::Known(version.clone());
+                facts.nodes.iter_mut().for_each(|node| node.version = facts.installed.clone());
+            } else if facts.newest_version().is_none()
+                && locked.is_some_and(HostRun::has_started_target)
+            {
+                // The host agent identifies an executable that has never answered.
+                facts.installed = Observed::Known(rollout.plan.target_of(&facts.host).clone());
             }
         }
         // The rollout's probes stand in for those of a plan.
@@ -89,6 +112,7 @@ impl Ending {
             },
             disk_risk,
             starts_nodes: left_down.is_none() && locked.is_some_and(has_failed_step),
+            restored,
             state: after,
             view,
         }

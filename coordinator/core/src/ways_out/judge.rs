@@ -1,37 +1,25 @@
 //! Plans a way out, and turns the findings into its consents and what it lacks.
 
 use grayfin_types::{
-    Code, DdbVersion,
+    ClusterId, Code, DdbVersion,
     plan::{PlanRequest, PlanResponse, Policy, REPAIR_WINDOW, undo_loss_name},
     reason::{Decision, Finding, Reason, Responsible},
     rollback::{RISK, RollbackConsent},
-    start_command::FIXED_VERSION,
+    start_command::split_override,
     ways_out::{Consent, Risk, WayKind, WayOut, WayStep, WaysRequest},
 };
 
 use crate::{
+    data_loss,
     gates::{self, Gate, GateInput, GatePhase},
-    plan,
+    plan::{self, Target},
     state::{Rollout, State},
     view::View,
-    ways_out::{abort::Ending, lost_rows},
+    ways_out::abort::Ending,
 };
 
 /// One consent can uncover the need for another, as that for down nodes does for their memory.
 const ROUNDS_MAX: usize = 3;
-
-/// These judge the version or its package, so they say nothing of a fix that has no name yet.
-const OF_VERSION: [Gate; 9] = [
-    Gate::FailedVersion,
-    Gate::Compat,
-    Gate::StartBlockers,
-    Gate::Downgrade,
-    Gate::Variant,
-    Gate::Package,
-    Gate::Room,
-    Gate::Plugins,
-    Gate::Licence,
-];
 
 pub(super) struct Judge<'a> {
     /// After the abort, if one is needed.
@@ -44,19 +32,6 @@ pub(super) struct Judge<'a> {
     pub(super) now_ms: u64,
 }
 
-pub(super) fn way(kind: WayKind, title: String, steps: Vec<WayStep>) -> WayOut {
-    WayOut {
-        kind,
-        title,
-        commands: steps.iter().map(WayStep::command).collect(),
-        risks: Vec::new(),
-        lacks: Vec::new(),
-        package_wait: None,
-        unchecked: false,
-        steps,
-    }
-}
-
 impl Judge<'_> {
     /// A way whose steps follow the abort.
     pub(super) fn after_abort(&self, kind: WayKind, title: String, steps: Vec<WayStep>) -> WayOut {
@@ -64,24 +39,22 @@ impl Judge<'_> {
         let disk_risk = self.ending.and_then(|it| it.disk_risk.clone());
         let risks =
             disk_risk.map(|text| Risk { consent: Consent::DiskRisk, text }).into_iter().collect();
-        WayOut { risks, ..way(kind, title, abort.into_iter().chain(steps).collect()) }
+        WayOut { risks, ..WayOut::new(kind, title, abort.into_iter().chain(steps).collect()) }
     }
 
     /// A way that starts a rollout.
     pub(super) fn start(&self, kind: WayKind, title: String, request: PlanRequest) -> WayOut {
-        self.judge(kind, title, request, None)
+        self.judge(kind, title, request, Target::Requested)
     }
 
-    /// The same for a fix whose version the operator is to fill in. It is judged as the patch after `newest`.
+    /// The same for a fix whose version the operator is to fill in.
     pub(super) fn start_unknown_fix(
         &self,
         title: String,
         request: PlanRequest,
         newest: &DdbVersion,
     ) -> WayOut {
-        let [major, minor, release, patch] = newest.numbers();
-        let stand_in = format!("{major}.{minor:02}.{release}.{}", patch.saturating_add(1));
-        self.judge(WayKind::Fix, title, request, Some(&stand_in))
+        self.judge(WayKind::Fix, title, request, Target::FixOf(newest))
     }
 
     fn judge(
@@ -89,13 +62,13 @@ impl Judge<'_> {
         kind: WayKind,
         title: String,
         mut request: PlanRequest,
-        stand_in: Option<&str>,
+        target: Target<'_>,
     ) -> WayOut {
         let mut risks = Vec::new();
         for check in &self.request.overrides {
             request = request.with_override(check);
         }
-        let mut findings = self.plan(&request, stand_in);
+        let mut findings = self.plan(&request, target);
         for _ in 0..ROUNDS_MAX {
             let needed: Vec<Risk> =
                 findings.iter().flat_map(|it| self.needed_consents(&request, it)).collect();
@@ -104,7 +77,7 @@ impl Judge<'_> {
             }
             request = needed.iter().fold(request, |request, risk| give(request, &risk.consent));
             risks.extend(needed);
-            findings = self.plan(&request, stand_in);
+            findings = self.plan(&request, target);
         }
         if request.kind().is_rollback() {
             let note = findings
@@ -121,11 +94,11 @@ impl Judge<'_> {
         }
         findings.retain(|it| !gates::is_passing(it) && it.gate != Gate::LostRows.name());
         let hung = self.hung_nodes(&request);
-        steps.push(WayStep::Start(Box::new(request)));
+        steps.push(WayStep::Start(Box::new(self.limit_consent(request))));
         let mut way = self.after_abort(kind, title, steps);
         way.risks.extend(risks);
         way.lacks = hung;
-        let mut needs_package = stand_in.is_some();
+        let mut needs_package = matches!(target, Target::FixOf(_));
         for finding in &findings {
             needs_package |= self.sort_finding(finding, &mut way);
         }
@@ -134,9 +107,6 @@ impl Judge<'_> {
             let others = self.hung_nodes_of_all_hosts().filter(|why| !way.lacks.contains(why));
             way.lacks.extend(Vec::from_iter(others));
         }
-        for (why, version) in way.lacks.iter_mut().zip(stand_in.iter().cycle()) {
-            why.remedy = why.remedy.replace(version, FIXED_VERSION);
-        }
         if needs_package {
             way.steps.insert(0, WayStep::AddPackage);
             way.commands.insert(0, WayStep::AddPackage.command());
@@ -144,25 +114,44 @@ impl Judge<'_> {
         way
     }
 
-    fn plan(&self, request: &PlanRequest, stand_in: Option<&str>) -> Vec<Finding> {
+    /// A command may be typed much later. Its consent to a failed version covers only the failures so far.
+    fn limit_consent(&self, request: PlanRequest) -> PlanRequest {
+        let check = Gate::FailedVersion.name();
+        let has_consent = request.overrides.iter().any(|(name, _)| name == check);
+        let target = request.target.parse().ok().filter(|_| has_consent);
+        match target
+            .as_ref()
+            .and_then(|it| self.state.newest_blocking_failure(&self.request.cluster, it))
+        {
+            Some(failure) => request.with_override(&format!("{check}@{}", failure.rollout)),
+            None => request,
+        }
+    }
+
+    fn plan(&self, request: &PlanRequest, target: Target<'_>) -> Vec<Finding> {
         // The last plan has the cluster's limits, merged with what its own request had allowed.
         let policy = self.last.map_or_else(Policy::default, |it| Policy {
             allow_kill: it.plan.policy.allow_kill && !it.plan.to_request().allow_kill,
             ..it.plan.policy.clone()
         });
-        let target = stand_in.map_or_else(|| request.target.clone(), str::to_owned);
-        let mut request = PlanRequest { target, ..request.clone() };
-        // The placeholder confirms nothing. The command is judged as the operator will fill it in.
-        if let Some(reference) =
-            request.rollback.as_mut().and_then(|it| it.vendor_reference.as_mut())
-        {
-            "given".clone_into(reference);
+        let PlanResponse { mut findings, .. } = plan::build_for(
+            self.state,
+            self.view,
+            (request, target),
+            &policy,
+            &|_| String::new(),
+            self.now_ms,
+        );
+        // The placeholder confirms nothing, but the operator will fill it in.
+        let will_confirm =
+            request.rollback.as_ref().is_some_and(|it| it.vendor_reference.is_some());
+        for finding in findings.iter_mut().filter(|_| will_confirm) {
+            if let [first, rest @ ..] = finding.decision.reasons()
+                && first.code == Code::RollbackUnconfirmed
+            {
+                finding.decision = Decision::Wait { reasons: rest.to_vec() };
+            }
         }
-        let PlanResponse { mut findings, .. } =
-            plan::build(self.state, self.view, &request, &policy, &|_| String::new(), self.now_ms);
-        findings.retain(|it| {
-            stand_in.is_none() || OF_VERSION.iter().all(|gate| gate.name() != it.gate)
-        });
         findings
     }
 
@@ -219,7 +208,7 @@ impl Judge<'_> {
         })
     }
 
-    /// The consents with which a finding would pass. An override is offered only if the last rollout needed it too.
+    /// The consents with which a finding would pass. Most overrides are offered only if the last rollout needed them too.
     fn needed_consents(&self, request: &PlanRequest, finding: &Finding) -> Vec<Risk> {
         let (Some(gate), Some(first)) =
             (Gate::from_name(&finding.gate), finding.decision.reasons().first())
@@ -259,8 +248,7 @@ impl Judge<'_> {
             vec![risk(overriding(Gate::NodesUp.name()), first)]
         } else if is_blocked
             && gate.is_overridable()
-            && gate != Gate::FailedVersion
-            && was_overridden
+            && (was_overridden || gate == Gate::FailedVersion)
         {
             reasons.map(|why| risk(overriding(gate.name()), why)).collect()
         } else {
@@ -292,7 +280,9 @@ impl Judge<'_> {
 /// Adds a consent to a request, with a placeholder for its reason.
 fn give(mut request: PlanRequest, consent: &Consent) -> PlanRequest {
     match consent {
-        Consent::Override(check) if !request.overrides.iter().any(|(name, _)| name == check) => {
+        Consent::Override(check)
+            if !request.overrides.iter().any(|(name, _)| split_override(name).0 == check) =>
+        {
             return request.with_override(check);
         }
         Consent::Loss(name) if !request.accept_losses.contains(name) => {
@@ -308,4 +298,13 @@ fn give(mut request: PlanRequest, consent: &Consent) -> PlanRequest {
         | Consent::RollbackRisk => {}
     }
     request
+}
+
+/// The rollouts whose lost rows keep any other from starting.
+fn lost_rows<'a>(
+    state: &'a State,
+    cluster: &'a ClusterId,
+) -> impl Iterator<Item = (&'a Rollout, String)> {
+    let own = state.rollouts.values().filter(move |it| it.cluster == *cluster);
+    own.filter_map(|rollout| Some((rollout, data_loss::unacknowledged(rollout)?.evidence)))
 }

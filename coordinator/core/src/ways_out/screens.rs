@@ -6,26 +6,39 @@ use grayfin_types::{
     reason::Reason,
     rollout::{Explanation, HostLine, RolloutState, RolloutStatus},
     status_view::{OperatorAction, StatusView},
-    ways_out::{WayKind, WaysOut, WaysRequest, repair_command},
+    ways_out::{Outcome, WayKind, WaysOut, WaysRequest, repair_command},
 };
 
 use crate::{
+    failures::{mixed_versions, owes_soak},
+    operator_actions::RolloutAction,
     state::{Rollout, State},
     view::View,
-    ways_out::{find, last_rollout},
+    ways_out::{find, last_rollout, progress::unrestarted_hosts, rollouts_of},
 };
 
 /// Each takes a few plans, so a list of a whole fleet has them only for so many clusters.
 const CLUSTERS_MAX: usize = 5;
 
-/// The ways out as screens show them.
+/// The ways out as screens show them: only while something is left to do.
 pub fn for_cluster(
     state: &State,
     view: &View,
     cluster: &ClusterId,
     now_ms: u64,
 ) -> Option<WaysOut> {
-    let mut found = find(state, view, &WaysRequest::new(cluster.clone()), now_ms)?;
+    // This runs for every cluster of a fleet.
+    let is_well = state.active_rollout(cluster).is_none()
+        && !state.failures.contains_key(cluster)
+        && mixed_versions(state, view, cluster).is_none()
+        && (rollouts_of(state, cluster).all(|it| it.state == RolloutState::Succeeded)
+            || unrestarted_hosts(state, cluster).is_empty()
+                && !state.hosts_of(cluster).any(|it| owes_soak(state, cluster, &it.host)));
+    if is_well {
+        return None;
+    }
+    let found = find(state, view, &WaysRequest::new(cluster.clone()), now_ms);
+    let mut found = found.filter(|it| it.outcome == Outcome::Open)?;
     found.ways.iter_mut().for_each(|way| way.steps.clear());
     Some(found)
 }
@@ -42,7 +55,7 @@ pub fn add_to_status(state: &State, view: &View, status: &mut RolloutStatus, now
     let Some(rollout) = state.rollouts.get(&status.id) else { return };
     status.ways_out = for_rollout(state, view, rollout, now_ms);
     if let Some((found, now)) = status.ways_out.as_ref().zip(status.situation.as_mut()) {
-        replace_advice(rollout, found, now);
+        align_actions(rollout, found, now);
     }
 }
 
@@ -50,30 +63,27 @@ pub fn add_to_explanation(state: &State, view: &View, explained: &mut Explanatio
     let Some(rollout) = state.rollouts.get(&explained.rollout) else { return };
     explained.ways_out = for_rollout(state, view, rollout, now_ms);
     if let Some((found, now)) = explained.ways_out.as_ref().zip(explained.situation.as_mut()) {
-        replace_advice(rollout, found, now);
+        align_actions(rollout, found, now);
         let rollback =
             found.ways.iter().find(|way| way.kind == WayKind::Rollback && way.lacks.is_empty());
-        explained.waiting.extend(rollback.filter(|_| found.rollout.is_some()).map(|way| {
-            Reason::new(
-                Code::RollbackOffered,
-                found.cluster.as_str(),
-                &way.title,
-                found.describe(way),
-            )
-        }));
+        explained.waiting.extend(
+            rollback.filter(|_| found.rollout.is_some() && !found.failed_hosts.is_empty()).map(
+                |way| {
+                    Reason::new(
+                        Code::RollbackOffered,
+                        found.cluster.as_str(),
+                        &way.title,
+                        way.describe(),
+                    )
+                },
+            ),
+        );
         explained.commands = now.actions.iter().map(|it| it.command.clone()).collect();
     }
 }
 
-/// Removes what the list says better, and makes the actions agree with it.
-fn replace_advice(rollout: &Rollout, found: &WaysOut, now: &mut StatusView) {
-    let failed_step =
-        rollout.halted.as_ref().filter(|_| found.abort.is_some() && rollout.has_failed_start());
-    let is_covered = |code: Code| {
-        matches!(code, Code::HostFailed | Code::HostLeftDown)
-            || failed_step.is_some_and(|why| why.code == code)
-    };
-    now.waits.iter_mut().filter(|it| is_covered(it.code)).for_each(|it| it.remedy.clear());
+/// Makes the actions agree with the ways out.
+fn align_actions(rollout: &Rollout, found: &WaysOut, now: &mut StatusView) {
     if rollout.state.is_final() && found.rollout.is_none() {
         let starts = found.ways.iter().filter(|way| way.kind != WayKind::Retry);
         let action = |command: &String, effect: &String| OperatorAction {
@@ -85,6 +95,10 @@ fn replace_advice(rollout: &Rollout, found: &WaysOut, now: &mut StatusView) {
     } else if rollout.state.is_final() {
         now.actions.clear();
     } else if let Some(abort) = &found.abort {
+        if rollout.halted.as_ref().is_some_and(|why| why.code == Code::HookFailed) {
+            // Its nodes are up.
+            now.actions.retain(|it| it.command != RolloutAction::LeaveDown.command(&rollout.id));
+        }
         // It gains the consent for the disks.
         let same = now.actions.iter_mut().rfind(|it| abort.starts_with(&it.command));
         same.into_iter().for_each(|it| it.command.clone_from(abort));
@@ -117,7 +131,7 @@ pub fn add_to_fleet(state: &State, view: &View, status: &mut FleetRolloutStatus,
         clusters.filter(|it| matches!(it.state, ClusterState::Halted | ClusterState::Failed));
     for cluster in failed.take(CLUSTERS_MAX) {
         let Some(found) = for_cluster(state, view, &cluster.cluster, now_ms) else { continue };
-        if cluster.state == ClusterState::Halted && found.abort.is_some() {
+        if cluster.state == ClusterState::Halted && !found.failed_hosts.is_empty() {
             cluster.remedy = format!("`{}`", repair_command(&cluster.cluster));
         }
         status.ways_out.push(found);

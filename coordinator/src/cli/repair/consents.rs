@@ -5,6 +5,7 @@ use grayfin_language::translate;
 use grayfin_types::{
     ClusterId,
     plan::PlanRequest,
+    start_command::split_override,
     ways_out::{Consent, Risk, WayKind, WayOut},
 };
 
@@ -115,6 +116,7 @@ impl<'a> Consents<'a> {
         if self.can_ask() {
             self.ask(cluster, way, &risks)?;
         } else {
+            self.output.print_note(&way.title);
             self.check_flags(cluster, way, &risks)?;
         }
         self.accepted.get_or_insert_default().extend(risks.iter().map(|it| it.consent.clone()));
@@ -174,7 +176,11 @@ impl<'a> Consents<'a> {
         let reason = |given: Option<&String>| given.unwrap_or(&self.reason).clone();
         for (check, text) in &mut request.overrides {
             *text = reason(
-                self.args.overrides.iter().find(|it| it.gate == *check).map(|it| &it.reason),
+                self.args
+                    .overrides
+                    .iter()
+                    .find(|it| it.gate == split_override(check).0)
+                    .map(|it| &it.reason),
             );
         }
         if let Some(text) = &mut request.accept_compat_risk {

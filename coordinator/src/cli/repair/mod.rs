@@ -17,7 +17,7 @@ use grayfin_types::{
     plan::{PlanRequest, PlanResponse},
     rollout::{RolloutState, RolloutStatus},
     text::join_names,
-    ways_out::{WayKind, WayOut, WayStep, WaysOut, WaysRequest, repair_command},
+    ways_out::{Outcome, WayKind, WayOut, WayStep, WaysOut, WaysRequest, repair_command},
 };
 use tokio::time::{Instant, sleep};
 
@@ -31,7 +31,7 @@ use crate::cli::{
     text::{Text, Tone},
     watch, ways_out,
 };
-use crate::legacy::coordinators::explain_missing_call;
+use crate::legacy::coordinators::{explain_missing_call, request_without_goals};
 
 /// How long a package may take to arrive, and a check that waits to pass.
 const WAIT_MAX: Duration = Duration::from_mins(5);
@@ -84,10 +84,30 @@ pub(crate) async fn run(client: &Client, args: &RepairArgs, output: Output) -> R
     };
     let exit = watch::run(client, Some(&id), None, true, output).await?;
     // The last screen of the watch has what is left to do.
-    if exit == Exit::Done && repair.fetch_ways().await?.is_none() {
-        output.print_note("Nothing is left to do.");
+    if exit == Exit::Done {
+        repair.request.probe = None;
+        if let Some(found) = repair.fetch_ways().await?.filter(|it| it.outcome != Outcome::Open) {
+            output.print_note(&found.progress);
+        }
     }
     Ok(exit)
+}
+
+/// Whether an interrupted repair may have started a rollout with this way.
+fn is_result_of(status: &RolloutStatus, way: WayKind, fix: Option<&DdbVersion>) -> bool {
+    let (kind, is_repair) = (status.kind(), !status.repair.is_empty());
+    let stops_hosts = !status.from.is_empty();
+    match way {
+        WayKind::Retry => true,
+        WayKind::Restart => kind.is_restart(),
+        WayKind::Finish => !is_repair && !kind.is_rollback(),
+        WayKind::Undo => is_repair && !stops_hosts,
+        WayKind::Rollback => kind.is_rollback(),
+        WayKind::Fix | WayKind::Forward => {
+            kind.is_upgrade() && fix.map_or(is_repair && stops_hosts, |it| *it == status.target)
+        }
+        WayKind::Stop | WayKind::Acknowledge | WayKind::Other => false,
+    }
 }
 
 async fn resolve_cluster(client: &Client, args: &RepairArgs) -> Result<ClusterId, Error> {
@@ -113,36 +133,75 @@ impl Repair<'_> {
     /// Returns the rollout to watch, if there is one.
     async fn begin(&mut self, chosen: Option<WayKind>) -> Result<Option<RolloutId>, Error> {
         if let Some(status) = self.unfinished_rollout().await? {
-            // A retry continues the halted rollout itself.
-            let is_repair = status.kind().controls_nodes();
             if status.state == RolloutState::Aborting {
                 self.wait_for_abort(&status.id).await?;
-            } else if is_repair
-                && self.fetch_ways().await?.is_none()
+            } else if status.kind().controls_nodes()
                 && status.state != RolloutState::Halted
+                && self.fetch_ways().await?.is_none()
             {
-                self.output.print_note(&format!("Rollout {} is under way.", status.id));
-                return Ok(Some(status.id));
+                return self.reattach(status, chosen).map(Some);
             }
         }
-        let Some(found) = self.fetch_ways().await?.filter(WaysOut::is_repair) else {
+        let Some(found) = self.fetch_ways().await?.filter(|it| !it.ways.is_empty()) else {
             return Ok(None);
         };
-        self.request.probe = Some(match chosen {
-            Some(kind) => kind,
-            None => self.choose(&found)?,
-        });
-        self.take_way(&found).await
+        self.request.probe = match chosen {
+            Some(kind) => self.is_due(&found, kind)?.then_some(kind),
+            None if found.is_repair() => Some(
+                self.choose(&found)?.ok_or_else(|| Error::unconfirmed("nothing was changed"))?,
+            ),
+            None if self.consents.can_ask() => self.choose(&found)?,
+            None => None,
+        };
+        if self.request.probe.is_some() { self.take_way(&found).await } else { Ok(None) }
+    }
+
+    /// Whether a `--way` has anything to do. A script's fix or rollback is for failed hosts, and reaches no others.
+    fn is_due(&self, found: &WaysOut, kind: WayKind) -> Result<bool, Error> {
+        let is_too_wide = matches!(kind, WayKind::Fix | WayKind::Forward | WayKind::Rollback)
+            && found.failed_hosts.is_empty()
+            && !self.consents.can_ask();
+        match found.way(kind) {
+            Some(way) if is_too_wide && found.is_repair() => {
+                let message = "no host has failed, and only at a terminal does this way take the whole cluster";
+                Err(Error::refused(Code::WrongState, message).hint(way.describe()))
+            }
+            Some(_) => Ok(!is_too_wide),
+            None if kind == WayKind::Stop => Ok(found.rollout.is_some()),
+            None => Ok(found.is_repair()),
+        }
+    }
+
+    fn reattach(&self, status: RolloutStatus, chosen: Option<WayKind>) -> Result<RolloutId, Error> {
+        let id = &status.id;
+        if let Some(way) =
+            chosen.filter(|way| !is_result_of(&status, *way, self.request.fix.as_ref()))
+        {
+            let message =
+                format!("rollout {id} has not halted, so `--way {}` does not apply", way.name());
+            return Err(Error::refused(Code::WrongState, message).hint(format!(
+                "`grayfin rollout watch {id}` shows it, and `grayfin rollout abort {id}` ends it"
+            )));
+        }
+        self.output.print_note(&format!("Rollout {} is under way.", status.id));
+        Ok(status.id)
     }
 
     /// Takes the first step of the chosen way, until a rollout runs or nothing is left.
     async fn take_way(&mut self, first: &WaysOut) -> Result<Option<RolloutId>, Error> {
         self.output.print_note("Checking the cluster and its packages. This can take a minute.");
         let (mut deadline, mut last_sent) = (Instant::now() + WAIT_MAX, None);
+        // Without failed hosts, a way of the same name takes the whole cluster.
+        let takes_cluster =
+            first.failed_hosts.is_empty() || self.request.probe == Some(WayKind::Finish);
+        let starts_no_rollout = matches!(self.request.probe, Some(WayKind::Retry | WayKind::Stop));
+        let (mut is_over, mut may_clear_version) = (false, true);
         loop {
-            let Some(found) = self.fetch_ways().await?.filter(WaysOut::is_repair) else {
-                return Ok(None);
+            let found = self.fetch_ways().await?;
+            let is_open = |it: &WaysOut| {
+                takes_cluster || !it.failed_hosts.is_empty() || it.is_repair() && starts_no_rollout
             };
+            let Some(found) = found.filter(is_open) else { return Ok(None) };
             // The acknowledgement stands, even if the host agent of a left-down host is lost before it confirms.
             if let Some(WayStep::AcknowledgeHost { host, .. }) = &last_sent
                 && found.failed_hosts.contains(host)
@@ -158,6 +217,9 @@ impl Repair<'_> {
                 sleep(POLL_INTERVAL).await;
                 continue;
             }
+            if is_over {
+                return Ok(None);
+            }
             let way = self.judged_way(first, &found)?;
             if let Some(why) = &way.package_wait {
                 if Instant::now() > deadline {
@@ -171,7 +233,14 @@ impl Repair<'_> {
             self.consents.obtain(&found.cluster, way)?;
             let Some(step) = way.steps.first() else { return Ok(None) };
             last_sent = Some(step.clone());
-            if let Some(request) = self.control_request(step) {
+            is_over = way.steps.len() == 1 && !matches!(step, WayStep::Start(_));
+            // It never clears more than the operator was told.
+            may_clear_version &= way
+                .steps
+                .iter()
+                .any(|it| matches!(it, WayStep::AcknowledgeHost { clears_version: true, .. }));
+            if let Some(mut request) = self.control_request(step) {
+                request.clears_version &= may_clear_version;
                 rollout::request_control(self.client, &request).await?;
             }
             match step {
@@ -205,7 +274,11 @@ impl Repair<'_> {
         }
         let Some(way) = found.ways.iter().find(|way| Some(way.kind) == self.request.probe) else {
             let names = join_names(found.ways.iter().map(|way| way.kind.name()));
-            return Err(Error::refused(Code::WrongState, "that way is not open now")
+            let error = Error::refused(Code::WrongState, "that way is not open now");
+            let why = self.request.probe.and_then(|kind| found.unavailable.get(&kind.goal()?));
+            return Err(why
+                .into_iter()
+                .fold(error, Error::cause)
                 .hint(format!("choose one of `{names}`")));
         };
         if way.steps.contains(&WayStep::AddPackage) {
@@ -228,24 +301,9 @@ impl Repair<'_> {
         Ok(way)
     }
 
-    fn choose(&self, found: &WaysOut) -> Result<WayKind, Error> {
-        let (mut text, width) = (Text::default(), self.output.width());
-        for failure in &found.failures {
-            text.paragraph(Tone::Bad, "", failure, width);
-        }
-        text.paragraph(Tone::Plain, "", &found.serves, width);
-        text.paragraph(Tone::Plain, "", &found.urgency, width);
-        text.blank_line();
-        for (number, way) in (1..).zip(&found.ways) {
-            text.paragraph(Tone::Plain, &format!("{number}. "), &way.title, width);
-            let package = way
-                .steps
-                .contains(&WayStep::AddPackage)
-                .then(|| "it needs `grayfin package add FILE` first".to_owned());
-            for lack in package.into_iter().chain(way.describe_lack()) {
-                text.paragraph(Tone::Wait, "   ", &lack, width);
-            }
-        }
+    /// `None` if the operator chooses nothing.
+    fn choose(&self, found: &WaysOut) -> Result<Option<WayKind>, Error> {
+        let text = ways_out::draw_menu(found, self.output.width());
         if !self.consents.can_ask() {
             self.output.print_note(&text.render(false));
             let names = join_names(found.ways.iter().map(|way| way.kind.name()));
@@ -254,7 +312,7 @@ impl Repair<'_> {
             )));
         }
         let question = grayfin_language::translate(
-            "Which way? Type its number, or nothing to change nothing:",
+            "Which way? Type its number or name, or nothing to change nothing:",
         );
         let mut prompt = format!("{}\n{question} ", text.render(false));
         loop {
@@ -262,15 +320,18 @@ impl Repair<'_> {
                 .trim()
                 .to_owned();
             if answer.is_empty() {
-                return Err(Error::unconfirmed("nothing was changed"));
+                return Ok(None);
             }
-            let is_chosen = |(number, way): &(u32, &WayOut)| {
-                answer == number.to_string() || answer == way.kind.name()
+            let numbered =
+                found.menu().find(|item| answer == item.number.to_string()).map(|item| item.way);
+            let name = answer.trim_start_matches("--way").trim();
+            prompt = match numbered
+                .or_else(|| found.ways.iter().find(|way| name == way.kind.name()).map(Ok))
+            {
+                Some(Ok(way)) => return Ok(Some(way.kind)),
+                Some(Err(why)) => format!("{}\n{question} ", grayfin_language::translate(why)),
+                None => format!("{question} "),
             };
-            if let Some((_, way)) = (1..).zip(&found.ways).find(is_chosen) {
-                return Ok(way.kind);
-            }
-            prompt = format!("{question} ");
         }
     }
 
@@ -336,7 +397,15 @@ impl Repair<'_> {
     }
 
     async fn fetch_ways(&self) -> Result<Option<WaysOut>, Error> {
-        let request = documents::to_document(&self.request);
+        let response = self.request_ways(&self.request).await;
+        match response.as_ref().err().and_then(|it| request_without_goals(&self.request, it.code)) {
+            Some(request) => self.request_ways(&request).await,
+            None => response,
+        }
+    }
+
+    async fn request_ways(&self, request: &WaysRequest) -> Result<Option<WaysOut>, Error> {
+        let request = documents::to_document(request);
         self.client
             .fetch_document("WaysOut", plan::PLAN_MAX, async |channel| {
                 operator_client(channel)
@@ -347,7 +416,7 @@ impl Repair<'_> {
             .await
     }
 
-    /// For a cluster in which no host needs a repair.
+    /// For a repair that has no rollout to watch.
     async fn print_remaining_work(&mut self) -> Result<Exit, Error> {
         let cluster = self.request.cluster.clone();
         let (hosts, locks) =
@@ -369,10 +438,19 @@ impl Repair<'_> {
         }
         self.request = WaysRequest::new(cluster.clone());
         let found = self.fetch_ways().await?;
-        self.output.print_view(&found, |width| {
+        let open = found.as_ref().filter(|it| it.outcome == Outcome::Open);
+        self.output.print_view(&open, |width| {
             let mut text = Text::default();
-            text.line(Tone::Plain, format!("No host of {cluster} needs a repair."));
-            found.iter().for_each(|found| ways_out::append(&mut text, found, width));
+            if !open.is_some_and(WaysOut::is_repair) {
+                text.line(Tone::Plain, format!("No host of {cluster} needs a repair."));
+            }
+            match &found {
+                Some(found) if found.ways.is_empty() => {
+                    text.paragraph(Tone::Plain, "", &found.progress, width);
+                }
+                Some(found) => ways_out::append(&mut text, found, width),
+                None => {}
+            }
             text
         })?;
         Ok(Exit::Done)

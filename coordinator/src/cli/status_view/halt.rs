@@ -1,13 +1,14 @@
-//! The screen of a halt. It must fit one small terminal; `explain` has what it leaves out.
+//! The screen of a halt: what is wrong, whether the database serves, and then `rollout repair`.
 //!
+//! It must fit one small terminal; `explain` has what it leaves out.
 //! It grows beyond that rather than hide an emergency, what clients experience, or a choice that `repair` lacks.
 
-use grayfin_coordinator_core::{state::rollout::is_emergency, verdicts::verdict};
+use grayfin_coordinator_core::state::rollout::is_emergency;
 use grayfin_types::{
     Code, RolloutId,
     reason::Responsible,
     status_view::{OperatorAction, StatusView, Wait},
-    ways_out::WaysOut,
+    ways_out::{WaysOut, halt_remedy, repair_command},
 };
 
 use super::{
@@ -17,15 +18,11 @@ use super::{
 use crate::cli::{
     output::WIDTH,
     text::{Text, Tone},
-    ways_out,
 };
 use crate::legacy::text::is_vouch;
 
 /// Rows of a terminal of [`WIDTH`] columns, apart from the table of hosts.
 const ROWS_MAX: usize = 24;
-
-/// A cause keeps so many lines before the commands of the ways are left out.
-const CAUSE_LINES_USUAL: usize = 4;
 
 /// A cause always keeps its subject and its code.
 const CAUSE_LINES_MIN: usize = 2;
@@ -33,29 +30,20 @@ const CAUSE_LINES_MIN: usize = 2;
 /// How much the screen shows.
 #[derive(Debug, Clone, Copy)]
 struct Detail {
-    /// Whether each way has the commands that take it by hand.
-    has_commands: bool,
     cause_lines_max: usize,
     /// For the causes that are not urgent, and for the failed notifications.
     items_max: usize,
 }
 
 impl Detail {
-    const FULL: Self =
-        Self { has_commands: true, cause_lines_max: usize::MAX, items_max: usize::MAX };
-    const LEAST: Self =
-        Self { has_commands: false, cause_lines_max: CAUSE_LINES_MIN, items_max: 1 };
+    const FULL: Self = Self { cause_lines_max: usize::MAX, items_max: usize::MAX };
+    const LEAST: Self = Self { cause_lines_max: CAUSE_LINES_MIN, items_max: 1 };
 
     /// All levels, the fullest first.
     fn levels() -> impl Iterator<Item = Self> {
-        let shorter_causes = |has_commands, lines_min| {
-            let limits = (lines_min..ROWS_MAX).chain([usize::MAX]).rev();
-            limits.map(move |cause_lines_max| Self { has_commands, cause_lines_max, ..Self::FULL })
-        };
+        let limits = (CAUSE_LINES_MIN..ROWS_MAX).chain([usize::MAX]).rev();
         let fewer_items = (1..ROWS_MAX).rev().map(|items_max| Self { items_max, ..Self::LEAST });
-        shorter_causes(true, CAUSE_LINES_USUAL)
-            .chain(shorter_causes(false, CAUSE_LINES_MIN))
-            .chain(fewer_items)
+        limits.map(|cause_lines_max| Self { cause_lines_max, ..Self::FULL }).chain(fewer_items)
     }
 }
 
@@ -77,7 +65,7 @@ impl HaltScreen<'_> {
     pub(super) fn draw(&self, layout: StatusLayout) -> Text {
         let causes = self.causes();
         let fits = |detail: &Detail| {
-            let mut text = self.draw_head(*detail, WIDTH);
+            let mut text = self.draw_head(WIDTH);
             text.blank_line();
             self.draw_problems(
                 &mut text,
@@ -88,7 +76,7 @@ impl HaltScreen<'_> {
             text.wrapped_rows(WIDTH) <= ROWS_MAX
         };
         let detail = Detail::levels().find(fits).unwrap_or(Detail::LEAST);
-        let mut out = self.draw_head(detail, layout.width);
+        let mut out = self.draw_head(layout.width);
         let mut table = self.view.clone();
         table.hosts.iter_mut().for_each(|host| host.leads = false);
         draw_host_table(&mut out, &table, self.now_ms, layout);
@@ -96,44 +84,34 @@ impl HaltScreen<'_> {
         out
     }
 
-    const fn has_failed_host(&self) -> bool {
-        self.ways_out.abort.is_some()
-    }
-
-    fn draw_head(&self, detail: Detail, width: usize) -> Text {
+    fn draw_head(&self, width: usize) -> Text {
         let mut out = Text::default();
         out.paragraph(Tone::Bad, "", &self.title, width);
         out.paragraph(Tone::Plain, "", &self.times, width);
-        if detail.has_commands {
-            ways_out::draw(&mut out, self.ways_out, false, width);
-        } else {
-            ways_out::draw_titles(&mut out, self.ways_out, width);
-        }
-        for OperatorAction { command, effect } in self.other_actions() {
-            let effect = grayfin_language::translate(effect);
-            out.paragraph_of_names(Tone::Plain, "Or: ", &format!("{effect}: `{command}`"), width);
-        }
         out
     }
 
-    /// What the ways out do not name. Those of a failed host lack only the vouches.
-    fn other_actions(&self) -> impl Iterator<Item = &OperatorAction> {
-        self.view.actions.iter().filter(|it| {
-            !self.ways_out.has_command(&it.command) && (!self.has_failed_host() || is_vouch(it))
-        })
+    fn leads_to_repair(&self, wait: &Wait) -> bool {
+        wait.remedy.contains(&repair_command(&self.ways_out.cluster))
     }
 
     /// Each with its translation, which is too slow to repeat for every level of detail.
     fn causes(&self) -> Vec<(Wait, String)> {
-        let mut waits = self.view.waits.clone();
-        if self.has_failed_host() {
-            waits.retain(|it| it.who != Responsible::Automatic);
-            // The ways out answer what a failed node asks. What must be done first keeps its remedy.
-            let is_answered =
-                |code: Code| verdict(code).fails_clients() || code == Code::NodeExited;
-            waits.iter_mut().filter(|it| is_answered(it.code)).for_each(|it| it.remedy.clear());
+        let for_people = self.view.waits.iter().filter(|it| it.who != Responsible::Automatic);
+        for_people.map(|wait| (wait.clone(), translate_cause(wait))).collect()
+    }
+
+    /// The remedy of the halt itself comes last.
+    fn draw_advice(&self, out: &mut Text, width: usize) {
+        let own = self.view.waits.iter().find(|it| self.leads_to_repair(it));
+        let remedy =
+            own.map_or_else(|| halt_remedy(&self.ways_out.cluster), |it| it.remedy.clone());
+        out.paragraph(Tone::Title, "To do: ", &remedy, width);
+        for OperatorAction { command, effect } in self.view.actions.iter().filter(|it| is_vouch(it))
+        {
+            let effect = grayfin_language::translate(effect);
+            out.paragraph_of_names(Tone::Plain, "Or: ", &format!("{effect}: `{command}`"), width);
         }
-        waits.iter().map(|wait| (wait.clone(), translate_cause(wait))).collect()
     }
 
     fn draw_problems(
@@ -144,10 +122,6 @@ impl HaltScreen<'_> {
         layout: StatusLayout,
     ) {
         let (id, width) = (self.id, layout.width);
-        // The canary avoids a node that fails its clients, so its line would only mislead.
-        if self.view.waits.iter().all(|it| it.code != Code::ClientsAffected) {
-            out.paragraph(Tone::Plain, "canary: ", &self.view.canary, width);
-        }
         let mut places = 0..detail.items_max;
         let shown: Vec<_> =
             causes.iter().filter(|(wait, _)| is_urgent(wait) || places.next().is_some()).collect();
@@ -155,29 +129,32 @@ impl HaltScreen<'_> {
         view.unsent.truncate(detail.items_max);
         let omitted = causes.len() - shown.len() + self.view.unsent.len() - view.unsent.len();
 
-        draw_traffic(out, &view, width);
-        if !self.has_failed_host() {
-            out.paragraph(Tone::Plain, "", &self.ways_out.serves, width);
-        }
-        out.paragraph(Tone::Plain, "", &self.ways_out.urgency, width);
         let lines_max = detail.cause_lines_max.saturating_mul(WIDTH).div_ceil(width.max(1));
         for (wait, cause) in &shown {
-            draw_wait(out, wait, cause, lines_max, layout);
+            if self.leads_to_repair(wait) {
+                out.abridged_paragraph(Tone::Bad, cause, lines_max, width);
+            } else {
+                draw_wait(out, wait, cause, lines_max, layout);
+            }
         }
         draw_failed_notifications(out, &view, width);
+        out.blank_line();
+        // The canary avoids a node that fails its clients, so its line would only mislead.
+        if self.view.waits.iter().all(|it| it.code != Code::ClientsAffected) {
+            out.paragraph(Tone::Plain, "canary: ", &self.view.canary, width);
+        }
+        draw_traffic(out, &view, width);
+        out.paragraph(Tone::Plain, "", &self.ways_out.serves, width);
+        out.paragraph(Tone::Plain, "", &self.ways_out.urgency, width);
+        out.blank_line();
+        self.draw_advice(out, width);
         if omitted > 0 {
             let more = format!(
                 "`grayfin explain {id}` shows all problems, {omitted} more than fit here, and the commands."
             );
             out.paragraph(Tone::Bad, "", &more, width);
         } else if let Some((Wait { code, .. }, _)) = shown.first() {
-            let more = if detail.has_commands {
-                format!("`grayfin explain {id}` and `grayfin help {code}` say more.")
-            } else {
-                format!(
-                    "`grayfin explain {id}` has all commands, and `grayfin help {code}` says more."
-                )
-            };
+            let more = format!("`grayfin explain {id}` and `grayfin help {code}` say more.");
             out.paragraph(Tone::Faint, "", &more, width);
         }
     }

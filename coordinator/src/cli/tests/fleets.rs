@@ -105,7 +105,7 @@ pub(crate) fn fleet() -> FleetRolloutStatus {
 
 /// The new version does not join in the first wave.
 pub(crate) fn halted() -> FleetRolloutStatus {
-    let fix = "fix the cause, then `grayfin rollout retry 4f1c`";
+    let fix = "choose a way out with `grayfin rollout repair trade`";
     let text = "`node43` has ended after its start: <ERROR> :The license has expired.";
     let halted = stands(
         (Code::JoinFailed, Responsible::You),

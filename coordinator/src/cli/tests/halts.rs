@@ -4,7 +4,7 @@ use grayfin_language::Language;
 use grayfin_types::{
     Code,
     rollout::RolloutStatus,
-    ways_out::{WayKind, WayOut, WaysOut},
+    ways_out::{Goal, Outcome, WayKind, WayOut, WaysOut, halt_remedy},
 };
 use unicode_width::UnicodeWidthStr;
 
@@ -14,16 +14,8 @@ use crate::cli::status_view::{StatusLayout, draw_rollout};
 const CHANGE: &str = " --change 'CHG-2026-004711: the quarterly patch of the trading database'";
 
 fn way(kind: WayKind, title: &str, command: &str) -> WayOut {
-    WayOut {
-        kind,
-        title: title.to_owned(),
-        commands: vec![format!("grayfin rollout {command}")],
-        risks: Vec::new(),
-        lacks: Vec::new(),
-        package_wait: None,
-        unchecked: false,
-        steps: Vec::new(),
-    }
+    let commands = vec![format!("grayfin rollout {command}")];
+    WayOut { commands, ..WayOut::new(kind, title.to_owned(), Vec::new()) }
 }
 
 /// So many nodes do not start, each with so many lines of its log.
@@ -38,6 +30,12 @@ fn failure(nodes: usize, log_lines: usize, options: &str) -> RolloutStatus {
         failures: Vec::new(),
         serves: "The database serves.".to_owned(),
         urgency: "It can wait.".to_owned(),
+        unavailable: [(Goal::Stop, "db3 has no undo, so it must come up first".to_owned())].into(),
+        recommended: Some(Goal::OtherVersion),
+        outcome: Outcome::Open,
+        remaining_hosts: vec!["db1".parse().unwrap()],
+        progress: "Not on 2.00.8.12: `db1`.".to_owned(),
+        notes: Vec::new(),
         ways: vec![
             start(
                 WayKind::Fix,
@@ -58,7 +56,7 @@ fn failure(nodes: usize, log_lines: usize, options: &str) -> RolloutStatus {
         now.waits = vec![now.waits[0].clone(); nodes];
         for (number, wait) in (1..).zip(&mut now.waits) {
             wait.text = format!("db3: `node{number}` did not start: «{log}Exiting.»");
-            wait.remedy.clear();
+            wait.remedy = halt_remedy(&ways_out.cluster);
         }
     });
     RolloutStatus { ways_out: Some(ways_out), ..status }
@@ -69,7 +67,7 @@ fn screen(status: &RolloutStatus) -> String {
 }
 
 #[test]
-fn it_fits_24_rows_with_every_way_and_the_first_cause() {
+fn it_fits_24_rows_with_the_repair_and_the_first_cause() {
     for (nodes, log_lines) in [(1, 1), (1, 40), (2, 8), (5, 8), (20, 1)] {
         for options in ["", CHANGE] {
             let status = failure(nodes, log_lines, options);
@@ -77,8 +75,7 @@ fn it_fits_24_rows_with_every_way_and_the_first_cause() {
                 let text = language.with_language(|| screen(&status));
                 let rows: usize = text.lines().map(|it| it.width().div_ceil(100).max(1)).sum();
                 assert!(rows - (status.hosts.len() + 1) <= 24, "{text}");
-                for part in ["rollout repair trade`", "\n4. ", "`node1`", "GF0505", "explain 4f1c`"]
-                {
+                for part in ["rollout repair trade`", "`node1`", "GF0505", "explain 4f1c`"] {
                     assert!(text.contains(part), "{part}: {text}");
                 }
             }
@@ -93,7 +90,7 @@ fn what_is_left_out_is_marked() {
 }
 
 #[test]
-fn without_a_failed_host_it_leads_with_the_repair_and_keeps_the_other_commands() {
+fn a_remedy_of_an_earlier_release_is_followed_by_the_repair() {
     let mut ways_out = failure(1, 1, "").ways_out.unwrap();
     (ways_out.abort, ways_out.failed_hosts) = (None, Vec::new());
     ways_out.ways = vec![way(WayKind::Retry, "retry, once you have fixed the cause", "retry 4f1c")];
@@ -112,4 +109,12 @@ fn what_clients_experience_is_never_left_out() {
     let text = screen(&status);
     assert!(text.contains("`node40`") && !text.contains("`node39`"), "{text}");
     assert_eq!(text.matches("is withdrawn").count(), 3, "{text}");
+}
+
+#[test]
+fn the_goals_keep_their_numbers_whatever_the_order_of_the_ways() {
+    let found = failure(1, 1, "").ways_out.unwrap();
+    let mut text = crate::cli::ways_out::draw_menu(&found, 100);
+    crate::cli::ways_out::append(&mut text, &found, 100);
+    assert_screen("halts-goals", &text.render(false));
 }

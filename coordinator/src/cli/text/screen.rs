@@ -55,6 +55,10 @@ impl Screen {
         out.push('\r');
         self.lines = text.terminal_rows(size.columns);
         self.wrapped_at = (self.lines > text.height()).then_some(size.columns);
+        if self.wrapped_at.is_some() {
+            // Erasing a line reaches only its first row.
+            out.push_str("\x1b[0J");
+        }
         self.columns = text.width().min(columns);
         for line in text.render_lines(columns, colour) {
             out.push_str("\x1b[2K");

@@ -2,11 +2,12 @@
 
 use grayfin_coordinator_core::{
     Cmd, Response,
+    fleet::start_blocker,
     state::{fleet::FleetRolloutAction, rollout::RolloutStart},
 };
 use grayfin_types::{
     Code, RolloutId,
-    fleet::{ClusterState, ClusterStatus, FleetRolloutState},
+    fleet::{ClusterState, ClusterStatus, FleetRolloutState, Strategy},
     host::ProcessState,
     plan::{HostPlan, Plan},
 };
@@ -115,14 +116,38 @@ fn fail_a_host(world: &mut World, name: &str) {
 }
 
 #[test]
-fn a_cluster_with_a_failed_host_goes_first_even_if_others_wait_for_its_repair() {
+fn a_cluster_with_a_failed_host_goes_first_within_its_wave() {
     let mut world = World::new(NOW, &[("a", 3), ("b", 3), ("c", 3)]);
     fail_a_host(&mut world, "c");
-    let blocked = Some((reason(Code::HostLeftDown), true));
-    world.sites.get_mut(&cluster("a")).unwrap().against = blocked;
-    world.launch("");
+    world.declare("[strategy.s]\nwaves = [{ take = 1 }, { at_once = 1 }]");
+    world.launch("s");
     world.until("the repair", |it| it.of("c") == ClusterState::Running);
-    assert_eq!(["a", "b"].map(|name| world.of(name)), [ClusterState::Waiting; 2]);
+    assert_eq!(
+        ["a", "b"].map(|name| world.of(name)),
+        [ClusterState::Succeeded, ClusterState::Waiting]
+    );
+}
+
+#[test]
+fn a_left_down_host_that_would_block_an_earlier_wave_refuses_the_start() {
+    for (failed, partner, is_left_down, is_refused) in [
+        ("c", "a", true, true),
+        ("c", "b", true, false),
+        ("c", "a", false, false),
+        ("a", "c", true, false),
+    ] {
+        let mut world = World::new(NOW, &[("a", 3), ("b", 3), ("c", 3)]);
+        fail_a_host(&mut world, failed);
+        for record in world.state.failures.get_mut(&cluster(failed)).unwrap().hosts.values_mut() {
+            record.left_down = is_left_down.then_some(grayfin_types::Token(0));
+        }
+        world.declare(&format!("[cluster.{failed}]\nnever_with = [\"{partner}\"]"));
+        let refusal = start_blocker(&world.state, &Strategy::builtin());
+        assert_eq!(
+            refusal.map(|it| it.ends_with("`grayfin rollout repair c`")),
+            is_refused.then_some(true)
+        );
+    }
 }
 
 #[test]

@@ -75,6 +75,8 @@ pub(crate) struct FakeHostAgent {
     permit: Option<PendingPermit>,
     /// The next rollback fails.
     undo_fails: bool,
+    /// Its files were replaced, so an undo starts nothing.
+    pub(crate) lacks_undo: bool,
     pub(crate) fault: Option<Fault>,
     /// The code of [`Fault::Fail`].
     pub(crate) failure_code: Code,
@@ -130,6 +132,7 @@ impl FakeHostAgent {
             began_ms: 0,
             permit: None,
             undo_fails: false,
+            lacks_undo: false,
             fault: None,
             failure_code: Code::StartFailed,
             runs: 0,
@@ -425,6 +428,9 @@ impl FakeHostAgent {
         let failed = |code| Some(Err((code, "it failed")));
         let is_due = now_ms.saturating_sub(self.began_ms) >= STEP_MS;
         if undo {
+            if self.lacks_undo && model.of_host(&self.host).any(|node| !node.up) {
+                return failed(Code::ExecutableReplaced);
+            }
             let has_run = step.is_past_first_start() && !model.unstarted.contains(&self.host);
             if std::mem::take(&mut self.undo_fails) || has_run {
                 return failed(Code::StartFailed);

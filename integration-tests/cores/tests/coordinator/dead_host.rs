@@ -211,9 +211,8 @@ fn a_node_that_ends_after_its_upgrade_is_to_be_started_and_not_upgraded_again() 
     world.until_phase(2, HostPhase::Recovering);
     let now_ms = world.now_ms;
     world.model.set_up(&alias("node2"), false, now_ms);
-    let remedy = world.until_halted().remedy;
-    assert!(
-        remedy.contains("start it if it is down") && !remedy.contains("--override"),
-        "{remedy}"
-    );
+    world.until_halted();
+    let found = world.status().ways_out.unwrap();
+    let start = found.menu().next().unwrap().way.unwrap().commands.last().unwrap();
+    assert_eq!(start, "grayfin rollout restart trade --host db2 --canary off --watch");
 }

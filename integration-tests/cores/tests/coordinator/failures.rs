@@ -187,7 +187,7 @@ fn a_soak_without_the_check_that_failed_clears_nothing() {
         let mut world = aborted_after(Code::WritesRefused);
         assert!(world.start_next(&overriding("failed-version", request)).ready);
         world.finish(RolloutState::Succeeded);
-        assert_eq!(records(&world), (vec![host(2)], false));
+        assert_eq!(records(&world), (vec![host(2)], true));
     }
 }
 
@@ -362,7 +362,7 @@ fn slowness_outlasts_a_halt_for_another_reason() {
 fn a_printed_consent_cannot_be_pasted_again_after_the_next_failure() {
     let mut world = started(&request(CANARY), new_fails);
     let why = world.until_halted();
-    assert!(why.remedy.contains("--override failed-version@r1=REASON`"), "{why:?}");
+    assert!(world.advice(&why).contains("--override failed-version@r1=REASON "), "{why:?}");
     world.follow_override(&why);
     world.until_halted();
     world.abort();

@@ -325,3 +325,18 @@ fn a_version_that_has_failed_on_another_host_too_is_not_cleared() {
     assert_eq!(world.control(acknowledge("trade", true)), Response::Done);
     assert_eq!(world.state.failed_version(&cluster(), &version(NEW)).unwrap().host, host(3));
 }
+
+#[test]
+fn replicas_that_stay_missing_after_an_old_node_is_back_are_a_cause() {
+    for (steps, has_failed) in [(50, false), (300, true)] {
+        let mut world = impatient(&request(CANARY));
+        world.until_phase(2, HostPhase::Recovering);
+        let _restore = lose_replicas(&mut world, "node2");
+        world.model.set_up(&alias("node1"), false, world.now_ms);
+        assert!(world.until_halted().remedy.starts_with("start it now: `startDataNode("));
+        world.model.set_up(&alias("node1"), true, world.now_ms);
+        world.steps(steps);
+        world.abort();
+        assert_eq!(records(&world).1, has_failed);
+    }
+}

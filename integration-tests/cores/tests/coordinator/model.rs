@@ -410,19 +410,20 @@ impl Model {
 fn node_facts(node: &Node, leader: Option<&NodeAlias>) -> NodeFacts {
     let controller = node.spec.role == NodeRole::Controller;
     let unknown = || "it has no process".to_owned();
-    let process = if node.up {
-        ProcessState::Running(ProcessIdentity {
-            pid: 100,
-            start_ticks: node.start_ticks,
-            executable: "/ddb/server/dolphindb".to_owned(),
-            executable_deleted: false,
-            working_directory: "/ddb/server".to_owned(),
-        })
-    } else {
-        ProcessState::Absent
+    let identity = |start_ticks| ProcessIdentity {
+        pid: 100,
+        start_ticks,
+        executable: "/ddb/server/dolphindb".to_owned(),
+        executable_deleted: false,
+        working_directory: "/ddb/server".to_owned(),
     };
     NodeFacts {
-        process,
+        process: if node.up {
+            ProcessState::Running(identity(node.start_ticks))
+        } else {
+            ProcessState::Absent
+        },
+        clean_exit: node.clean_exit.map(identity),
         version: if node.up && !node.hangs {
             Observed::Known(node.version.clone())
         } else {

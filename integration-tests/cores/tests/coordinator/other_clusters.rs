@@ -114,20 +114,19 @@ fn a_host_that_is_locked_and_not_stopped_yet_goes_back_into_the_queue() {
 }
 
 #[test]
-fn a_repair_a_rollback_and_a_restart_only_get_the_note() {
+fn a_fix_for_a_failed_host_needs_the_consent_and_a_rollback_and_a_restart_get_the_note() {
     let fix = PlanRequest { target: FIX.to_owned(), ..request(CANARY) };
     let restart = PlanRequest { restart: Some(vec![host(2)]), ..restart() };
     for (target, request) in [(FIX, fix), (OLD, rollback(None)), (NEW, restart)] {
         let mut world = aborted_after(Code::NodeExited);
         fail_elsewhere(&mut world, target, FailureCause::Node);
         world.model.target = target;
-        let response = world.start_next(&request);
-        assert!(response.ready && names_it(&response), "{target}");
-        world.until_phase(2, HostPhase::Done);
+        let mut response = world.start_next(&request);
         if target == FIX {
-            world.until_waiting(Code::VersionFailed);
-            world.control(consent());
+            assert_eq!(refusals(&response), [Code::VersionFailed]);
+            response = world.start_next(&overriding("failed-version", request));
         }
+        assert!(response.ready && names_it(&response), "{target}");
         world.finish(RolloutState::Succeeded);
     }
 }

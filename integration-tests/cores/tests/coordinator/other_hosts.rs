@@ -190,3 +190,15 @@ fn writes_that_stop_during_a_halt_are_notified() {
             .ends_with("needs you now: canary: test writes fail: No available replica")
     );
 }
+
+#[test]
+fn a_last_copy_that_is_lost_on_a_running_node_is_notified() {
+    let mut world = crate::repair::halt(World::new(3));
+    world.steps(400);
+    assert!(!is_urgent(&world));
+    let halted_ms = world.screen().since_ms;
+    world.model.chunks[0].current_on = vec![alias("node2")];
+    world.steps(400);
+    assert!(notify(&mut world).contains("needs you now: chunks"));
+    assert_eq!(world.screen().since_ms, halted_ms);
+}

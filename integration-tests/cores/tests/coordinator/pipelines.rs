@@ -195,6 +195,7 @@ fn what_can_no_longer_be_read_is_named_to_the_end_and_is_no_passed_check() {
         world.pipelines = PipelineFacts::default();
         world.finish(RolloutState::Succeeded);
         assert!(world.screen().now.contains(&format!("no longer judged: `{check}`")));
+        assert!(world.state.notices.pending.back().unwrap().text.contains("no longer judged"));
         let findings = world.bodies().filter_map(|body| match body {
             EventBody::Gates { findings, .. } => Some(findings),
             _ => None,

@@ -32,7 +32,7 @@ fn a_remedy_repeats_every_option_of_the_rollout() {
     let options = format!(
         "--to {NEW} --pause-after each --soak 7s --recovery suspend --accept-compat-risk 'tried it' --override room=known --override serves=REASON"
     );
-    assert!(why.remedy.contains(&options), "{why:?}");
+    assert!(world.advice(&why).contains(&options), "{why:?}");
     let repeated = world.state.rollouts[&world.id].repeat_request();
     assert_eq!(PlanRequest { by: request.by.clone(), ..repeated }, request);
 }

@@ -76,7 +76,7 @@ fn a_plain_abort_names_the_option_and_the_fix_needs_no_override() {
     let mut world = halt(World::new(3));
     assert_eq!(world.control(ControlAction::Abort), Response::Done);
     assert_eq!(code(&world.control(ControlAction::LeaveDown)), Some(Code::WrongState));
-    assert!(world.until_halted().remedy.starts_with("`grayfin rollout repair trade`"));
+    assert!(world.until_halted().remedy.ends_with("`grayfin rollout repair trade`"));
     assert!(
         world.status().ways_out.unwrap().abort.unwrap().ends_with("--leave-down --reason REASON")
     );

@@ -11,19 +11,20 @@ use grayfin_types::{
     rollout::{HostPhase, RolloutState},
     status_view::PreflightOutcome,
     step::Step,
-    ways_out::{Consent, WayKind},
+    ways_out::{Consent, Goal, WayKind, WaysOut},
 };
 
 use crate::{
     agent::Fault,
     bench::{Bench, unknown},
+    dead_ends::availability,
     failures::{FIX, crash, restart},
     model::{NEW, OLD, host, version},
     printed_commands::overriding,
     released::ways_for_format_14,
     serving::CANARY,
     typing::type_command,
-    world::{World, request},
+    world::{Dice, World, request},
 };
 
 /// Under the processes of a host's start with this number.
@@ -214,4 +215,73 @@ fn no_undo_is_promised_or_ordered() {
     // The next host has its undo.
     world.until_phase(3, HostPhase::Working { step: Step::Stop });
     world.abort();
+}
+
+#[test]
+fn no_undo_is_advised_for_files_that_were_replaced_during_the_stop() {
+    let mut world = World::started(3, CANARY);
+    world.until_phase(2, HostPhase::Working { step: Step::Stop });
+    world.agents.get_mut(&host(2)).unwrap().lacks_undo = true;
+    world.control(ControlAction::Abort);
+    world.until_halted();
+    let explained =
+        lists::explain_with_status(&world.state, &world.view, &world.id, world.now_ms, 0).unwrap();
+    assert!(explained.way_back.starts_with("no: "), "{}", explained.way_back);
+    let refusal = world.control(ControlAction::Skip { host: None });
+    let WaysOut { ways, unavailable, .. } = world.status().ways_out.unwrap();
+    assert!(unavailable[&Goal::GoBack].ends_with("put back: `grayfin rollout abort r1`"));
+    let advice = format!("{refusal:?} {:?} {ways:?}", explained.commands);
+    assert!(!advice.contains("rollback-host") && !advice.contains("abort"), "{advice}");
+    type_command(&mut world, &ways[0].commands[0], "");
+    world.finish(RolloutState::Succeeded);
+}
+
+/// Whatever an operator types, S1 and S4 hold, and the first printed action brings the host up.
+#[test]
+fn any_sequence_of_commands_leaves_a_way_up_for_a_host_without_an_undo() {
+    use ControlAction::{Abort, Pause, Resume, Retry, RollbackHost, Skip};
+    let actions = [Abort, Abort, Pause, Resume, Retry, RollbackHost, Skip { host: None }];
+    let faults = [Step::Stop, Step::Backup, Step::Upgrade].map(Fault::Undo);
+    let (mut refused_aborts, mut halts) = (0, 0);
+    for seed in 0..40 {
+        let (mut world, mut dice) = (replaced(), Dice(seed));
+        assert!(world.start(&consenting(request(CANARY))).ready);
+        world.agents.get_mut(&host(2)).unwrap().lacks_undo = true;
+        world.until_at_work(2);
+        world.steps(5);
+        for _ in 0..10 {
+            let fault = faults.get(usize::try_from(dice.roll(5)).unwrap());
+            world.agents.get_mut(&host(2)).unwrap().fault = fault.copied();
+            for _ in 0..dice.roll(6) {
+                world.step();
+                let (has_quorum, chunks) = availability(&world.model);
+                assert!(has_quorum && chunks.len() == world.model.chunks.len(), "seed {seed}");
+            }
+            let Some(action) = actions.get(usize::try_from(dice.roll(8)).unwrap()) else {
+                world.restart_coordinator();
+                continue;
+            };
+            let would_strand = *action == Abort
+                && world.rollout_state() == Some(RolloutState::Running)
+                && world.model.of_host(&host(2)).any(|node| !node.up)
+                && world.agents[&host(2)]
+                    .lock
+                    .as_ref()
+                    .is_some_and(|it| it.current_step() < Some(Step::Upgrade));
+            let response = world.control(action.clone());
+            assert!(!would_strand || response != Response::Done, "seed {seed}");
+            refused_aborts += usize::from(would_strand);
+        }
+        world.agents.get_mut(&host(2)).unwrap().fault = None;
+        for _ in 0..3 {
+            world.steps(30);
+            if world.rollout_state() == Some(RolloutState::Halted) {
+                let command = world.screen().actions[0].command.clone();
+                type_command(&mut world, &command, "");
+            }
+        }
+        halts += world.halts();
+        assert!(world.model.of_host(&host(2)).all(|node| node.up), "seed {seed}");
+    }
+    assert!(refused_aborts >= 5 && halts >= 5, "{refused_aborts} {halts}");
 }

@@ -66,7 +66,8 @@ fn a_host_that_does_not_start_halts_it_and_a_retry_continues() {
     let why = world.until_halted();
     world.steps(300);
     assert_eq!(world.granted(), [host(2)]);
-    assert!(!why.evidence.contains("roll back") && why.remedy.contains("wrong setting"), "{why:?}");
+    assert!(!why.evidence.contains("roll back"), "{why:?}");
+    assert!(world.status().ways_out.unwrap().ways[0].title.contains("wrong setting"));
     let refused = world.control(ControlAction::RollbackHost);
     assert!(matches!(refused, Response::Refused { code: Code::WrongState, .. }), "{refused:?}");
     world.agents.get_mut(&host(2)).unwrap().fault = None;
@@ -79,8 +80,9 @@ fn a_restarted_node_that_fails_halts_it_and_the_remedy_names_the_remaining_hosts
     let mut world = started(&restart(&[]), |node| FAST.filter(|_| node.start_ticks == 1));
     let why = world.until_halted();
     assert_eq!((why.code, world.granted()), (Code::NotServing, vec![host(2)]));
-    let rest = "`grayfin rollout restart trade --host db3 --host db1 --override serves=REASON`";
-    assert!(why.remedy.contains(rest), "{}", why.remedy);
+    let rest =
+        "`grayfin rollout restart trade --host db2 --host db1 --host db3 --override serves=REASON";
+    assert!(world.advice(&why).contains(rest), "{}", world.advice(&why));
 }
 
 #[test]

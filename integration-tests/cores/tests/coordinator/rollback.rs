@@ -311,7 +311,7 @@ fn if_the_older_version_fails_none_is_blamed_and_the_fix_follows() {
     world.control(ControlAction::LeaveDown);
     world.finish(RolloutState::Aborted);
     assert_eq!(records(&world), (world.granted(), false));
-    assert!(world.screen().actions[0].command.contains("--to FIXED_VERSION"));
+    assert!(world.screen().actions[1].command.contains("--to FIXED_VERSION"));
     let request = upgrade(&mut world, "2.00.8.11");
     assert_eq!(refusals(&world.start_next(&request)), [Code::Downgrade; 3]);
     let request = upgrade(&mut world, FIX);
@@ -371,7 +371,7 @@ fn another_node_that_begins_to_fail_halts_it() {
     assert!(world.start_next(&rollback(Some("T-1"))).ready);
     world.until_state(RolloutState::Paused);
     behave(&mut world, |node| FAST.filter(|_| node.spec.alias != alias("node3")));
-    assert!(world.until_halted().remedy.contains("Damage may be spreading"));
+    assert!(world.until_halted().remedy.contains("damage may be spreading"));
 }
 
 #[test]

@@ -8,18 +8,21 @@ use grayfin_coordinator_core::{
 };
 use grayfin_types::{
     Code,
-    plan::{PauseAfter, PlanRequest},
+    plan::{CanarySpec, PauseAfter, PlanRequest},
     rollback::RollbackConsent,
-    rollout::RolloutState,
-    ways_out::{Consent, WayKind, WayOut},
+    rollout::{HostPhase, RolloutState},
+    step::Step,
+    ways_out::{Consent, Goal, WayKind, WayOut},
 };
 
 use crate::{
-    failures::{aborted_after, records, refusals},
+    failures::{FIX, aborted_after, records, refusals},
     halts::halted_in_join,
+    latency::new_is_slow,
     model::{NEW, OLD, alias, cluster, host, version},
     printed_commands::overriding,
     probes::FAST,
+    released::ways_for_format_14,
     repair::{halt, leave_down, succeed},
     rollback::{rollback, versions},
     serving::{CANARY, behave, is_new, started},
@@ -47,11 +50,14 @@ fn take(world: &mut World, kind: WayKind) {
 
 #[test]
 fn a_retry_comes_first_unless_the_version_has_failed_and_the_list_outlasts_the_abort() {
-    use WayKind::{Acknowledge, Fix, Restart, Retry, Rollback};
-    assert_eq!(kinds(&halted_in_join(Code::HookFailed)), [Retry]);
-    assert_eq!(kinds(&halt(World::new(3))), [Fix, Rollback, Restart, Retry]);
-    assert_eq!(kinds(&leave_down(World::new(3))), [Fix, Rollback, Restart]);
-    assert_eq!(kinds(&aborted_after(Code::NotServing)), [Fix, Rollback, Restart, Acknowledge]);
+    use WayKind::{Acknowledge, Finish, Fix, Restart, Retry, Rollback, Stop};
+    assert_eq!(kinds(&halted_in_join(Code::HookFailed)), [Retry, Rollback, Fix, Stop]);
+    assert_eq!(kinds(&halt(World::new(3))), [Fix, Rollback, Retry, Restart, Stop, Acknowledge]);
+    assert_eq!(kinds(&leave_down(World::new(3))), [Fix, Rollback, Restart, Finish, Acknowledge]);
+    assert_eq!(
+        kinds(&aborted_after(Code::NotServing)),
+        [Fix, Rollback, Restart, Finish, Acknowledge]
+    );
     assert_eq!(kinds(&World::started(3, CANARY)), []);
 }
 
@@ -126,7 +132,10 @@ fn a_rollback_of_the_last_node_that_serves_is_refused_before_its_start_and_finis
     world.model.target = OLD;
     assert_eq!(refusals(&world.start_next(&rollback(None))), [Code::LastServing]);
     take(&mut world, WayKind::Acknowledge);
-    assert_eq!(kinds(&world), [WayKind::Finish]);
+    let finish = way(&world, WayKind::Finish).unwrap().commands.pop().unwrap();
+    assert_eq!(type_command(&mut world, &finish.replace(" --pause-after first", ""), ""), []);
+    world.finish(RolloutState::Succeeded);
+    assert_eq!((versions(&mut world), kinds(&world)), ([NEW; 3].map(str::to_owned), vec![]));
 }
 
 #[test]
@@ -165,6 +174,104 @@ fn without_the_agent_of_a_left_down_host_every_way_says_what_it_lacks() {
             assert!(way.lacks.iter().any(|it| it.code == Code::AgentMissing), "{way:?}");
         }
     }
+}
+
+#[test]
+fn a_false_alarm_clears_the_version_only_once_its_check_passes() {
+    for passes in [false, true] {
+        let mut world = started(&request(CANARY), |node| FAST.filter(|_| !is_new(node)));
+        world.until_halted();
+        behave(&mut world, move |node| FAST.filter(|_| passes || !is_new(node)));
+        world.steps(30);
+        let title = way(&world, WayKind::Acknowledge).unwrap().title;
+        assert_eq!(title.contains("for all clusters"), passes, "{title}");
+        take(&mut world, WayKind::Acknowledge);
+        assert_eq!((records(&world), way(&world, WayKind::Acknowledge)), ((vec![], !passes), None));
+    }
+    let mut world = aborted_after(Code::SiteCheckFailed);
+    take(&mut world, WayKind::Acknowledge);
+    assert_eq!(records(&world), (vec![], true));
+}
+
+#[test]
+fn a_slow_version_is_not_cleared_for_lack_of_old_nodes() {
+    let mut world = aborted_after(Code::NodeSlow);
+    behave(&mut world, |node| if node.host == host(2) { new_is_slow(node) } else { FAST });
+    for request in [overriding("latency", request(CANARY)), request(CANARY)] {
+        succeed(&mut world, &overriding("failed-version", request));
+        assert_eq!(records(&world), (vec![host(2)], true));
+    }
+}
+
+#[test]
+fn the_urgency_is_the_same_after_the_abort_until_another_host_fails() {
+    let urgency = |world: &mut World| {
+        world.steps(10);
+        world.status().ways_out.unwrap().urgency
+    };
+    let (at_halt, mut world) = (urgency(&mut halt(World::new(3))), leave_down(World::new(3)));
+    assert_eq!(urgency(&mut world), at_halt);
+    world.model.set_up(&alias("node3"), false, world.now_ms);
+    assert!(
+        urgency(&mut world).starts_with("It cannot wait") && at_halt.starts_with("It can wait")
+    );
+}
+
+#[test]
+fn repeated_consents_are_shown_and_a_risk_to_the_data_is_not_recommended() {
+    for accept_compat_risk in [None, Some("tried".to_owned())] {
+        let is_risky = accept_compat_risk.is_some();
+        let request = PlanRequest { accept_compat_risk, ..overriding("room", request(CANARY)) };
+        let mut world = started(&request, |_| FAST);
+        world.until_phase(2, HostPhase::Done);
+        world.abort();
+        let found = world.status().ways_out.unwrap();
+        assert_eq!(found.way(WayKind::Finish).unwrap().risks.len(), 1 + usize::from(is_risky));
+        assert_eq!(found.recommended, (!is_risky).then_some(Goal::Continue));
+        assert_eq!(found.remaining_hosts, [host(1), host(3)]);
+    }
+}
+
+#[test]
+fn the_last_soak_is_owed_after_an_abort_and_takes_no_stop() {
+    let mut world = World::started(3, CANARY);
+    world.until_phase(1, HostPhase::Recovering);
+    world.abort();
+    take(&mut world, WayKind::Finish);
+    assert_eq!((world.granted(), kinds(&world)), (vec![], vec![]));
+}
+
+#[test]
+fn the_released_command_line_gets_no_way_that_it_would_leave_half_done() {
+    let found = ways_for_format_14(&halted_in_join(Code::HookFailed)).unwrap();
+    assert_eq!(Vec::from_iter(found.ways.iter().map(|it| it.kind)), [WayKind::Retry]);
+}
+
+#[test]
+fn a_fix_that_is_older_than_the_failed_version_is_the_one_to_continue_with() {
+    let mut world = World::new(3);
+    world.model.node_mut("ctl2").fails_in = vec![version(FIX)];
+    world.model.target = FIX;
+    assert!(world.start(&PlanRequest { target: FIX.to_owned(), ..request(CANARY) }).ready);
+    world.until_halted();
+    world.abort();
+    world.model.target = NEW;
+    succeed(&mut world, &PlanRequest { repair: vec![host(2)], ..request(CANARY) });
+    take(&mut world, WayKind::Finish);
+    assert_eq!((versions(&mut world), kinds(&world)), ([NEW; 3].map(str::to_owned), vec![]));
+}
+
+#[test]
+fn a_first_host_that_came_up_under_a_broken_lock_is_not_named_again() {
+    let mut first = request(CanarySpec::Off);
+    first.schedule.first = Some(host(3));
+    let mut world = started(&first, |_| FAST);
+    world.until_phase(3, HostPhase::Working { step: Step::Upgrade });
+    world.control(ControlAction::BreakLock { token: world.token() });
+    world.until_closed();
+    world.steps(10);
+    take(&mut world, WayKind::Finish);
+    assert_eq!(versions(&mut world), [NEW; 3].map(str::to_owned));
 }
 
 fn switch_off(world: &mut World, number: usize) {

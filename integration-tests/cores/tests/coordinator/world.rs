@@ -612,10 +612,23 @@ impl World {
         self.state.rollouts[&self.id].halted.clone().unwrap()
     }
 
-    /// Does what a remedy says with `grayfin rollout VERB ID`; the remedy must name that.
+    /// The remedy, and the commands of `explain` if it leads to the ways out.
+    pub(crate) fn advice(&self, why: &Reason) -> String {
+        let status = self.status();
+        let Some(found) =
+            status.ways_out.filter(|_| why.remedy.contains("`grayfin rollout repair trade`"))
+        else {
+            return why.remedy.clone();
+        };
+        let actions = status.situation.unwrap().actions.into_iter().map(|it| it.command);
+        let commands = found.ways.into_iter().flat_map(|way| way.commands).chain(actions);
+        commands.fold(why.remedy.clone(), |all, command| format!("{all}; `{command}`"))
+    }
+
+    /// Does what a remedy says with `grayfin rollout VERB ID`; its advice must name that.
     pub(crate) fn follow_remedy(&mut self, why: &Reason, action: ControlAction) {
         let command = format!("`grayfin rollout {} {}`", action.label(), self.id);
-        assert!(why.remedy.contains(&command), "{why:?} does not name {command}");
+        assert!(self.advice(why).contains(&command), "{why:?} does not name {command}");
         assert_eq!(self.control(action), Response::Done);
     }
 
@@ -630,7 +643,8 @@ impl World {
     /// Does what a remedy says to continue without a check: aborts, and starts again with the override that it names.
     pub(crate) fn follow_override(&mut self, why: &Reason) {
         let start = format!("`grayfin rollout start {} --to {NEW} ", cluster());
-        let (options, _) = why.remedy.split_once(&start).unwrap().1.split_once('`').unwrap();
+        let advice = self.advice(why);
+        let (options, _) = advice.split_once(&start).unwrap().1.split_once('`').unwrap();
         let overrides = options
             .split("--override ")
             .skip(1)

@@ -44,7 +44,7 @@ impl IgnoredTests {
     const fn tests(self) -> (&'static [&'static str], &'static str) {
         match self {
             Self::Root => (&[UNIT_TESTS, "it"], "--skip reboot:: --skip ::benchmark_"),
-            Self::Fresh => (&["sim", "corpus"], ""),
+            Self::Fresh => (&["sim", "corpus", "coordinator"], ""),
             Self::Reboot => (&["it"], "reboot::a_reboot_"),
         }
     }

@@ -89,6 +89,7 @@ mod fleets;
 mod footprint;
 mod fresh_memory;
 mod full_disks;
+mod goals;
 mod group_by_name;
 mod guards;
 mod hangs;

@@ -159,6 +159,9 @@ async fn orca_is_kept_on_and_graphs_are_judged_while_any_node_lists_them() {
         ensure!(output.contains("no longer judged: `stream-graphs`"), "{output}");
         let log = lab.cli(&["rollout", "watch", &id, "--from", "1"]).await?.out;
         ensure!(log.contains("`stream-graphs` is not judged"), "{log}");
+        let file = lab.paths().root().join("report.html").display().to_string();
+        show(lab, &["rollout", "report", &id, "--output", &file]).await?;
+        ensure!(std::fs::read_to_string(file)?.contains("no longer judged"));
         Ok(())
     })
     .await;

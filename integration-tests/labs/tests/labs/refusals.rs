@@ -37,7 +37,7 @@ fn config(lab: &Lab, host: u8, name: &str) -> anyhow::Result<PathBuf> {
     Ok(work.join("config").join(name))
 }
 
-fn credentials(lab: &Lab, host: u8) -> anyhow::Result<PathBuf> {
+pub(crate) fn credentials(lab: &Lab, host: u8) -> anyhow::Result<PathBuf> {
     Ok(lab.paths().agent(&lab.host(host)?.name).join("credentials.toml"))
 }
 
@@ -101,7 +101,7 @@ async fn too_little_room(lab: &Lab) -> anyhow::Result<()> {
 }
 
 /// Failed logins of a user that the nodes wrote into their logs.
-fn failed_logins(lab: &Lab, user: &str) -> anyhow::Result<usize> {
+pub(crate) fn failed_logins(lab: &Lab, user: &str) -> anyhow::Result<usize> {
     let mut count = 0;
     for host in &lab.topology().hosts {
         let work = lab.paths().work(&host.name, lab.cluster());

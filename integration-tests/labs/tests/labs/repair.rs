@@ -397,10 +397,11 @@ async fn repair_last_host_at_terminal(language: &str, reason: &str, texts: [&str
             .out;
         suite::print_line(&screen);
         let table = lab.topology().hosts.len() + 1;
+        ensure!(screen.lines().count() - table <= 24);
         ensure!(
-            screen.lines().count() - table <= 24 && screen.matches("--leave-down").count() == 1
+            screen.contains("grayfin rollout repair")
+                && screen.matches("grayfin rollout").count() == 1
         );
-        ensure!(screen.find("grayfin rollout repair") < screen.find("grayfin rollout retry"));
         ensure!(
             run(lab, &["rollout", "repair", "--way", "rollback", "--yes"], 2)
                 .await?
@@ -460,7 +461,7 @@ async fn one_command_brings_the_last_host_back_while_the_official_client_writes(
     repair_last_host_at_terminal(
         "en",
         "no fix yet",
-        ["Which way?", "damage could spread", "Left to do"],
+        ["Which way?", "damage could spread", "Not on "],
     )
     .await;
 }
@@ -468,6 +469,6 @@ async fn one_command_brings_the_last_host_back_while_the_official_client_writes(
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a whole lab: `cargo lab suite` runs it"]
 async fn so_it_does_in_chinese() {
-    repair_last_host_at_terminal("zh", "暂无修复版本", ["选择哪个方案", "损坏可能从", "还需完成"])
+    repair_last_host_at_terminal("zh", "暂无修复版本", ["选择哪个方案", "损坏可能从", "尚未运行"])
         .await;
 }

@@ -79,13 +79,12 @@ async fn a_browser_follows_a_rollout_that_waits_halts_and_ends_and_says_when_it_
         ensure!(browser.run(&set_hidden(false)).await? == false, "a visible tab has no stream");
 
         lab.wait_state(&id, RolloutState::Halted).await?;
-        let retry = format!("grayfin rollout retry {id}");
         browser
             .wait_for_text(&[
                 "halted",
                 "The database serves: test writes continue",
                 &failing,
-                &retry,
+                "grayfin rollout repair trade",
             ])
             .await?;
         browser.check_layout("halted").await?;
@@ -180,7 +179,7 @@ async fn a_browser_follows_a_rollout_over_tls_and_in_chinese() {
         browser.check_layout("waits-zh").await?;
         lab.wait_state(&id, RolloutState::Halted).await?;
         browser
-            .wait_for_text(&["故障挂起", "可以等到早上", &format!("grayfin rollout retry {id}")])
+            .wait_for_text(&["故障挂起", "可以等到早上", "grayfin rollout repair trade"])
             .await?;
         browser.check_layout("halted-zh").await?;
         browser.open(&format!("{page}/fleet")).await?;

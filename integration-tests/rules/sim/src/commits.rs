@@ -106,6 +106,8 @@ impl World {
             | Cmd::CanaryCheck { .. }
             | Cmd::CanaryReported(_)
             | Cmd::HostRecovered { .. }
+            | Cmd::VersionProven { .. }
+            | Cmd::RecordHaltCauses { .. }
             | Cmd::RecordHaltCause { .. }
             | Cmd::SiteChecked { .. }
             | Cmd::LeaderSeen { .. }

@@ -63,6 +63,8 @@ impl World {
             | Cmd::CanaryGiveUp { rollout }
             | Cmd::CanaryCheck { rollout, .. }
             | Cmd::HostRecovered { rollout, .. }
+            | Cmd::VersionProven { rollout }
+            | Cmd::RecordHaltCauses { rollout, .. }
             | Cmd::RecordHaltCause { rollout, .. }
             | Cmd::SiteChecked { rollout, .. }
             | Cmd::LeaderSeen { rollout, .. }

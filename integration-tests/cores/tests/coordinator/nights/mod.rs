@@ -31,6 +31,8 @@ enum Cause {
     /// A restart with a typo, for which this role does not start.
     Setting(&'static str),
     Hook,
+    /// Grayfin's password is changed during the soak.
+    Login,
     /// Somebody shuts an upgraded node down.
     Administrator,
     /// A node dies on a host that is not upgraded yet.
@@ -62,6 +64,14 @@ enum Event {
     ControllerRestart,
     /// An election, a restarted host agent and a restarted coordinator.
     Noise,
+    /// Somebody retries without mending anything, and aborts at once.
+    HastyRetry,
+    /// A fix is started, and aborted before its first stop.
+    ChangeOfMind,
+    /// The rollout is aborted, and the host cleared so that another could go first.
+    GiveUp,
+    /// A fix is tried, and has the same defect.
+    BadFix,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -91,8 +101,8 @@ impl Cause {
 }
 
 impl Night {
-    /// The goals that no tool could reach, and the events that make no sense.
-    fn why_impossible(self) -> Option<&'static str> {
+    /// The goals that no tool could reach, and the events that make no sense or add nothing.
+    fn why_skipped(self) -> Option<&'static str> {
         let Self { cause, host, event, goal } = self;
         let fails_clients =
             matches!(cause.symptom(), Some(Symptom::FailsQueries | Symptom::RefusesWrites));
@@ -106,9 +116,18 @@ impl Night {
             }
             (Cause::OldNode, ..) if host == LAST => "no old node is left",
             (_, Event::ControllerRestart, _) if host == LAST => "no old node is left",
-            (_, Event::Override | Event::Acknowledge, _) if !fails_clients => {
+            (_, Event::Override | Event::Acknowledge | Event::GiveUp, _) if !fails_clients => {
                 "only a node that runs can be put up with"
             }
+            (Cause::Setting(_), Event::ChangeOfMind, _) => "a restart changes no version",
+            (Cause::VersionWithoutFix(it), Event::BadFix, _) if it != Symptom::LosesReplicas => {
+                return None;
+            }
+            (_, Event::BadFix, _) => "the fix works",
+            (Cause::VersionWithoutFix(_), ..) | (_, _, Goal::Stop) if event != Event::Nothing => {
+                "another night has the same"
+            }
+            (_, Event::LostMachine | Event::Noise, Goal::GoBack) => "another night has the same",
             _ => return None,
         })
     }
@@ -122,7 +141,7 @@ fn all_nights() -> Vec<Night> {
     let causes = symptoms
         .flat_map(|it| [Cause::Version(it), Cause::VersionWithoutFix(it), Cause::Host(it)])
         .chain(roles.map(Cause::Setting))
-        .chain([Cause::Hook, Cause::Administrator, Cause::OldNode]);
+        .chain([Cause::Hook, Cause::Login, Cause::Administrator, Cause::OldNode]);
     let events = [
         Event::Nothing,
         Event::Abort,
@@ -132,6 +151,10 @@ fn all_nights() -> Vec<Night> {
         Event::LostMachine,
         Event::ControllerRestart,
         Event::Noise,
+        Event::HastyRetry,
+        Event::ChangeOfMind,
+        Event::GiveUp,
+        Event::BadFix,
     ];
     let goals = [Goal::Continue, Goal::GoBack, Goal::OtherVersion, Goal::Stop];
     let mut nights = Vec::new();
@@ -140,7 +163,7 @@ fn all_nights() -> Vec<Night> {
             nights.extend(goals.map(|goal| Night { cause, host, event, goal }));
         }
     }
-    nights.retain(|it| it.why_impossible().is_none());
+    nights.retain(|it| it.why_skipped().is_none());
     nights
 }
 
@@ -160,22 +183,18 @@ fn named_nights() -> Vec<(&'static str, Night)> {
         ("override", night(no_writes, Event::Override, Goal::OtherVersion)),
         ("acknowledgement", night(no_writes, Event::Acknowledge, Goal::OtherVersion)),
         ("second cause", night(no_replicas, Event::ControllerRestart, Goal::OtherVersion)),
+        ("hasty retry", night(no_replicas, Event::HastyRetry, Goal::OtherVersion)),
+        ("change of mind", night(no_start, Event::ChangeOfMind, Goal::GoBack)),
+        ("given up", night(no_writes, Event::GiveUp, Goal::GoBack)),
+        ("bad fix", night(Cause::VersionWithoutFix(NoStart("ctl")), Event::BadFix, Goal::GoBack)),
+        ("noise", night(no_start, Event::Noise, Goal::Stop)),
+        ("password", night(Cause::Login, Event::Abort, Goal::Continue)),
         ("old node", night(Cause::OldNode, Event::Abort, Goal::Continue)),
     ]
 }
 
 /// This list may only shrink.
-const KNOWN_FAILURES: &[(&str, Property)] = &[
-    ("acknowledgement", Property::DefectRemembered),
-    ("clean stop", Property::RightBlame),
-    ("lost machine", Property::Alarm),
-    ("old node", Property::RightBlame),
-    ("override", Property::DefectRemembered),
-    ("repair by hand", Property::GoalReached),
-    ("second cause", Property::DefectRemembered),
-    ("typo", Property::DoneIsTrue),
-    ("undo", Property::GoalReached),
-];
+const KNOWN_FAILURES: &[(&str, Property)] = &[];
 
 #[test]
 fn the_named_nights_fail_only_as_known() {
@@ -192,8 +211,20 @@ fn play_all(nights: impl Iterator<Item = Night>) {
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
+/// The stride is a prime, so that causes, events and goals go round.
 #[test]
-#[ignore = "takes minutes"]
-fn every_night_ends_well() {
-    play_all(all_nights().into_iter());
+fn a_sample_of_nights_ends_well() {
+    play_all(all_nights().into_iter().step_by(23));
+}
+
+#[test]
+#[ignore = "takes minutes: `cargo lab suite --part fresh`"]
+fn every_night_on_the_first_host_ends_well() {
+    play_all(all_nights().into_iter().filter(|it| it.host == FIRST));
+}
+
+#[test]
+#[ignore = "takes minutes: `cargo lab suite --part fresh`"]
+fn every_night_on_the_last_host_ends_well() {
+    play_all(all_nights().into_iter().filter(|it| it.host == LAST));
 }

@@ -35,7 +35,8 @@ pub(super) fn play(night: Night) -> Result<(), Violation> {
         if site.has_reached_goal() {
             let is_undo = night.goal == Goal::GoBack && site.can_undo_all();
             let stops = site.world.agents[&site.host()].runs;
-            let is_needless = is_undo && night.event != Event::Restart && stops > 1;
+            let is_needless =
+                is_undo && !matches!(night.event, Event::Restart | Event::BadFix) && stops > 1;
             return Property::GoalReached.require(!is_needless, "the undo took a second stop");
         }
         site.pursue_goal()?;
@@ -50,7 +51,8 @@ impl Site {
             return self.type_all(&[self.world.screen().actions[0].command.clone()]);
         }
         // Once a host has the fix, that is the version to continue with.
-        let has_fix = self.world.model.nodes.iter().any(|it| it.version == version(FIX));
+        let has_fix = self.night.goal == Goal::OtherVersion
+            && self.world.model.nodes.iter().any(|it| it.version == version(FIX));
         let way = self.choose(if has_fix { Goal::Continue } else { self.night.goal })?;
         self.check_choice(&way)?;
         let is_untrue = self.night.cause.is_version()
@@ -61,15 +63,17 @@ impl Site {
     }
 
     fn choose(&self, goal: Goal) -> Result<WayOut, Violation> {
-        let names: &[&str] = match goal {
-            Goal::Continue => &["retry", "restart", "finish"],
-            Goal::GoBack => &["undo", "rollback"],
-            Goal::OtherVersion => &["forward", "fix"],
-            Goal::Stop => &["stop"],
+        let number = match goal {
+            Goal::Continue => 1,
+            Goal::GoBack => 2,
+            Goal::OtherVersion => 3,
+            Goal::Stop => 4,
         };
-        let mut ways = self.world.status().ways_out.into_iter().flat_map(|it| it.ways);
-        ways.find(|it| names.contains(&it.kind.name()))
-            .ok_or_else(|| Property::GoalReached.violation("it is not offered"))
+        let no_menu =
+            || Property::GoalReached.violation(&format!("{:?}", self.world.screen().waits));
+        let found = self.ways_out().ok_or_else(no_menu)?;
+        let item = found.menu().find(|it| it.number == number).unwrap();
+        item.way.cloned().map_err(|why| Property::GoalReached.violation(why))
     }
 
     fn type_all(&mut self, commands: &[String]) -> Result<(), Violation> {
@@ -90,6 +94,12 @@ impl Site {
         let printed = self.world.status().ways_out.and_then(|it| it.abort);
         let plain = format!("grayfin rollout abort {}", self.world.id);
         self.type_all(&[printed.unwrap_or(plain)])
+    }
+
+    fn type_and_abort(&mut self, command: &str) -> Result<(), Violation> {
+        let refusals = type_command(&mut self.world, command, FIX);
+        Property::GoalReached.require(refusals.is_empty(), &format!("{command}: {refusals:?}"))?;
+        self.abort()
     }
 
     fn play_event(&mut self) -> Result<(), Violation> {
@@ -116,6 +126,25 @@ impl Site {
                 self.abort()
             }
             Event::Noise => self.make_noise(),
+            Event::HastyRetry => {
+                let retry = way(&self.world, WayKind::Retry).unwrap();
+                self.type_and_abort(&retry.commands[0])
+            }
+            Event::ChangeOfMind => {
+                self.mend();
+                let commands = self.choose(Goal::OtherVersion)?.commands;
+                let (start, before) = commands.split_last().unwrap();
+                self.type_all(before)?;
+                self.type_and_abort(start)
+            }
+            Event::GiveUp => {
+                self.abort()?;
+                self.type_all(&[format!(
+                    "grayfin host acknowledge {} --reason REASON",
+                    self.host()
+                )])
+            }
+            Event::BadFix => self.take_if_offered(WayKind::Fix),
         }
     }
 

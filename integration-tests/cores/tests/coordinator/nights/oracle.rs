@@ -3,13 +3,14 @@
 use grayfin_types::{
     Code,
     rollout::RolloutState,
-    ways_out::{Consent, WayOut},
+    ways_out::{Consent, MenuItem, Outcome, WayOut},
 };
 
 use super::{Cause, FIRST, Goal, Symptom, site::Site};
 use crate::{
     failures::{FIX, records, refusals},
-    model::{NEW, OLD, cluster},
+    model::{NEW, OLD, cluster, version},
+    released::ways_for_format_14,
     serving::CANARY,
     world::{World, request},
 };
@@ -94,10 +95,35 @@ impl Site {
     /// Called whenever the operator looks, from the first halt on.
     pub(super) fn check(&self) -> Result<(), Violation> {
         self.check_blame()?;
-        let is_done = self.world.status().ways_out.is_none()
-            && self.world.rollout_state() == Some(RolloutState::Succeeded);
-        let is_true = [OLD, NEW, FIX].iter().any(|it| self.runs(it));
-        Property::DoneIsTrue.require(!is_done || is_true, "nothing is left to do")
+        ways_for_format_14(&self.world);
+        let Some(found) = self.ways_out() else { return Ok(()) };
+        let is_true = match found.outcome {
+            Outcome::Done => self.runs(self.requested_version()) || self.runs(FIX),
+            Outcome::Undone => self.runs(OLD),
+            Outcome::Open => self.world.status().ways_out.is_some(),
+            Outcome::Unknown => self.world.model.nodes.iter().any(|it| !it.up),
+        };
+        Property::DoneIsTrue.require(is_true, &found.progress)?;
+        for item in found.menu().filter(|_| found.outcome == Outcome::Open) {
+            let is_answered = item.way.is_ok() || found.unavailable.contains_key(&item.goal);
+            Property::GoalReached.require(is_answered, "a goal has no answer")?;
+        }
+        found
+            .menu()
+            .filter(|it| it.is_recommended)
+            .try_for_each(|it| self.check_recommendation(&it))
+    }
+
+    fn check_recommendation(&self, item: &MenuItem<'_>) -> Result<(), Violation> {
+        let (way, cause) = (item.way.unwrap(), self.night.cause);
+        Property::NoNeedlessRisk.require(!risks_data(way), &way.title)?;
+        let is_right = match cause.symptom() {
+            _ if self.world.model.nodes.iter().any(|it| it.version == version(FIX)) => true,
+            Some(Symptom::LosesReplicas) => true,
+            Some(_) if cause.is_version() => item.number != 1,
+            _ => matches!(cause, Cause::Host(_)) || item.number == 1,
+        };
+        Property::RightBlame.require(is_right, &format!("it recommends: {}", way.title))
     }
 
     fn check_blame(&self) -> Result<(), Violation> {

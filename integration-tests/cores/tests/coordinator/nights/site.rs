@@ -1,10 +1,12 @@
 //! The cluster of a night, and what its cause does to it.
 
-use grayfin_coordinator_core::{Cmd, notices::WaitTracker};
+use grayfin_coordinator_core::{Cmd, notices::WaitTracker, ways_out};
 use grayfin_types::{
     Code, HostId, NodeAlias,
+    reason::Observed,
     rollout::{HostPhase, RolloutState},
     step::Step,
+    ways_out::{WaysOut, WaysRequest},
 };
 
 use super::{Cause, Night, Symptom};
@@ -12,7 +14,7 @@ use crate::{
     agent::Fault,
     dead_ends::availability,
     failures::{FIX, restart},
-    model::{Model, NEW, OLD, alias, host, version},
+    model::{Model, NEW, OLD, alias, cluster, host, version},
     probes::{FAST, ReadProber, WriteProber},
     serving::{CANARY, behave},
     world::{STEP_MS, World, request},
@@ -95,6 +97,15 @@ impl Site {
                 agent.fault = (!self.is_mended).then_some(Fault::Fail(Step::Join));
                 agent.failure_code = Code::HookFailed;
             }
+            Cause::Login if strikes => {
+                self.world.tamper = |facts| {
+                    facts.login_failure = Some("refused".to_owned());
+                    facts
+                        .nodes
+                        .iter_mut()
+                        .for_each(|it| it.ready = Observed::Unknown("refused".to_owned()));
+                };
+            }
             Cause::Administrator if strikes => self.world.model.shut_down(&node, now_ms),
             Cause::OldNode if strikes => self.world.model.set_up(&alias("node3"), false, now_ms),
             _ => cause.symptom().into_iter().for_each(|it| self.show(it, strikes)),
@@ -144,6 +155,7 @@ impl Site {
         self.world.model.chunks = Model::new(3).chunks;
         match self.night.cause {
             Cause::Administrator => self.set_up(&[self.node("node")], true),
+            Cause::Login => self.world.tamper = |_| {},
             Cause::OldNode => self.set_up(&[alias("node3")], true),
             _ => {}
         }
@@ -160,6 +172,12 @@ impl Site {
         nodes
             .iter()
             .all(|it| it.answers && it.version == version(expected) && it.settings == *settings)
+    }
+
+    /// What `rollout repair` shows.
+    pub(super) fn ways_out(&self) -> Option<WaysOut> {
+        let World { state, view, now_ms, .. } = &self.world;
+        ways_out::find(state, view, &WaysRequest::new(cluster()), *now_ms)
     }
 
     pub(super) fn alarms(&self) -> usize {

@@ -1,0 +1,103 @@
+//! How format 14 kept the one cause of a halt, and moved a cluster with a failed host to an earlier wave.
+
+use grayfin_types::{RolloutId, Seq, fleet::Strategy, reason::Reason, rollout::RolloutState};
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    apply::Applier,
+    fleet::Waves,
+    state::{Rollout, commands::Response},
+    verdicts::{Recording, verdict},
+};
+
+/// What the checks saw during a halt.
+///
+/// Needed up to format 14.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum HaltCause {
+    /// The first cause, or another failure that has outlasted it.
+    Standing(Reason),
+    Gone,
+}
+
+impl Rollout {
+    /// The first cause may have been replaced unchecked, so it stands until its check passes.
+    ///
+    /// Needed up to format 14.
+    pub(crate) fn former_halt_causes(&self) -> Vec<Reason> {
+        let later = match &self.halt_cause {
+            _ if self.state != RolloutState::Halted || !self.keeps_verdicts() => return Vec::new(),
+            Some(HaltCause::Gone) => return Vec::new(),
+            Some(HaltCause::Standing(why)) => Some(why),
+            None => None,
+        };
+        let first = self.pending_failure().filter(|it| later.is_none_or(|why| why.code != it.code));
+        let failing = self.waiting.iter().filter(|why| verdict(why.code).fails_clients());
+        first.into_iter().chain(later).chain(&self.waits_at_halt).chain(failing).cloned().collect()
+    }
+}
+
+impl Applier<'_> {
+    /// Keeps what a rollout waited for when it halted.
+    ///
+    /// Needed up to format 14.
+    pub(crate) fn keep_waits_at_halt(&mut self, id: &RolloutId) {
+        if !self.is_after_format_14()
+            && let Some(rollout) = self.state.rollouts.get_mut(id).filter(|it| it.keeps_verdicts())
+        {
+            let waits = rollout.waiting.iter();
+            let pending = waits.filter(|it| verdict(it.code).is_recorded(Recording::AtAbort));
+            rollout.waits_at_halt = pending.cloned().collect();
+        }
+    }
+
+    /// Replaces the cause of a halt.
+    ///
+    /// Needed up to format 14.
+    pub(crate) fn record_halt_cause(
+        &mut self,
+        id: &RolloutId,
+        seq: Seq,
+        cause: &HaltCause,
+    ) -> Response {
+        let is_same_halt = |it: &&mut Rollout| it.last_seq == seq && it.pending_failure().is_some();
+        let Some(rollout) = self.state.rollouts.get_mut(id).filter(is_same_halt) else {
+            return Response::ignored("the rollout is not in that halt any more");
+        };
+        rollout.halt_cause = Some(cause.clone());
+        Response::Done
+    }
+
+    /// An abort records the last cause, unless that is gone.
+    ///
+    /// Needed up to format 14.
+    pub(crate) fn update_former_halt_cause(&mut self, id: &RolloutId, to: RolloutState) {
+        let Some(rollout) = self.state.rollouts.get_mut(id) else { return };
+        let (halt, cause) = (rollout.pending_failure().cloned(), rollout.halt_cause.take());
+        let is_halted = rollout.state == RolloutState::Halted;
+        let waits = if is_halted { std::mem::take(&mut rollout.waits_at_halt) } else { Vec::new() };
+        let is_given_up = matches!(to, RolloutState::Aborting | RolloutState::Failed);
+        if is_given_up && cause != Some(HaltCause::Gone) {
+            waits.iter().for_each(|why| self.record_verdict(id, why));
+            self.record_waits(id, |code| {
+                verdict(code).fails_clients() || verdict(code).is_recorded(Recording::AtAbort)
+            });
+            let standing =
+                if let Some(HaltCause::Standing(why)) = cause { Some(why) } else { halt };
+            standing.inspect(|why| self.record_standing(id, why));
+        }
+    }
+
+    /// Such a cluster went first, but passed no wave that needs an approval.
+    ///
+    /// Needed up to format 14.
+    pub(crate) fn promote_failed_clusters(&self, waves: &mut Waves, strategy: &Strategy) {
+        if self.knows_causes() && !self.is_after_format_14() {
+            for (_, wave) in waves.of.iter_mut().filter(|(it, _)| self.state.has_failed_hosts(it)) {
+                let up_to_own = strategy.waves.get(..=*wave).unwrap_or_default();
+                *wave = up_to_own.iter().rposition(|it| it.approval).unwrap_or(0);
+            }
+        }
+    }
+}

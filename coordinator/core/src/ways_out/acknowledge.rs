@@ -1,0 +1,103 @@
+//! The way for a false alarm, and the commands that clear a failure by hand.
+
+use std::collections::BTreeSet;
+
+use grayfin_types::{
+    HostId,
+    reason::Reason,
+    text::join_names,
+    ways_out::{WayKind, WayOut, WayStep, WaysOut},
+};
+
+use crate::{
+    failures::shares_machine,
+    gates::{Gate, failures::is_acknowledged},
+    left_down::acknowledgement_blocker,
+    state::{CheckVerdict, Failure, Rollout},
+    verdicts::verdict,
+    ways_out::situation::Situation,
+};
+
+impl Situation<'_> {
+    /// Whether a version's check fails now, or did when it was last judged.
+    fn is_still_failing(&self, failure: &Failure) -> bool {
+        // Without a rollout, only these are judged anew.
+        let of_processes = [Gate::NodesUp, Gate::StaysUp, Gate::Versions].map(Some);
+        let stands = |why: &Reason| !of_processes.contains(&verdict(why.code).check());
+        let of_host = self.host_failures().filter(|it| it.host == failure.host);
+        let mut causes = of_host.chain([failure]).flat_map(|it| self.standing_causes(it));
+        let rollout = self.state.rollouts.get(&failure.rollout);
+        let fails_site_check =
+            rollout.is_some_and(|it| matches!(it.site_check, Some((_, CheckVerdict::Halt))));
+        !self.hosts().all(|host| self.is_running(host))
+            || !self.has_version(&failure.host, &failure.version)
+            || rollout.is_some_and(Rollout::has_open_loss)
+            || !self.has_recovered(failure) && (fails_site_check || causes.any(|why| stands(&why)))
+    }
+
+    /// What `--clear-version` would clear.
+    fn versions_failed_on(&self, host: &HostId) -> Vec<&Failure> {
+        self.state.failed_versions(self.cluster).iter().filter(|it| it.host == *host).collect()
+    }
+
+    fn acknowledge_step(&self, host: &HostId, clears_version: bool) -> WayStep {
+        let cluster = shares_machine(self.state, host).then(|| self.cluster.clone());
+        WayStep::AcknowledgeHost { host: host.clone(), cluster, clears_version }
+    }
+
+    /// `None` if it would clear nothing.
+    pub(super) fn acknowledge(&self) -> Option<WayOut> {
+        // Typed again, it must not clear more than the first time.
+        let of_versions = self
+            .version_failures()
+            .filter(|it| !is_acknowledged(self.state, it))
+            .map(|it| &it.host);
+        let mut hosts = BTreeSet::from_iter(&self.failed_hosts);
+        let is_version_only = hosts.is_empty();
+        hosts.extend(of_versions.filter(|_| is_version_only));
+        let failures = Vec::from_iter(hosts.iter().flat_map(|host| self.versions_failed_on(host)));
+        let clears_version =
+            !failures.is_empty() && !failures.iter().any(|it| self.is_still_failing(it));
+        let (names, versions) =
+            (join_names(&hosts), join_names(failures.iter().map(|it| &it.version)));
+        let title = match (is_version_only, clears_version) {
+            (true, false) => return None,
+            (true, true) => format!("clear {versions} for all clusters, only after a false alarm"),
+            (false, true) => {
+                format!("clear {names}, and {versions} for all clusters, only after a false alarm")
+            }
+            (false, false) if !hosts.iter().all(|host| self.is_running(host)) => {
+                format!("give {names} up, only if another host must go first")
+            }
+            (false, false) if failures.is_empty() => {
+                format!("clear {names}, only after a false alarm")
+            }
+            (false, false) => format!("clear only {names}, since {versions} was last seen to fail"),
+        };
+        let steps = hosts.iter().map(|host| self.acknowledge_step(host, clears_version)).collect();
+        let blocker = |host: &&HostId| {
+            acknowledgement_blocker(self.state, self.judge.view, self.cluster, host)
+        };
+        let way = self.judge.after_abort(WayKind::Acknowledge, title, steps);
+        Some(WayOut { lacks: hosts.iter().filter_map(blocker).collect(), ..way })
+    }
+
+    /// The commands that no way has. They are refused until the rollout has ended.
+    pub(super) fn clearing_notes(&self, found: &WaysOut) -> Vec<String> {
+        let command = |host: &HostId, clears_version| {
+            let command = self.acknowledge_step(host, clears_version).command();
+            (self.active.is_none() && !found.has_command(&command)).then_some(command)
+        };
+        let hosts = self.failed_hosts.iter().filter_map(|host| command(host, false));
+        let hosts = hosts.map(|command| format!("To let another host go first: `{command}`"));
+        let versions = self.version_failures().filter_map(|failure| {
+            let command = command(&failure.host, true)?;
+            let versions =
+                join_names(self.versions_failed_on(&failure.host).iter().map(|it| &it.version));
+            Some(format!(
+                "Only after a false alarm, to clear {versions} for all clusters: `{command}`"
+            ))
+        });
+        hosts.chain(versions).collect()
+    }
+}

@@ -1,0 +1,454 @@
+//! The ways to each goal, best first, or the reason why there is none.
+
+use grayfin_types::{
+    Code, DdbVersion, HostId,
+    host::ProcessState,
+    host_sequence::SequenceState,
+    packages::parse_name,
+    plan::{FAILED_VERSION, PlanRequest},
+    reason::Reason,
+    rollout::{HostPhase, RolloutState},
+    start_command::split_override,
+    text::join_names,
+    ways_out::{Consent, Goal, Risk, WayKind, WayOut, WayStep},
+};
+
+use crate::{
+    failures::{is_failed_start, owes_soak},
+    gates::{self, Gate, failures::is_provable, is_target},
+    operator_actions::{RolloutAction, possible_actions, start_now_remedy},
+    rollback::{has_ever_failed, is_same_release},
+    state::{Failure, HostRun, Rollout},
+    verdicts::verdict,
+    ways_out::{abort::abort_blocker, progress::unrestarted_hosts, situation::Situation},
+};
+
+/// Never an empty list.
+type Ways = Result<Vec<WayOut>, String>;
+
+const UNKNOWN_VERSION: &str = "the installed version is not known";
+
+/// The consents that a repeated request has. Whoever repeats it gives them anew.
+fn repeated_consents(request: &PlanRequest) -> Vec<Risk> {
+    let overrides = request.overrides.iter().map(|(name, _)| split_override(name).0.to_owned());
+    let consents = (overrides.map(Consent::Override))
+        .chain(request.accept_losses.iter().cloned().map(Consent::Loss))
+        .chain(request.accept_compat_risk.iter().map(|_| Consent::CompatRisk));
+    let risk = |consent: Consent| Risk {
+        text: format!("it repeats `{}` of the earlier rollout", consent.flag()),
+        consent,
+    };
+    consents.map(risk).collect()
+}
+
+impl Situation<'_> {
+    pub(super) fn ways_to(&self, goal: Goal) -> Ways {
+        // Every way but a retry begins with an abort.
+        if let Some(why) = self.active.and_then(abort_blocker) {
+            return self.retry().filter(|_| goal == Goal::Continue).map(|way| vec![way]).ok_or(why);
+        }
+        match goal {
+            Goal::Continue => self.ways_to_continue(),
+            Goal::GoBack if self.is_only_restart() => {
+                Err("a restart replaces no software. Put the old settings back, and continue"
+                    .to_owned())
+            }
+            Goal::GoBack => self.undo().map_or_else(|| self.rollback(), Ok).map(|way| vec![way]),
+            Goal::OtherVersion if self.is_only_restart() => {
+                Err("a restart changes no version. If you want one, add `--to VERSION`".to_owned())
+            }
+            Goal::OtherVersion => self.ways_to_other_version(),
+            Goal::Stop => self.stop().map(|way| vec![way]),
+        }
+    }
+
+    /// A restart installs nothing, so another version is no remedy for its failure, unless the operator says so.
+    fn is_only_restart(&self) -> bool {
+        let (state, cluster) = (self.state, self.cluster);
+        let is_restart =
+            |rollout: Option<&Rollout>| rollout.is_some_and(|it| it.plan.kind().is_restart());
+        let is_of_restart = |failure: &Failure| {
+            is_restart(state.rollouts.get(&failure.rollout))
+                && state.rolled_back_from(cluster, &failure.host).is_none()
+        };
+        self.judge.request.fix.is_none()
+            && is_restart(self.requested)
+            && !self.has_version_problem()
+            && self.host_failures().all(is_of_restart)
+    }
+
+    /// The failed hosts, or else the cluster.
+    fn subject(&self) -> String {
+        if self.failed_hosts.is_empty() {
+            self.cluster.to_string()
+        } else {
+            join_names(&self.failed_hosts)
+        }
+    }
+
+    /// The versions on those hosts.
+    fn installed(&self) -> Vec<DdbVersion> {
+        let is_meant =
+            |host: &&HostId| self.failed_hosts.is_empty() || self.failed_hosts.contains(host);
+        self.hosts().filter(is_meant).filter_map(|host| self.version_of(host)).collect()
+    }
+
+    fn failed_step(&self) -> Option<&HostRun> {
+        self.active?.current_host().filter(|run| run.phase() == HostPhase::Failed)
+    }
+
+    /// The probes that the failed hosts were last seen to fail.
+    fn failing_probes(&self) -> Vec<(Gate, Reason)> {
+        let causes = self.host_failures().flat_map(|it| self.standing_causes(it));
+        let checks = causes.filter_map(|why| Some((verdict(why.code).check()?, why)));
+        checks.filter(|(check, _)| Gate::PROBES.contains(check)).collect()
+    }
+
+    fn ways_to_continue(&self) -> Ways {
+        let (retry, restart) = (self.retry(), self.restart());
+        let fails_probes = !self.failing_probes().is_empty();
+        let finish = if !self.is_rollback_requested() && (retry.is_none() || fails_probes) {
+            self.finish()
+        } else {
+            None
+        };
+        let is_down = |it: &Failure| {
+            self.restored_version(it).is_none()
+                && (!self.is_running(&it.host) || self.state.is_left_down(self.cluster, &it.host))
+        };
+        let needs_restart = fails_probes
+            || self.host_failures().any(is_down)
+            || retry.is_none() && self.is_rolling_back();
+        // A retry of a repair reaches the failed host by itself.
+        let is_own_failure = |it: &Rollout| self.host_failures().any(|host| host.rollout == it.id);
+        let ways = if needs_restart
+            && self.failed_step().is_none()
+            && self.active.is_none_or(is_own_failure)
+        {
+            [restart, retry, finish]
+        } else {
+            [retry, finish, restart]
+        };
+        let ways = Vec::from_iter(ways.into_iter().flatten());
+        if !ways.is_empty() {
+            Ok(ways)
+        } else if self.is_rollback_requested() {
+            Err("the rest of a rollback is under number 2".to_owned())
+        } else {
+            Err("no host is left".to_owned())
+        }
+    }
+
+    fn retry(&self) -> Option<WayOut> {
+        // Without the canary's table it would halt again at once.
+        let rollout = self.active.filter(|it| {
+            it.state == RolloutState::Halted
+                && (!it.canary.table_vanished || self.failed_step().is_some())
+        })?;
+        let actions = possible_actions(self.before_abort, rollout);
+        let is_retry = actions.contains(&RolloutAction::Retry);
+        if !is_retry && !actions.contains(&RolloutAction::Resume) {
+            return None;
+        }
+        let causes = rollout.standing_causes();
+        let title = if self.is_version_suspect() {
+            "retry, only if the version is not at fault".to_owned()
+        } else if let Some(Reason { subject, .. }) =
+            causes.iter().find(|it| rollout.is_old_node_down(it))
+        {
+            format!("resume, once you have started `{subject}`")
+        } else if rollout.plan.kind().replaces_software() {
+            "retry, once you have fixed the cause".to_owned()
+        } else {
+            "retry, once you have fixed the cause, such as a wrong setting".to_owned()
+        };
+        let step = WayStep::Continue { rollout: rollout.id.clone(), is_retry };
+        Some(WayOut::new(WayKind::Retry, title, vec![step]))
+    }
+
+    fn restart_request(&self, hosts: Vec<HostId>) -> PlanRequest {
+        PlanRequest {
+            restart: Some(hosts),
+            repair: Vec::new(),
+            target: String::new(),
+            ..self.base_request()
+        }
+    }
+
+    fn restart(&self) -> Option<WayOut> {
+        let names = self.subject();
+        let title = match self.restored_version(self.host_failures().next()?) {
+            Some(version) => format!("bring {version} back on {names}, and restart it once more"),
+            None => format!("restart {names}, if you have repaired it"),
+        };
+        Some(self.judge.start(
+            WayKind::Restart,
+            title,
+            self.restart_request(self.failed_hosts.clone()),
+        ))
+    }
+
+    /// What is left of the request. It overrides the probes that still fail.
+    fn finish(&self) -> Option<WayOut> {
+        let failing = self.failing_probes();
+        let (mut title, mut request) = match unrestarted_hosts(self.state, self.cluster) {
+            _ if self.is_only_restart() && !self.failed_hosts.is_empty() && failing.is_empty() => {
+                return None;
+            }
+            hosts if hosts.is_empty() => self.remaining_upgrade()?,
+            mut hosts => {
+                hosts.retain(|host| !self.failed_hosts.contains(host));
+                hosts.splice(..0, self.failed_hosts.clone());
+                let title = format!("restart the remaining hosts, `{}`", join_names(&hosts));
+                (title, PlanRequest { restart: Some(hosts), ..self.repeat(self.requested?) })
+            }
+        };
+        if !failing.is_empty() {
+            title = format!("{title}, although a check fails");
+        } else if self.is_version_suspect() {
+            title = format!("{title}, only if the version is not at fault");
+        }
+        let mut risks = repeated_consents(&request);
+        let of_version =
+            risks.iter_mut().find(|it| it.consent == Consent::Override(FAILED_VERSION.to_owned()));
+        if let Some((risk, failure)) = of_version.zip(self.version_failures().last()) {
+            risk.text = failure.describe();
+        }
+        if request.allow_kill {
+            title = format!("{title}, again with `--allow-kill`");
+        }
+        let newest = self.judge.last.map(Rollout::standing_causes).unwrap_or_default();
+        for (check, why) in &failing {
+            let consent = Consent::Override(check.name().to_owned());
+            // A repeated override keeps the nodes that it has covered.
+            if newest.contains(why) || risks.iter().all(|it| it.consent != consent) {
+                request = request.with_override(check.name());
+                risks.push(Risk { consent, text: format!("{}: {}", why.subject, why.evidence) });
+            }
+        }
+        let mut way = self.judge.start(WayKind::Finish, title, request);
+        way.risks.extend(risks);
+        Some(way)
+    }
+
+    fn remaining_upgrade(&self) -> Option<(String, PlanRequest)> {
+        let target = self.upgrade_target()?;
+        let plain =
+            PlanRequest { target: target.to_string(), repair: Vec::new(), ..self.base_request() };
+        if self.hosts_without(&target).is_empty() {
+            let can_prove =
+                self.version_failures().any(|it| it.is_of(&target) && is_provable(self.state, it));
+            let owes_soak = self.hosts().any(|it| owes_soak(self.state, self.cluster, it));
+            let is_due = (can_prove || owes_soak || !self.failed_hosts.is_empty())
+                && self.hosts().all(|host| self.needs_no_stop(host, &target))
+                && self.failing_probes().is_empty();
+            let request = if can_prove { plain.with_override(FAILED_VERSION) } else { plain };
+            return is_due.then(|| (format!("check {target} again, without a stop"), request));
+        }
+        let same = self
+            .requested
+            .filter(|it| it.plan.kind().is_upgrade() && is_target(&it.plan.target, &target));
+        Some((
+            format!("upgrade the remaining hosts to {target}"),
+            same.map_or(plain, |it| self.repeat(it)),
+        ))
+    }
+
+    /// A rollout's request. A failed version needs a new consent.
+    fn repeat(&self, rollout: &Rollout) -> PlanRequest {
+        let mut request = rollout.repeat_request().as_of(self.judge.view.fleet.wall_ms);
+        request.overrides.retain(|(name, _)| split_override(name).0 != FAILED_VERSION);
+        // That host may be done by now.
+        request.schedule.first.take_if(|host| {
+            self.judge.last.is_some_and(|it| it.id != rollout.id)
+                || rollout.host(host).is_some_and(HostRun::has_started_target)
+        });
+        request
+    }
+
+    /// The abort, where that restores a version. A failed host then needs a soak, and no second stop.
+    fn undo(&self) -> Option<WayOut> {
+        let undone =
+            self.host_failures().find_map(|it| Some((&it.host, self.restored_version(it)?)));
+        let restored = self.judge.ending.and_then(|it| it.restored.as_ref());
+        let title = |host: &HostId, version: &DdbVersion| {
+            self.with_precondition(format!("bring {version} back on {host}, without risk"))
+        };
+        if let Some((host, version)) = undone {
+            let soak = PlanRequest {
+                target: version.to_string(),
+                repair: vec![host.clone()],
+                ..self.base_request()
+            };
+            if restored.is_some() {
+                return Some(self.judge.start(WayKind::Undo, title(host, version), soak));
+            }
+            let title = format!("keep {version} on {host}, and check it without a stop");
+            if self.needs_no_stop(host, version) {
+                return Some(self.judge.start(WayKind::Undo, title, soak));
+            }
+            // The same command would install the version again.
+            let mut lacks = self.down_nodes(host);
+            let evidence = format!("not every node is seen to run the installed {version}");
+            let remedy = "`grayfin hosts` shows its nodes";
+            lacks.push(Reason::new(Code::FactUnknown, host.as_str(), evidence, remedy));
+            let steps = vec![WayStep::Start(Box::new(soak))];
+            return Some(WayOut { lacks, ..self.judge.after_abort(WayKind::Undo, title, steps) });
+        }
+        let rollout = self
+            .active
+            .filter(|it| self.failed_hosts.is_empty() && it.plan.kind().replaces_software())?;
+        let title = match restored {
+            Some((host, version)) => title(host, version),
+            None if self.hosts().any(|host| self.has_version(host, &rollout.plan.target)) => {
+                return None;
+            }
+            None => "end the rollout, which has changed no host's version".to_owned(),
+        };
+        Some(self.judge.after_abort(WayKind::Undo, title, Vec::new()))
+    }
+
+    /// Whether an upgrade to this version would only soak the host.
+    fn needs_no_stop(&self, host: &HostId, version: &DdbVersion) -> bool {
+        let facts = self.judge.view.facts(host, self.cluster);
+        facts.is_some_and(|it| crate::plan::is_done(&it.value, version))
+            && !self.state.is_left_down(self.cluster, host)
+    }
+
+    fn down_nodes(&self, host: &HostId) -> Vec<Reason> {
+        let nodes =
+            self.judge.view.facts(host, self.cluster).into_iter().flat_map(|it| &it.value.nodes);
+        let down = nodes.filter(|node| node.process == ProcessState::Absent);
+        down.map(|node| {
+            let evidence = format!("it has {}", node.no_process_message());
+            Reason::new(
+                Code::NodeDown,
+                node.spec.alias.as_str(),
+                evidence,
+                start_now_remedy(host, node),
+            )
+        })
+        .collect()
+    }
+
+    /// An abort repeats a failed step or its undo, unless it leaves the host down or undoes a start.
+    fn with_precondition(&self, title: String) -> String {
+        let is_repeated = self.judge.ending.is_some_and(|it| it.starts_nodes)
+            && matches!(
+                self.failed_step().and_then(HostRun::sequence),
+                Some(SequenceState::Failed { step, code, .. })
+                    if !is_failed_start(*step, *code) && verdict(*code).check() != Some(Gate::MemoryLoss)
+            );
+        if is_repeated { format!("{title}; fix the cause first") } else { title }
+    }
+
+    fn rollback(&self) -> Result<WayOut, String> {
+        let (names, installed) = (self.subject(), self.installed());
+        let newest = installed.iter().max().ok_or(UNKNOWN_VERSION)?;
+        let is_back = || format!("{names} has {newest} already");
+        // An earlier upgrade is not what the operator wants to take back.
+        if self.failed_hosts.is_empty()
+            && !self.has_version_problem()
+            && self.upgrade_target().as_ref() > Some(newest)
+        {
+            return Err(is_back());
+        }
+        let record = gates::rollback::require_record(self.state, self.cluster)
+            .map_err(|why| why.evidence)?;
+        let previous = &record.previous;
+        if let Some(why) =
+            installed.iter().find_map(|it| gates::rollback::version_problem(&record, it))
+        {
+            return Err(why);
+        }
+        if newest.numbers() <= previous.numbers() {
+            return Err(is_back());
+        }
+        let title = if has_ever_failed(self.state, self.cluster, previous) {
+            format!("roll {names} back to {previous}, although that has failed before")
+        } else {
+            format!("roll {names} back to {previous}, at a risk to your data")
+        };
+        let request = self.base_request().for_rollback(false);
+        Ok(self.judge.start(WayKind::Rollback, self.with_precondition(title), request))
+    }
+
+    fn ways_to_other_version(&self) -> Ways {
+        let (state, cluster, names, installed) =
+            (self.state, self.cluster, self.subject(), self.installed());
+        let came_from =
+            self.failed_hosts.iter().filter_map(|host| state.rolled_back_from(cluster, host)).max();
+        let came_from =
+            came_from.filter(|from| installed.iter().any(|it| it.numbers() < from.numbers()));
+        let upgrade = |kind, title, version: &DdbVersion| {
+            let request = PlanRequest { target: version.to_string(), ..self.base_request() };
+            self.judge.start(kind, self.with_precondition(title), request)
+        };
+        let forward =
+            came_from.filter(|it| state.newest_blocking_failure(cluster, it).is_none()).map(
+                |from| upgrade(WayKind::Forward, format!("upgrade {names} to {from} again"), from),
+            );
+        let requested = self.upgrade_target().filter(|_| self.failed_hosts.is_empty());
+        let failed = self.host_failures().map(|it| &it.version);
+        let newest = installed.iter().chain(came_from).chain(failed).chain(&requested).max();
+        let newest = newest.ok_or(UNKNOWN_VERSION)?;
+        let fix = if let Some(version) =
+            self.judge.request.fix.clone().or_else(|| self.newer_patch(newest))
+        {
+            upgrade(
+                WayKind::Fix,
+                format!("upgrade {names} to {version}, if that has the fix"),
+                &version,
+            )
+        } else {
+            let title =
+                self.with_precondition(format!("upgrade {names} to a version with the fix"));
+            self.judge.start_unknown_fix(title, self.base_request(), newest)
+        };
+        let mut ways = Vec::from_iter(forward.into_iter().chain([fix]));
+        let rolled_back = self.hosts_without(newest);
+        if self.is_rollback_requested() && self.failed_hosts.is_empty() && !rolled_back.is_empty() {
+            let title = format!("upgrade {} to {newest} again", join_names(rolled_back));
+            ways.insert(self.is_version_suspect().into(), upgrade(WayKind::Forward, title, newest));
+        }
+        Ok(ways)
+    }
+
+    /// The newest patch that has a package. Another release is the operator's choice.
+    fn newer_patch(&self, newest: &DdbVersion) -> Option<DdbVersion> {
+        let added = self.state.packages.keys().filter_map(|file| Some(parse_name(file)?.1));
+        let facts = self.hosts().filter_map(|host| self.judge.view.facts(host, self.cluster));
+        let present = facts.flat_map(|it| &it.value.packages).map(|it| it.version.clone());
+        let is_candidate = |it: &DdbVersion| {
+            is_same_release(it, newest)
+                && it.patch() > newest.patch()
+                && self.state.version_failures(it).next().is_none()
+        };
+        added.chain(present).filter(is_candidate).max()
+    }
+
+    fn stop(&self) -> Result<WayOut, String> {
+        let ending =
+            self.judge.ending.ok_or("no rollout runs, so nothing changes and no alarm is sent")?;
+        let started = self.failed_step().filter(|_| ending.starts_nodes).map(|run| &run.host);
+        let down = self
+            .hosts()
+            .filter(|host| Some(*host) != started)
+            .flat_map(|host| self.down_nodes(host));
+        let down = join_names(down.map(|why| why.subject));
+        let mut parts = vec!["end the rollout, and with it the watch and its alarms".to_owned()];
+        parts.extend(
+            ending.restored.iter().map(|(host, version)| format!("{host} comes up with {version}")),
+        );
+        parts.extend((!down.is_empty()).then(|| format!("`{down}` will stay down")));
+        // Only its host agent can close the lock.
+        let locked = self.active.and_then(Rollout::current_host).map(|run| &run.host);
+        let silent = locked.filter(|host| !self.judge.view.is_connected(host));
+        let way = self.judge.after_abort(
+            WayKind::Stop,
+            self.with_precondition(parts.join("; ")),
+            Vec::new(),
+        );
+        Ok(WayOut { lacks: silent.map(gates::restart::unknown_host).into_iter().collect(), ..way })
+    }
+}

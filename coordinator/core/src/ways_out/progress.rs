@@ -1,0 +1,138 @@
+//! How far a cluster is from what was requested. The request is derived from its rollouts, and not stored.
+
+use grayfin_types::{
+    ClusterId, DdbVersion, HostId, RolloutKind, text::join_names, ways_out::Outcome,
+};
+
+use crate::{
+    data_loss,
+    failures::{mixed_versions, owes_soak},
+    state::{HostRun, Rollout, State},
+    ways_out::{rollouts_of, situation::Situation},
+};
+
+/// The newest rollout that planned to stop a healthy host. Repairs only serve it.
+pub(super) fn requested_rollout<'a>(state: &'a State, cluster: &ClusterId) -> Option<&'a Rollout> {
+    let stops_healthy_host = |it: &&Rollout| {
+        it.plan
+            .hosts
+            .iter()
+            .any(|host| !host.already_done && !it.plan.failed_hosts.contains(&host.host))
+    };
+    rollouts_of(state, cluster).filter(stops_healthy_host).max_by_key(|it| it.started_ms)
+}
+
+/// The hosts of a requested restart that no rollout has started since.
+pub(super) fn unrestarted_hosts(state: &State, cluster: &ClusterId) -> Vec<HostId> {
+    let Some(restart) = requested_rollout(state, cluster).filter(|it| it.plan.kind().is_restart())
+    else {
+        return Vec::new();
+    };
+    let is_restarted = |run: &HostRun| run.started_ms.is_some() && run.is_upgraded();
+    let is_due = |host: &&HostId| {
+        let mut since =
+            rollouts_of(state, cluster).filter(|it| it.started_ms >= restart.started_ms);
+        restart.plan.host(host).is_some_and(|it| !it.already_done)
+            && !since.any(|it| it.host(host).is_some_and(is_restarted))
+    };
+    state.hosts_of(cluster).map(|it| &it.host).filter(is_due).cloned().collect()
+}
+
+impl Situation<'_> {
+    /// Those of which a node has another version, as far as that is known.
+    pub(super) fn hosts_without(&self, version: &DdbVersion) -> Vec<HostId> {
+        let differs = |host: &&HostId| {
+            let nodes = self
+                .judge
+                .view
+                .facts(host, self.cluster)
+                .into_iter()
+                .flat_map(|it| &it.value.nodes);
+            let running = nodes.filter_map(|node| node.version.known().cloned());
+            running.chain(self.version_of(host)).any(|it| !it.has_same_numbers(version))
+        };
+        self.hosts().filter(differs).cloned().collect()
+    }
+
+    /// The version that all hosts are to run.
+    fn requested_version(&self) -> Option<DdbVersion> {
+        let rollback = self.requested.filter(|_| self.is_rollback_requested());
+        rollback.map(|it| it.plan.target.clone()).or_else(|| self.upgrade_target())
+    }
+
+    pub(super) fn remaining_hosts(&self) -> Vec<HostId> {
+        let unrestarted = unrestarted_hosts(self.state, self.cluster);
+        match self.requested_version() {
+            Some(version) if unrestarted.is_empty() => self.hosts_without(&version),
+            Some(_) | None => unrestarted,
+        }
+    }
+
+    /// Whether the hosts differ in their versions, or run one that has failed.
+    pub(super) fn has_version_problem(&self) -> bool {
+        mixed_versions(self.state, self.judge.view, self.cluster).is_some()
+            || self.newest_installed().is_some_and(|newest| {
+                self.state.failed_version(self.cluster, &newest).is_some()
+                    || !self.hosts_without(&newest).is_empty()
+            })
+    }
+
+    /// With a sentence that says it.
+    pub(super) fn outcome(&self) -> (Outcome, String) {
+        let is_restart_left = !unrestarted_hosts(self.state, self.cluster).is_empty();
+        if self.active.is_some()
+            || !self.failed_hosts.is_empty()
+            || self.has_version_problem()
+            || is_restart_left && self.requested.is_some_and(Rollout::has_begun)
+        {
+            return (Outcome::Open, self.describe_remaining(is_restart_left));
+        }
+        let unsoaked =
+            join_names(self.hosts().filter(|it| owes_soak(self.state, self.cluster, it)));
+        if !unsoaked.is_empty() {
+            return (Outcome::Open, format!("The soak of `{unsoaked}` was cut short."));
+        }
+        if let Some(why) = rollouts_of(self.state, self.cluster).find_map(data_loss::unacknowledged)
+        {
+            return (Outcome::Unknown, format!("{}: {}", why.evidence, why.remedy));
+        }
+        let is_unseen = |host: &&HostId| !self.is_running(host) || self.version_of(host).is_none();
+        let hosts = join_names(self.hosts().filter(is_unseen));
+        let Some(version) = self.newest_installed().filter(|_| hosts.is_empty()) else {
+            return (
+                Outcome::Unknown,
+                format!("Not every node of `{hosts}` is seen to run: `grayfin hosts`"),
+            );
+        };
+        let is_fulfilled = self.remaining_hosts().is_empty();
+        let sentence = match self.requested.map(|it| (it, it.plan.kind())) {
+            Some((Rollout { id, .. }, _))
+                if !is_fulfilled && !self.requested.is_some_and(Rollout::has_begun) =>
+            {
+                format!("Rollout {id} has ended before its first host. Every host runs {version}.")
+            }
+            Some((_, RolloutKind::Rollback)) if !is_fulfilled => {
+                format!("The rollback was given up: every host runs {version}.")
+            }
+            Some((_, kind)) if !is_fulfilled || kind.is_rollback() => {
+                format!("The upgrade was undone: every host runs {version}.")
+            }
+            Some(_) | None => {
+                return (
+                    Outcome::Done,
+                    format!("Nothing is left to do. Every host runs {version}."),
+                );
+            }
+        };
+        (Outcome::Undone, sentence)
+    }
+
+    fn describe_remaining(&self, is_restart: bool) -> String {
+        let hosts = join_names(self.remaining_hosts());
+        match self.requested_version().filter(|_| !hosts.is_empty()) {
+            _ if is_restart => format!("Not restarted yet: `{hosts}`."),
+            Some(version) => format!("Not on {version}: `{hosts}`."),
+            None => String::new(),
+        }
+    }
+}

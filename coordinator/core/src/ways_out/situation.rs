@@ -1,0 +1,184 @@
+//! What has failed in a cluster, and which versions its hosts have once its rollout has ended.
+
+use grayfin_types::{
+    ClusterId, Code, DdbVersion, HostId,
+    fleet::RolloutOptions,
+    host::NodeFacts,
+    plan::{CanarySpec, PlanRequest, Schedule},
+    reason::Reason,
+    rollout::RolloutState,
+};
+
+use crate::{
+    gates::{failures::is_acknowledged, host_version},
+    rollback,
+    state::{Failure, FailureCause, Rollout, State},
+    temporary_settings::is_up,
+    ways_out::{judge::Judge, progress::requested_rollout, rollouts_of},
+};
+
+pub(super) struct Situation<'a> {
+    pub(super) judge: Judge<'a>,
+    /// After the abort, if one is needed.
+    pub(super) state: &'a State,
+    pub(super) before_abort: &'a State,
+    pub(super) cluster: &'a ClusterId,
+    /// The rollout that stands.
+    pub(super) active: Option<&'a Rollout>,
+    /// See [`requested_rollout`].
+    pub(super) requested: Option<&'a Rollout>,
+    pub(super) failed_hosts: Vec<HostId>,
+}
+
+impl<'a> Situation<'a> {
+    pub(super) fn new(judge: Judge<'a>, before_abort: &'a State) -> Self {
+        let (state, cluster) = (judge.state, &judge.request.cluster);
+        Self {
+            judge,
+            state,
+            before_abort,
+            cluster,
+            active: before_abort.active_rollout(cluster),
+            requested: requested_rollout(state, cluster),
+            failed_hosts: state.failed_hosts(cluster).map(|it| it.failure.host.clone()).collect(),
+        }
+    }
+
+    pub(super) fn hosts(&self) -> impl Iterator<Item = &'a HostId> {
+        self.state.hosts_of(self.cluster).map(|it| &it.host)
+    }
+
+    pub(super) fn host_failures(&self) -> impl Iterator<Item = &'a Failure> {
+        self.state.failed_hosts(self.cluster).map(|it| &it.failure)
+    }
+
+    /// By the host's last report, however old.
+    pub(super) fn version_of(&self, host: &HostId) -> Option<DdbVersion> {
+        let facts = self.judge.view.facts(host, self.cluster).map(|it| &it.value);
+        let reported = facts.and_then(|it| {
+            host_version(self.state, host, it).ok().or_else(|| it.installed.known().cloned())
+        });
+        reported.or_else(|| self.judge.last?.installed_version(host).cloned())
+    }
+
+    pub(super) fn has_version(&self, host: &HostId, version: &DdbVersion) -> bool {
+        self.version_of(host).is_some_and(|it| it.has_same_numbers(version))
+    }
+
+    pub(super) fn newest_installed(&self) -> Option<DdbVersion> {
+        self.hosts().filter_map(|host| self.version_of(host)).max()
+    }
+
+    /// The version to continue with: the requested one, or a fix that a host has got since.
+    pub(super) fn upgrade_target(&self) -> Option<DdbVersion> {
+        let is_fix = |it: &&Rollout| {
+            self.requested.is_some_and(|requested| it.started_ms > requested.started_ms)
+                && it.plan.kind().is_upgrade()
+                && it.has_begun()
+                && it.state == RolloutState::Succeeded
+        };
+        // A fix may be of an earlier release than the version that it replaces.
+        let fix =
+            rollouts_of(self.state, self.cluster).filter(is_fix).max_by_key(|it| it.started_ms);
+        let upgrade = fix.or(self.requested).filter(|it| it.plan.kind().is_upgrade());
+        self.newest_installed().max(upgrade.map(|it| it.plan.target.clone()))
+    }
+
+    /// Whether all nodes of a host run and answer.
+    pub(super) fn is_running(&self, host: &HostId) -> bool {
+        let Judge { view, now_ms, .. } = self.judge;
+        let answers = |it: &NodeFacts| it.version.known().is_some() || it.ready.known().is_some();
+        is_up(view, self.cluster, host, now_ms)
+            && view.facts(host, self.cluster).is_some_and(|it| it.value.nodes.iter().all(answers))
+    }
+
+    /// What was still seen to fail when the rollout of a failure ended.
+    pub(super) fn standing_causes(&self, failure: &Failure) -> Vec<Reason> {
+        self.state.rollouts.get(&failure.rollout).map(Rollout::standing_causes).unwrap_or_default()
+    }
+
+    /// The version that an undo has brought back on a failed host, unless the host had failed in that too.
+    pub(super) fn restored_version(&self, failure: &Failure) -> Option<&'a DdbVersion> {
+        let rollout = self.state.rollouts.get(&failure.rollout)?;
+        let from = rollout.plan.host(&failure.host)?.from.as_ref()?;
+        let is_undone = !from.has_same_numbers(&failure.version)
+            && self.has_version(&failure.host, from)
+            && !self.state.is_left_down(self.cluster, &failure.host);
+        let had_failed = rollout.plan.failed_hosts.contains(&failure.host)
+            && self.state.failed_version(self.cluster, from).is_some();
+        (is_undone && !had_failed).then_some(from)
+    }
+
+    /// Whether the host of a version's failure has passed a soak in that version since.
+    pub(super) fn has_recovered(&self, failure: &Failure) -> bool {
+        !self.failed_hosts.contains(&failure.host)
+            && self.has_version(&failure.host, &failure.version)
+            && !is_acknowledged(self.state, failure)
+    }
+
+    /// The failures of the version to continue with, and of those with which hosts are failed.
+    pub(super) fn version_failures(&self) -> impl Iterator<Item = &'a Failure> {
+        let target = self.upgrade_target();
+        self.state.failed_versions(self.cluster).iter().filter(move |it| {
+            target.as_ref().is_some_and(|target| it.is_of(target))
+                || self.host_failures().any(|host| it.is_of(&host.version))
+        })
+    }
+
+    /// Whether a host has failed with a version, and has not passed with it since.
+    pub(super) fn is_version_suspect(&self) -> bool {
+        let is_clean_exit = |it: &Failure| {
+            it.cause == FailureCause::Unknown
+                && it.code == Code::NodeExited
+                && it.other_codes.iter().all(|code| *code == Code::NodeDown)
+        };
+        self.version_failures()
+            .any(|it| !it.spares_host && !is_clean_exit(it) && !self.has_recovered(it))
+            || self.judge.last.is_some_and(|it| rollback::has_failed(self.state, it))
+    }
+
+    /// Whether hosts remain of a rollback of the whole cluster, which no fix has overtaken.
+    pub(super) fn is_rollback_requested(&self) -> bool {
+        self.requested.filter(|it| it.plan.kind().is_rollback()).is_some_and(|rollback| {
+            let from = rollback.plan.hosts.iter().filter_map(|it| it.from.as_ref()).max();
+            let newest = self.newest_installed().map(|it| it.numbers());
+            newest <= from.map(DdbVersion::numbers) && newest > Some(rollback.plan.target.numbers())
+        })
+    }
+
+    pub(super) fn is_rolling_back(&self) -> bool {
+        self.judge.last.iter().chain(&self.requested).any(|it| it.plan.kind().is_rollback())
+    }
+
+    /// The precautions of the cluster's last rollout, without its consents, for the failed hosts if there are any.
+    pub(super) fn base_request(&self) -> PlanRequest {
+        let usual = || PlanRequest {
+            canary: RolloutOptions::default().canary,
+            mode_of_hosts: true,
+            ..PlanRequest::new(self.cluster.clone(), "")
+        };
+        let mut request =
+            self.judge.last.map_or_else(usual, Rollout::repeat_request).for_fixed_version();
+        // What the canary has found, only the canary can clear.
+        let mut failures = self.host_failures().chain(self.version_failures());
+        let failed_in = failures.find_map(|it| self.state.rollouts.get(&it.rollout));
+        if let Some(rollout) = failed_in.filter(|_| request.canary == CanarySpec::Off) {
+            request.canary = rollout.plan.canary.clone();
+        }
+        let schedule = Schedule { not_before: None, ..request.schedule.clone() };
+        PlanRequest { repair: self.failed_hosts.clone(), schedule, ..request }
+    }
+
+    /// The failed hosts, and the halt unless it is one of their failures. Otherwise the failed version.
+    pub(super) fn describe_failures(&self) -> Vec<String> {
+        let mut failures = Vec::from_iter(self.host_failures().map(Failure::describe));
+        let unrecorded =
+            self.active.filter(|it| self.host_failures().all(|host| host.rollout != it.id));
+        let halt = unrecorded.and_then(|it| it.halted.as_ref());
+        failures.extend(halt.map(|why| format!("{}: {}", why.subject, why.evidence)));
+        if failures.is_empty() {
+            failures.extend(self.version_failures().map(Failure::describe));
+        }
+        failures
+    }
+}
