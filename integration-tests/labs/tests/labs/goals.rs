@@ -11,7 +11,7 @@ use integration_tests::{
 use standin::{config::Role, faults::Kind};
 
 use crate::{
-    refusals::{credentials, failed_logins},
+    refusals::{credentials, failed_logins, wait_for_user},
     repair::{fail_to_start, options, run},
 };
 
@@ -88,6 +88,7 @@ async fn a_changed_password_fails_neither_host_nor_version() {
         let order = lab.host_order().await?;
         let client = lab.ddb(&lab.alias(order[2], Role::DataNode)?)?;
         client.run(&create("first horse")).await?;
+        wait_for_user(lab, "upgrader").await?;
         configure_password(lab, "first horse")?;
         lab.wait_ready(TO, &CANARY).await?;
         let controller = lab.alias(order[0], Role::Controller)?;

@@ -132,19 +132,24 @@ async fn wrong_password(lab: &Lab) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn missing_right(lab: &Lab) -> anyhow::Result<()> {
-    let client = lab.ddb("node43")?;
-    client.run("createUser(\"porter\", \"a long word\")").await?;
-    // Every node has to hear of a new user, and a refused login is not tried again.
+/// Every node has to hear of a new user, and a refused login is not tried again.
+pub(crate) async fn wait_for_user(lab: &Lab, user: &str) -> anyhow::Result<()> {
     for node in lab.cluster().nodes.iter().filter(|node| node.role != Role::DdbAgent) {
         let client = lab.ddb(node.alias())?;
         wait::until(&format!("`{}` to know the user", node.alias()), NOTICE_LIMIT, || async {
             let users =
                 client.texts("getUserList()").await.map_err(|error| format!("{error:#}"))?;
-            if users.iter().any(|user| user == "porter") { Ok(()) } else { Err(users.join(" ")) }
+            if users.iter().any(|it| it == user) { Ok(()) } else { Err(users.join(" ")) }
         })
         .await?;
     }
+    Ok(())
+}
+
+async fn missing_right(lab: &Lab) -> anyhow::Result<()> {
+    let client = lab.ddb("node43")?;
+    client.run("createUser(\"porter\", \"a long word\")").await?;
+    wait_for_user(lab, "porter").await?;
     let entry = |name: &str, user: &str, password: &str| {
         format!("[{name}]\nuser = \"{user}\"\npassword = \"{password}\"\n")
     };
