@@ -169,6 +169,9 @@ impl Scenario {
             .flat_map(|way| &way.lacks)
             .for_each(|why| self.end_processes(&why.remedy));
         let open = |kind| found.ways.iter().find(|way| way.kind == kind && way.lacks.is_empty());
+        // A rollback whose controller has not started is offered again. Nobody would repeat it.
+        let is_rollback = self.world.state.rollouts[&self.world.id].plan.kind().is_rollback();
+        self.prefers_rollback &= !(is_rollback && open(WayKind::Undo).is_some());
         let rollback = open(WayKind::Rollback)
             .filter(|way| self.prefers_rollback && !way.title.contains("failed before"));
         let way = rollback.or_else(|| {
@@ -179,7 +182,7 @@ impl Scenario {
             // A node that began to fail after the abort is not recorded, and last copies are never excused.
             None => self.follow_lacks(
                 &found.ways.iter().flat_map(|way| way.lacks.clone()).collect::<Vec<_>>(),
-                found.abort,
+                found.abort.as_deref(),
             ),
         }
     }
@@ -202,6 +205,11 @@ impl Scenario {
                 self.defect,
                 self.nodes
             );
+            // A rollback that is widened to every host is refused until it has this consent too.
+            let consent = "--vendor-confirmed";
+            if refusals.iter().any(|it| it.remedy.contains(consent)) {
+                return self.type_all(&[format!("{command} {consent} REFERENCE")]);
+            }
             self.follow_lacks(&refusals, None);
             for _ in 0..600 {
                 if self.world.rollout_state() == Some(RolloutState::Aborting) {
@@ -216,15 +224,16 @@ impl Scenario {
         }
     }
 
-    fn follow_lacks(&mut self, lacks: &[Reason], abort: Option<String>) {
-        let Some(why) = lacks.iter().find(|it| it.remedy.contains("--override nodes-up=")) else {
+    fn follow_lacks(&mut self, lacks: &[Reason], abort: Option<&str>) {
+        let is_start = |it: &&str| it.starts_with("grayfin") && it.contains("--override nodes-up=");
+        let Some((why, start)) =
+            lacks.iter().find_map(|why| Some((why, why.remedy.split('`').find(is_start)?)))
+        else {
             return;
         };
         self.end_processes(&why.remedy);
-        let start =
-            why.remedy.split('`').find(|it| it.contains("--override nodes-up=")).map(str::to_owned);
         let fix = self.fix();
-        type_command(&mut self.world, &abort.or(start).unwrap(), fix);
+        type_command(&mut self.world, abort.unwrap_or(start), fix);
     }
 
     fn end_processes(&mut self, remedy: &str) {
