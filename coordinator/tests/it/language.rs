@@ -91,9 +91,9 @@ fn a_page_is_in_chinese_for_whoever_asks_and_a_pipe_gets_english_whatever_the_lo
     );
     assert!(help(&["help", "halted", "--lang=zh"]).out.contains("处理方案"));
     assert!(help(&["--lang", "zh", "--json", "help", "GF0303"]).out.is_ascii());
-    let untranslated = help(&["--lang", "zh", "help", "fleets"]);
+    let untranslated = help(&["--lang", "zh", "help", "architecture"]);
     assert!(
-        untranslated.out.contains("fleet rollout") && untranslated.err.contains("还没有中文版")
+        untranslated.out.starts_with("Architecture") && untranslated.err.contains("还没有中文版")
     );
     let refused = ran(command(&pki, "", &["--lang", "fr", "hosts"])).expect(2).err;
     assert!(refused.contains("`en` (English) and `zh`"), "{refused}");

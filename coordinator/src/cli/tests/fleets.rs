@@ -105,7 +105,7 @@ pub(crate) fn fleet() -> FleetRolloutStatus {
 
 /// The new version does not join in the first wave.
 pub(crate) fn halted() -> FleetRolloutStatus {
-    let fix = "choose a way out with `grayfin rollout repair trade`";
+    let fix = "`grayfin rollout repair trade`";
     let text = "`node43` has ended after its start: <ERROR> :The license has expired.";
     let halted = stands(
         (Code::JoinFailed, Responsible::You),
@@ -125,7 +125,9 @@ pub(crate) fn halted() -> FleetRolloutStatus {
         text: held,
         code: Some(Code::FleetRolloutHeld),
         who: Some(Responsible::You),
-        remedy: format!("{fix}; then `grayfin fleet resume`, or `grayfin fleet stop`"),
+        remedy: format!(
+            "`grayfin fleet stop`, then {fix}. Only if the version is not at fault: `grayfin fleet resume`"
+        ),
         ends_ms: None,
         waves: vec![
             wave("first", WaveState::Running, "0 of 1 cluster done", vec![halted]),
