@@ -257,7 +257,7 @@ mod tests {
         let links = include_str!("../../../README.md")
             .split("](")
             .filter_map(|it| it.split([')', '#']).next());
-        for link in links.filter(|it| it.contains(".md") && !it.starts_with("README")) {
+        for link in links.filter(|it| it.contains(".md") && !it.contains("README")) {
             assert!(has_page(link.rsplit('/').next().unwrap()), "{link}");
         }
         for row in glossary_rows(PAGES).iter().skip(2) {

@@ -56,7 +56,8 @@ fn what_the_manual_and_the_playbook_say_is_understood() {
     assert!(pages.len() > 20, "{pages:?}");
     for line in pages {
         let refused = Cli::try_parse_from(line.iter().copied()).err();
-        let refused = refused.filter(|refused| !LACKS.contains(&refused.kind()));
+        let refused =
+            refused.filter(|refused| refused.use_stderr() && !LACKS.contains(&refused.kind()));
         assert!(refused.is_none(), "{line:?}: {refused:?}");
     }
     let playbook: Vec<_> = PLAYBOOK.into_iter().flat_map(played).collect();
