@@ -69,12 +69,15 @@ pub(crate) fn has_failed(state: &State, rollout: &Rollout) -> bool {
             || rollout.hosts.iter().any(|run| run.is_left_down()))
 }
 
-/// Whether a rollback to this version has left a host down, or up with a failed check.
+/// Whether a rollback to this version has failed a host. Its start may have been undone since.
 pub(crate) fn has_ever_failed(state: &State, cluster: &ClusterId, previous: &DdbVersion) -> bool {
     let has_failed = |it: &Rollout| {
-        it.hosts
-            .iter()
-            .any(|run| run.is_left_down() || run.exits > 0 || data_loss::has_failed_check(it, run))
+        it.hosts.iter().any(|run| {
+            run.is_left_down()
+                || run.exits > 0
+                || run.rollback_start_failed
+                || data_loss::has_failed_check(it, run)
+        })
     };
     state.rollouts.values().any(|it| {
         it.cluster == *cluster

@@ -171,6 +171,12 @@ impl Applier<'_> {
         | SequenceState::Undone { step, code, message, .. } = sequence
             && is_failed_start(*step, *code)
         {
+            if self.is_after_format_14()
+                && self.state.rollouts.get(id).is_some_and(|it| it.plan.kind().is_rollback())
+                && let Some(run) = self.run_mut(id, host)
+            {
+                run.rollback_start_failed = true;
+            }
             self.record_failure(
                 id,
                 host,

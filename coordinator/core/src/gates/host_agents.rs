@@ -9,6 +9,7 @@ use grayfin_types::{
     packages::parse_name,
     plan::{C_LIBRARY, HOST_CHECKS, PlanRequest},
     reason::{Observed, Reason},
+    rollback::RollbackConsent,
     rollout::HostPhase,
     rule::mutant_active,
     text::format_duration,
@@ -389,7 +390,11 @@ fn upgrade_next_hint(input: &GateInput<'_>, host: &HostId) -> Option<String> {
     }
     if !input.repair.is_empty() && !input.repair.contains(host) {
         // Only a rollout of the whole cluster reaches a host that has no failure on record.
-        let whole = PlanRequest { repair: Vec::new(), ..input.repeat_request() };
+        let mut whole = PlanRequest { repair: Vec::new(), ..input.repeat_request() };
+        if input.kind.is_rollback() {
+            // A second host goes back only with the vendor's confirmation.
+            whole.rollback = Some(RollbackConsent::template(true));
+        }
         let commands = input.start_commands(&whole.with_override(Gate::NodesUp.name()));
         return Some(format!("if `{host}` has the same fault, take every host: {commands}"));
     }

@@ -145,6 +145,9 @@ pub struct HostRun {
     /// The rollout halted over a check after its upgrade, which has not passed since.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     check_failed: bool,
+    /// In a rollback: the older version has failed to start, even if that was undone.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub rollback_start_failed: bool,
     /// It has passed a soak in this rollout. An abort ends a host as done without one.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub soaked: bool,
@@ -209,6 +212,7 @@ impl HostRun {
             units_down: Vec::new(),
             vouches: Vec::new(),
             check_failed: false,
+            rollback_start_failed: false,
             soaked: false,
             acknowledged: None,
             disk_risk: None,

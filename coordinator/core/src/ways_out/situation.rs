@@ -33,7 +33,7 @@ pub(super) struct Situation<'a> {
 impl<'a> Situation<'a> {
     pub(super) fn new(judge: Judge<'a>, before_abort: &'a State) -> Self {
         let (state, cluster) = (judge.state, &judge.request.cluster);
-        Self {
+        let mut situation = Self {
             judge,
             state,
             before_abort,
@@ -41,7 +41,24 @@ impl<'a> Situation<'a> {
             active: before_abort.active_rollout(cluster),
             requested: requested_rollout(state, cluster),
             failed_hosts: state.failed_hosts(cluster).map(|it| it.failure.host.clone()).collect(),
-        }
+        };
+        situation.requested = situation.interrupted_upgrade().or(situation.requested);
+        situation
+    }
+
+    /// An unfinished upgrade stays the request if the one to another version has ended before its first host.
+    fn interrupted_upgrade(&self) -> Option<&'a Rollout> {
+        let withdrawn = self
+            .requested
+            .filter(|it| self.active.is_none() && it.plan.kind().is_upgrade() && !it.has_begun())?;
+        let begun = rollouts_of(self.state, self.cluster).filter(|it| it.has_begun());
+        begun.max_by_key(|it| it.started_ms).filter(|it| {
+            it.plan.kind().is_upgrade()
+                && !it.plan.is_repair()
+                && it.state != RolloutState::Succeeded
+                && it.plan.target != withdrawn.plan.target
+                && self.hosts().any(|host| self.has_version(host, &it.plan.target))
+        })
     }
 
     pub(super) fn hosts(&self) -> impl Iterator<Item = &'a HostId> {

@@ -169,9 +169,6 @@ impl Scenario {
             .flat_map(|way| &way.lacks)
             .for_each(|why| self.end_processes(&why.remedy));
         let open = |kind| found.ways.iter().find(|way| way.kind == kind && way.lacks.is_empty());
-        // A rollback whose controller has not started is offered again. Nobody would repeat it.
-        let is_rollback = self.world.state.rollouts[&self.world.id].plan.kind().is_rollback();
-        self.prefers_rollback &= !(is_rollback && open(WayKind::Undo).is_some());
         let rollback = open(WayKind::Rollback)
             .filter(|way| self.prefers_rollback && !way.title.contains("failed before"));
         let way = rollback.or_else(|| {
@@ -205,11 +202,8 @@ impl Scenario {
                 self.defect,
                 self.nodes
             );
-            // A rollback that is widened to every host is refused until it has this consent too.
-            let consent = "--vendor-confirmed";
-            if refusals.iter().any(|it| it.remedy.contains(consent)) {
-                return self.type_all(&[format!("{command} {consent} REFERENCE")]);
-            }
+            let lacks_consent = refusals.iter().any(|it| it.code == Code::RollbackUnconfirmed);
+            assert!(!lacks_consent, "{command}: {refusals:?}");
             self.follow_lacks(&refusals, None);
             for _ in 0..600 {
                 if self.world.rollout_state() == Some(RolloutState::Aborting) {

@@ -99,7 +99,11 @@ async fn a_changed_password_fails_neither_host_nor_version() {
 
         wait_for_status(lab, " stopped").await?;
         client.run("deleteUser(\"upgrader\")").await?;
-        client.run(&create("second horse")).await?;
+        // The node may not have learned of the deletion yet.
+        integration_tests::wait::until("the new password", suite::NOTICE_LIMIT, async || {
+            client.run(&create("second horse")).await.map_err(|error| format!("{error:#}"))
+        })
+        .await?;
         ensure!(!wait_for_status(lab, "GF0201").await?.contains("halted"));
         lab.wait_halted(&id, &["GF0201"]).await?;
         ensure!(!run(lab, &["hosts"], 0).await?.contains("GF0437"));

@@ -185,6 +185,11 @@ fn named_nights() -> Vec<(&'static str, Night)> {
         ("second cause", night(no_replicas, Event::ControllerRestart, Goal::OtherVersion)),
         ("hasty retry", night(no_replicas, Event::HastyRetry, Goal::OtherVersion)),
         ("change of mind", night(no_start, Event::ChangeOfMind, Goal::GoBack)),
+        ("needless fix", night(Cause::Login, Event::ChangeOfMind, Goal::Continue)),
+        (
+            "needless fix at the end",
+            Night { host: LAST, ..night(Cause::Hook, Event::ChangeOfMind, Goal::GoBack) },
+        ),
         ("given up", night(no_writes, Event::GiveUp, Goal::GoBack)),
         ("bad fix", night(Cause::VersionWithoutFix(NoStart("ctl")), Event::BadFix, Goal::GoBack)),
         ("noise", night(no_start, Event::Noise, Goal::Stop)),
