@@ -220,7 +220,8 @@ const fn describe_state(state: RolloutState) -> &'static str {
 }
 
 fn describe_report(report: &Report) -> String {
-    let (host, step) = (&report.host, report.step.spec().wording);
+    let (host, step) =
+        (&report.host, report.activity().unwrap_or_else(|| report.step.spec().wording));
     let step = if report.undo { format!("undoing: {step}") } else { step.to_owned() };
     let seen = if report.seen.is_empty() { String::new() } else { format!(" ({})", report.seen) };
     match &report.happened {

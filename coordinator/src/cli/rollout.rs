@@ -62,6 +62,9 @@ pub(crate) enum RolloutCommand {
         /// Print the events, beginning with this one; without it, a terminal has a live view
         #[arg(long, value_name = "SEQ")]
         from: Option<u64>,
+        /// Print every event, instead of the live view or the short log
+        #[arg(long)]
+        verbose: bool,
         /// Stop when it halts, also without a terminal
         #[arg(long)]
         until_halt: bool,
@@ -186,8 +189,9 @@ pub(crate) async fn run(
             plan::start(client, &rollback.to_plan_args(), start_args, *until_halt, output).await
         }
         RolloutCommand::Repair(args) => repair::run(client, args, output).await,
-        RolloutCommand::Watch { id, from, until_halt } => {
-            watch::run(client, id.as_ref(), *from, *until_halt, output).await
+        RolloutCommand::Watch { id, from, verbose, until_halt } => {
+            let from = from.or_else(|| verbose.then_some(1));
+            watch::run(client, id.as_ref(), from, *until_halt, output).await
         }
         RolloutCommand::Status { id } => show::status(client, id.as_ref(), output).await,
         RolloutCommand::List { cluster } => show::list(client, cluster.as_ref(), output).await,

@@ -1,5 +1,7 @@
-//! `rollout watch`: a live view on a terminal; elsewhere every event exactly once and in order, across coordinator
-//! failovers, until the final one.
+//! `rollout watch`: a live view on a terminal; elsewhere a log. It reads every event exactly once and in order, across
+//! coordinator failovers, until the final one.
+
+pub(super) mod short_log;
 
 use std::{pin::pin, time::Duration};
 
@@ -12,13 +14,14 @@ use grayfin_types::{
     Code, RolloutId,
     events::{Event, EventBody},
     rollout::{RolloutState, RolloutStatus},
-    status_view::{RolloutHealth, StatusView},
+    status_view::{HostGroup, RolloutHealth, StatusView},
     text::{format_duration, millis},
 };
 use jiff::tz::TimeZone;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 use tonic::Streaming;
 
+use self::short_log::{Line, ShortLog};
 use crate::{
     cli::{
         client::{Client, code_of, prefix_address, status_chain},
@@ -39,8 +42,11 @@ const NEXT_ROUND: Duration = Duration::from_millis(500);
 /// The user is warned at this interval while no coordinator is reachable.
 const TELL_AFTER: Duration = Duration::from_secs(5);
 
-/// After this long, a line repeats what the rollout still waits for, regardless of other output.
+/// After this long, a line repeats what the rollout still does or waits for.
 const LINE_AGE: Duration = Duration::from_mins(1);
+
+/// The delay after a status query for that line has failed.
+const REMINDER_RETRY: Duration = Duration::from_secs(3);
 
 /// The warning shown when no coordinator responds.
 pub(super) const SILENCE: &str = "No coordinator answers. A host that is being upgraded comes up automatically; no other host is stopped. `grayfin coordinators` says how to start one.";
@@ -68,8 +74,7 @@ pub(crate) async fn run(
         return run_live(client, &id, output).await;
     }
     let until_halt = until_halt || (output.terminal && !output.json);
-    let (zone, told) = (TimeZone::system(), Instant::now());
-    let shown = EventFormat { output, zone, told, canary: String::new() };
+    let shown = EventFormat::new(output, from.is_none());
     let mut reader = EventReader {
         client,
         id: id.clone(),
@@ -222,8 +227,11 @@ impl EventReader<'_> {
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             let message = tokio::select! {
+                // An event that has arrived may end a wait that seems due.
+                biased;
                 message = stream.message() => message,
                 _ = tick.tick() => {
+                    self.shown.print_due_waits()?;
                     if self.poll_status().await? {
                         return Ok(Some(RolloutState::Halted));
                     }
@@ -305,16 +313,51 @@ impl EventReader<'_> {
 struct EventFormat {
     output: Output,
     zone: TimeZone,
-    /// When the wait reason was last printed or queried.
-    told: Instant,
+    /// When the status is next queried for a reminder.
+    reminder_at: Instant,
     /// The last canary text printed, to deduplicate events that read the same.
     canary: String,
+    /// `None` if every event is printed.
+    short_log: Option<ShortLog>,
+    /// The time of the newest event, and when it arrived. This machine's wall clock may differ from the coordinator's.
+    newest: (u64, Instant),
 }
 
 impl EventFormat {
+    fn new(output: Output, is_short: bool) -> Self {
+        Self {
+            output,
+            zone: TimeZone::system(),
+            reminder_at: Instant::now() + LINE_AGE,
+            canary: String::new(),
+            short_log: (is_short && !output.json && !output.quiet).then(ShortLog::default),
+            newest: (0, Instant::now()),
+        }
+    }
+
+    fn print_lines(&mut self, lines: &[Line]) -> Result<(), Error> {
+        for line in lines {
+            self.reminder_at = Instant::now() + LINE_AGE;
+            self.output.print_result(&format!("{}\n", short_line(line, &self.zone)))?;
+        }
+        Ok(())
+    }
+
+    fn print_due_waits(&mut self) -> Result<(), Error> {
+        let Some(log) = &mut self.short_log else { return Ok(()) };
+        let (at_ms, arrived) = self.newest;
+        let lines = log.due_lines(at_ms.saturating_add(millis(arrived.elapsed())));
+        self.print_lines(&lines)
+    }
+
     fn print_event(&mut self, event: &Event) -> Result<(), Error> {
+        if let Some(log) = &mut self.short_log {
+            self.newest = (event.at_ms, Instant::now());
+            let lines = log.push(event);
+            return self.print_lines(&lines);
+        }
         if matches!(event.body, EventBody::Waiting { .. }) {
-            self.told = Instant::now();
+            self.reminder_at = Instant::now() + LINE_AGE;
         }
         if self.output.json {
             return self.output.print_json(event);
@@ -334,16 +377,18 @@ impl EventFormat {
 
     /// Whether it is time to query the rollout's progress.
     fn is_reminder_due(&self) -> bool {
-        !self.output.json && !self.output.quiet && self.told.elapsed() >= LINE_AGE
+        !self.output.json && !self.output.quiet && Instant::now() >= self.reminder_at
     }
 
-    /// Prints the progress of the current wait, if known.
+    /// Prints the progress of the current wait, or in the short log of the current step.
     fn print_reminder(&mut self, status: Option<&RolloutStatus>) -> Result<(), Error> {
-        self.told = Instant::now();
+        self.reminder_at = Instant::now() + status.map_or(REMINDER_RETRY, |_| LINE_AGE);
         let Some(status) = status else { return Ok(()) };
         let now = status_view::from_status(status);
-        if now.waits.is_empty() {
-            return Ok(());
+        match &mut self.short_log {
+            Some(log) => log.on_reminder(now.at_ms),
+            None if now.waits.is_empty() => return Ok(()),
+            None => {}
         }
         self.output.print_result(&format!("{}\n", reminder_line(status, &now, &self.zone)))
     }
@@ -495,8 +540,25 @@ pub(crate) fn event_line(event: &Event, zone: &TimeZone) -> String {
     format!("{} {:>4}  {}", format_time(event.at_ms, zone), event.seq.0, describe_event(event))
 }
 
-/// Formats what a rollout still waits for, or why it is still halted, as a line between events.
+/// Formats a line that stands between events.
+fn unnumbered_line(at_ms: u64, text: &str, zone: &TimeZone) -> String {
+    format!("{} {:>4}  {text}", format_time(at_ms, zone), "")
+}
+
+pub(crate) fn short_line(line: &Line, zone: &TimeZone) -> String {
+    match line {
+        Line::Event(event) => event_line(event, zone),
+        Line::Delayed { event, at_ms } => unnumbered_line(*at_ms, &describe_event(event), zone),
+    }
+}
+
+/// Formats what a rollout still does or waits for, or why it is still halted.
 pub(crate) fn reminder_line(status: &RolloutStatus, now: &StatusView, zone: &TimeZone) -> String {
+    if now.waits.is_empty() {
+        let host = now.hosts.iter().find(|it| it.group == HostGroup::InProgress);
+        let step = host.map(|it| format!("{}: {}", it.host, it.step));
+        return unnumbered_line(now.at_ms, step.as_ref().unwrap_or(&now.now), zone);
+    }
     let is_halted = now.standing == RolloutHealth::Halted;
     let since_ms = status.waiting_since_ms;
     let long = since_ms.map(|since_ms| format_duration(now.at_ms.saturating_sub(since_ms)));
@@ -511,12 +573,7 @@ pub(crate) fn reminder_line(status: &RolloutStatus, now: &StatusView, zone: &Tim
     } else {
         String::new()
     };
-    format!(
-        "{} {:>4}  {stands}: {}{help}",
-        format_time(now.at_ms, zone),
-        "",
-        join_waits(&now.waits)
-    )
+    unnumbered_line(now.at_ms, &format!("{stands}: {}{help}", join_waits(&now.waits)), zone)
 }
 
 /// Whether an event is shown with `--quiet`.
@@ -542,25 +599,24 @@ mod tests {
 
     fn shown(json: bool, quiet: bool) -> EventFormat {
         let output = Output { json, quiet, terminal: false, colour: false };
-        EventFormat { output, zone: TimeZone::UTC, told: Instant::now(), canary: String::new() }
+        EventFormat::new(output, false)
     }
 
     #[test]
     fn what_is_waited_for_is_asked_for_after_a_while_whatever_else_happens() {
-        let long_ago = Instant::now().checked_sub(LINE_AGE);
         for (json, quiet, asks) in
             [(false, false, true), (true, false, false), (false, true, false)]
         {
             let mut shown = shown(json, quiet);
             assert!(!shown.is_reminder_due(), "it has just begun");
-            shown.told = long_ago.expect("the machine is up for a minute");
+            shown.reminder_at = Instant::now();
             assert_eq!(shown.is_reminder_due(), asks);
             shown.print_reminder(None).unwrap();
             assert!(!shown.is_reminder_due(), "it has just been asked for");
         }
         let mut shown = shown(false, true);
         let mut take = |body| {
-            shown.told = long_ago.expect("the machine is up for a minute");
+            shown.reminder_at = Instant::now();
             let event = Event {
                 rollout: RolloutId::new("4f1c").unwrap(),
                 seq: Seq(1),
@@ -572,7 +628,7 @@ mod tests {
                 hash: String::new(),
             };
             shown.print_event(&event).unwrap();
-            shown.told.elapsed() >= LINE_AGE
+            Instant::now() >= shown.reminder_at
         };
         assert!(
             take(EventBody::Canary { canary: CanaryStatus::default() }),

@@ -154,6 +154,13 @@ fn a_whole_rollout_from_the_command_line() {
             3
         );
         assert!(plain.out.contains(": done, every node runs "), "{}", plain.out);
+        let verbose = grayfin(&lab, &["rollout", "watch", &id, "--verbose"]).await.expect(0);
+        let from_first = grayfin(&lab, &["rollout", "watch", &id, "--from", "1"]).await.expect(0);
+        let [short, verbose, from_first] = [&plain.out, &verbose.out, &from_first.out]
+            .map(|log| Vec::from_iter(log.lines().take_while(|line| !line.is_empty())));
+        assert!(short.len() <= 50 && verbose.len() > 50, "{short:#?}");
+        assert_eq!((short.first(), short.last()), (verbose.first(), verbose.last()));
+        assert_eq!(verbose, from_first);
         lab.check_upgraded();
 
         let status: RolloutStatus =

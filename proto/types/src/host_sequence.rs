@@ -192,6 +192,13 @@ pub struct Report {
 }
 
 impl Report {
+    /// What the report is about, if that is not the step itself: the only progress of `quiesce` is the backup's pre-copy.
+    pub fn activity(&self) -> Option<&'static str> {
+        let is_precopy =
+            self.step == Step::Quiesce && matches!(self.happened, ReportKind::Progress { .. });
+        is_precopy.then_some("copying the backup while the nodes run")
+    }
+
     /// The free-form texts from the host agent: everything else in a report has a small, bounded size.
     pub fn texts_mut(&mut self) -> Vec<&mut String> {
         let mut texts = vec![&mut self.seen, &mut self.chain];

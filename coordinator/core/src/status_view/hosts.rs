@@ -296,7 +296,8 @@ fn add_step_progress(seen: &LeadersView<'_>, run: &HostRun, step: Step, line: &m
         line.step = describe_undo(step);
     }
     if let ReportKind::Progress { done, total, unit } = &said.happened {
-        line.step = format!("{}, {}", line.step, format_progress(*done, *total, unit));
+        let activity = said.activity().unwrap_or(&line.step);
+        line.step = format!("{activity}, {}", format_progress(*done, *total, unit));
         line.progress = Some(Progress { done: *done, total: *total, unit: unit.clone() });
     } else if let ReportKind::Node { alias, state } = &said.happened {
         line.step = format!("{}, {alias} {state}", line.step);

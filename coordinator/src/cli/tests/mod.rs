@@ -6,6 +6,7 @@ pub(crate) mod fleets;
 mod halts;
 pub(crate) mod plans;
 mod rollouts;
+mod short_log;
 
 use grayfin_language::Language;
 use grayfin_types::{

@@ -133,7 +133,7 @@ async fn recovering_chunks_are_waited_for_and_two_watchers_see_the_same() {
         // People are told the same of the canary once.
         let told =
             events.iter().filter(|event| !matches!(event.body, EventBody::Canary { .. })).count();
-        let plain = lab.cli(&["rollout", "watch", &id]).await?;
+        let plain = lab.cli(&["rollout", "watch", &id, "--verbose"]).await?;
         ensure!(plain.code == Some(0) && plain.out.lines().count() >= told, "{plain:?}");
         Ok(())
     })

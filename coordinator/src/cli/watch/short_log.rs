@@ -1,0 +1,252 @@
+//! Selects the events of the short log: each host's milestones, waits that last, and every warning.
+//!
+//! All times are those of the events, so a log that is read later has the same lines.
+
+use std::collections::BTreeMap;
+
+use grayfin_coordinator_core::verdicts::{Cause, verdict};
+use grayfin_types::{
+    Code, HostId, NodeAlias, Seq,
+    events::{Event, EventBody},
+    host_sequence::{Report, ReportKind, SequenceState, node_state},
+    reason::{Finding, Reason},
+    rollout::{CanaryStatus, RolloutState},
+    step::Step,
+};
+
+/// A wait shows once it has lasted this long.
+const WAIT_MS: u64 = 10_000;
+
+/// A long step shows its progress at this interval.
+const PROGRESS_MS: u64 = 60_000;
+
+/// A line of the short log.
+#[derive(Debug)]
+pub(crate) enum Line {
+    Event(Event),
+    /// A wait that was held back while a later event was printed. It gets this time and no number, to keep the order.
+    Delayed {
+        event: Event,
+        at_ms: u64,
+    },
+}
+
+/// What may end by itself within seconds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum WaitKind {
+    Check(Code),
+    Permit,
+    /// A write fails whenever the canary's node is stopped.
+    Canary,
+}
+
+#[derive(Debug)]
+struct OpenWait {
+    /// When it is to be shown; `None` once it has been.
+    due_ms: Option<u64>,
+    /// The newest event that names it.
+    event: Event,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct ShortLog {
+    waits: BTreeMap<WaitKind, OpenWait>,
+    /// The newest event that was printed, and the time of the last line.
+    last_seq: Seq,
+    last_line_ms: u64,
+    /// The rollout is halted or paused.
+    is_standing: bool,
+    has_leader: bool,
+    canary: CanaryStatus,
+    site_check: Option<(Option<HostId>, Finding)>,
+    /// When a node's remark was last printed, by its text up to the first digit.
+    remarks: BTreeMap<(NodeAlias, String), u64>,
+}
+
+impl ShortLog {
+    /// Takes the next event, and returns the lines to print.
+    pub(crate) fn push(&mut self, event: &Event) -> Vec<Line> {
+        let mut lines = self.due_lines(event.at_ms);
+        if let EventBody::State { state } = event.body {
+            lines.extend(self.change_state(state, event.at_ms));
+        }
+        if self.is_shown(event) {
+            lines.push(self.line(event.clone(), event.at_ms));
+        }
+        lines
+    }
+
+    /// The waits that have lasted long enough by now.
+    pub(crate) fn due_lines(&mut self, now_ms: u64) -> Vec<Line> {
+        let mut lines = Vec::new();
+        loop {
+            let pending = self.waits.values().filter_map(|it| Some((it.due_ms?, &it.event)));
+            let next = pending.filter(|(due_ms, _)| *due_ms <= now_ms).min_by_key(|it| it.0);
+            let Some((due_ms, event)) = next else { return lines };
+            lines.push(self.line(event.clone(), due_ms));
+        }
+    }
+
+    /// Notes that the caller has printed a line of its own.
+    pub(crate) fn on_reminder(&mut self, at_ms: u64) {
+        self.last_line_ms = self.last_line_ms.max(at_ms);
+    }
+
+    fn line(&mut self, event: Event, now_ms: u64) -> Line {
+        for wait in self.waits.values_mut().filter(|it| it.event.seq == event.seq) {
+            wait.due_ms = None;
+        }
+        let is_overtaken =
+            event.seq < self.last_seq || (event.at_ms + 1..=now_ms).contains(&self.last_line_ms);
+        self.last_seq = self.last_seq.max(event.seq);
+        self.last_line_ms = now_ms;
+        if is_overtaken { Line::Delayed { event, at_ms: now_ms } } else { Line::Event(event) }
+    }
+
+    /// Returns the reason of a halt or a failure, however new it is.
+    fn change_state(&mut self, state: RolloutState, now_ms: u64) -> Option<Line> {
+        self.is_standing = matches!(state, RolloutState::Halted | RolloutState::Paused);
+        let has_reason =
+            matches!(state, RolloutState::Halted | RolloutState::Failed | RolloutState::Incomplete);
+        let (_, wait) = self.waits.iter().find(|(kind, _)| matches!(kind, WaitKind::Check(_)))?;
+        let event = wait.event.clone();
+        (has_reason && event.seq != self.last_seq).then(|| self.line(event, now_ms))
+    }
+
+    /// Opens a wait, or updates its event. Returns whether it has not been shown yet.
+    fn hold(&mut self, kind: WaitKind, event: &Event) -> bool {
+        let due_ms = self
+            .waits
+            .get(&kind)
+            .map_or_else(|| Some(event.at_ms.saturating_add(WAIT_MS)), |it| it.due_ms);
+        self.waits.insert(kind, OpenWait { due_ms, event: event.clone() });
+        due_ms.is_some()
+    }
+
+    /// Ends a wait. Returns whether it was shown.
+    fn release(&mut self, kind: WaitKind) -> bool {
+        self.waits.remove(&kind).is_some_and(|it| it.due_ms.is_none())
+    }
+
+    fn is_shown(&mut self, event: &Event) -> bool {
+        match &event.body {
+            EventBody::Started { .. }
+            | EventBody::Granted { .. }
+            | EventBody::HostVerified { .. }
+            | EventBody::Skipped { .. }
+            | EventBody::Operator { .. }
+            | EventBody::State { .. }
+            | EventBody::FinalVerification { .. }
+            | EventBody::Lease { .. } => true,
+            EventBody::TokenAllotted { .. }
+            | EventBody::Promised { .. }
+            | EventBody::Released { .. } => false,
+            EventBody::Gates { host, findings } => match event.body.site_check() {
+                Some(finding) => {
+                    let result = (host.clone(), finding.clone());
+                    self.site_check.replace(result) != self.site_check
+                }
+                None => findings.iter().any(|it| it.overridden.is_some() || it.is_unjudged()),
+            },
+            EventBody::Baseline { chunks, kept } => !chunks.is_empty() || *kept > 0,
+            EventBody::Permit { allowed: true, .. } => self.release(WaitKind::Permit),
+            EventBody::Permit { allowed: false, reasons, .. } => {
+                self.hold(WaitKind::Permit, event) && reasons.iter().any(is_warning)
+            }
+            EventBody::Reported { report } => self.is_report_shown(report, event.at_ms),
+            EventBody::LeaderChanged { from, .. } => {
+                std::mem::replace(&mut self.has_leader, true) || from.is_some()
+            }
+            EventBody::Waiting { reasons } => self.update_checks(reasons, event),
+            EventBody::Canary { canary } => self.update_canary(canary, event),
+            EventBody::Debt { state, .. } => {
+                !matches!(state.as_str(), "recorded" | "in force" | "paid")
+            }
+        }
+    }
+
+    /// Returns whether a reason must be shown at once.
+    fn update_checks(&mut self, reasons: &[Reason], event: &Event) -> bool {
+        self.waits.retain(|kind, _| {
+            !matches!(kind, WaitKind::Check(code) if reasons.iter().all(|why| why.code != *code))
+        });
+        let mut is_urgent = false;
+        for why in reasons {
+            let is_new = self.hold(WaitKind::Check(why.code), event);
+            is_urgent |= is_new && is_warning(why) || self.is_standing;
+        }
+        is_urgent
+    }
+
+    /// Returns whether rows are lost or doubled, or writes have resumed after a failure that was shown.
+    fn update_canary(&mut self, canary: &CanaryStatus, event: &Event) -> bool {
+        let previous = std::mem::replace(&mut self.canary, canary.clone());
+        let is_worse = canary.lost > previous.lost
+            || canary.duplicates > previous.duplicates
+            || canary.state == "off" && previous.state != "off";
+        let (failing, was_failing) = (failing_writes(canary), failing_writes(&previous));
+        let was_shown = failing != was_failing && self.release(WaitKind::Canary);
+        if failing > 0 {
+            self.hold(WaitKind::Canary, event);
+        }
+        is_worse || was_shown && failing < was_failing
+    }
+
+    fn is_report_shown(&mut self, report: &Report, at_ms: u64) -> bool {
+        match &report.happened {
+            ReportKind::Started => report.undo,
+            ReportKind::Progress { .. } => at_ms.saturating_sub(self.last_line_ms) >= PROGRESS_MS,
+            ReportKind::Finished { .. } => report.undo || is_milestone(report.step),
+            ReportKind::Failed { .. } | ReportKind::LeftDown { .. } => true,
+            ReportKind::Node { alias, state } => self.is_remark_due(alias, state, at_ms),
+            ReportKind::State { state } => {
+                self.release(WaitKind::Permit);
+                match state {
+                    SequenceState::Running { .. } => false,
+                    SequenceState::Closed => !report.seen.is_empty(),
+                    SequenceState::Lent
+                    | SequenceState::Up
+                    | SequenceState::Refused { .. }
+                    | SequenceState::Undone { .. }
+                    | SequenceState::Failed { .. } => true,
+                }
+            }
+        }
+    }
+
+    /// Any text but a routine state is a warning, or says what takes long. It is repeated with new times.
+    fn is_remark_due(&mut self, alias: &NodeAlias, state: &str, at_ms: u64) -> bool {
+        use node_state::{READY, STARTED, STARTING, STOPPED, STOPPING};
+        if matches!(state, STOPPING | STOPPED | STARTING | STARTED | READY) {
+            return false;
+        }
+        let key = (alias.clone(), state.chars().take_while(|it| !it.is_ascii_digit()).collect());
+        let is_due = self
+            .remarks
+            .get(&key)
+            .is_none_or(|last_ms| at_ms.saturating_sub(*last_ms) >= PROGRESS_MS);
+        if is_due {
+            self.remarks.insert(key, at_ms);
+        }
+        is_due
+    }
+}
+
+/// The summaries of `quiesce` and `join` name cut queries, accepted losses, the output of hooks and unapplied settings.
+const fn is_milestone(step: Step) -> bool {
+    match step {
+        Step::Quiesce | Step::Stop | Step::Backup | Step::Upgrade | Step::Join => true,
+        Step::Stage | Step::Guard | Step::Start => false,
+    }
+}
+
+/// Whether no healthy rollout waits for this.
+fn is_warning(why: &Reason) -> bool {
+    let verdict = verdict(why.code);
+    matches!(verdict.cause, Cause::Node | Cause::Site) || verdict.offers_rollback
+}
+
+/// How many of the canary and its engines cannot write.
+fn failing_writes(canary: &CanaryStatus) -> usize {
+    canary.engines.iter().map(|it| &it.problem).chain([&canary.problem]).flatten().count()
+}
