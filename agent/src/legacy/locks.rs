@@ -8,9 +8,8 @@ use crate::{
         host::HostSteps,
         inheritance,
         launch_capture::save_captured_launches,
-        memory::MEMORY,
         node_identity::{IDENTITIES, save_captured_identities},
-        records::BACKUP_SOURCES,
+        records::{BACKUP_SOURCES, MEMORY},
     },
 };
 

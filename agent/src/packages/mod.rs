@@ -25,11 +25,10 @@ use crate::files::{self, Disk, IoControl, hash_file};
 
 pub use download::{FetchError, FetchedPackages, PackageToFetch, PartialDownload};
 pub use libc::{libc_incompatibility, unloadable_library, unloadable_plugins};
-pub use plugins::{
-    PluginOverlay, inspect_plugin, list_installed_plugins, read_plugin_descriptions,
-};
+pub use plugins::{inspect_plugin, list_installed_plugins, read_plugin_descriptions};
 pub use unpacked::{
-    STAGE_PREFIX, StagedPackage, UnpackOptions, adjacent_dir, is_staging_dir_name, staging_dir,
+    PluginOverlay, STAGE_PREFIX, StagedPackage, UnpackOptions, adjacent_dir, is_staging_dir_name,
+    staging_dir,
 };
 
 /// Why a package cannot be used.

@@ -14,19 +14,11 @@ use grayfin_types::packages::PluginArchiveName;
 
 use crate::{
     files::{Disk, IoControl, hash_file, open_file},
-    packages::{Error, StagedPackage, open_zip},
+    packages::{Error, PluginOverlay, StagedPackage, open_zip},
 };
 
 /// The directory in which each plugin has a subdirectory.
 pub(super) const PLUGINS: &str = "plugins";
-
-/// A plugin archive that is unpacked with a package, in place of the package's own copy of that plugin.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PluginOverlay {
-    pub archive: PathBuf,
-    /// The plugin's directory, relative to the installation.
-    pub dir: PathBuf,
-}
 
 impl PluginOverlay {
     /// The archive names the directory, as in the vendor's installer. One that differs only in case is kept, because scripts

@@ -18,8 +18,16 @@ use crate::{
         create_dir_durably, encode_path, join_relative, read_manifest, remove_tree, rename_durably,
         volumes::mount_id, write_manifest,
     },
-    packages::{BINARY, Error, PluginOverlay, TOP, open_package},
+    packages::{BINARY, Error, TOP, open_package},
 };
+
+/// A plugin archive that is unpacked with a package, in place of the package's own copy of that plugin.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PluginOverlay {
+    pub archive: PathBuf,
+    /// The plugin's directory, relative to the installation.
+    pub dir: PathBuf,
+}
 
 /// Mode of files for which the zip has none.
 const FILE_MODE: u32 = 0o644;

@@ -5,8 +5,11 @@
 
 use std::{fs, io, path::PathBuf};
 
-use super::{proc_path, scopes};
+use super::proc_path;
 use crate::files::volumes::{Mount, read_mounts};
+
+/// The prefix of the scope names. Port and pid follow, not the alias: it may contain `dolphindb`, and no argument may.
+pub(super) const SCOPE_PREFIX: &str = "grayfin-node-";
 
 /// A process's cgroups, one line per hierarchy: `0::/system.slice/x.service`.
 pub(super) fn read_cgroups(pid: u32) -> io::Result<String> {
@@ -51,7 +54,7 @@ pub(super) fn procs_files(text: &str) -> Vec<PathBuf> {
     let mounts = read_mounts();
     text.lines()
         .filter(|line| !own.lines().any(|mine| mine == *line) && !is_user_slice(line))
-        .filter(|line| !line.contains(scopes::PREFIX))
+        .filter(|line| !line.contains(SCOPE_PREFIX))
         .filter_map(|line| {
             let mut parts = line.splitn(3, ':').skip(1);
             let (controllers, path) = (parts.next()?, parts.next()?);

@@ -15,12 +15,10 @@ use tokio::time::{Instant, sleep};
 
 use crate::process::{
     self, Error,
+    cgroup::SCOPE_PREFIX,
     installation::with_descendants,
     units::{RUNS, Systemctl},
 };
-
-/// The prefix of the scope names. Port and pid follow, not the alias: it may contain `dolphindb`, and no argument may.
-pub(super) const PREFIX: &str = "grayfin-node-";
 
 /// The targets that stop after the nodes, in addition to every mount.
 const OUTLASTS: [&str; 4] =
@@ -56,12 +54,14 @@ impl Scopes {
     pub async fn assign(&mut self, nodes: &[(NodeSpec, ProcessIdentity)]) -> Result<(), Error> {
         let earlier = self.names.clone();
         for (spec, node) in nodes {
-            let name = format!("{PREFIX}{}-{}.scope", spec.port, node.pid);
+            let name = format!("{SCOPE_PREFIX}{}-{}.scope", spec.port, node.pid);
             // A node that has just exited needs none.
             let Ok(groups) = process::read_cgroups(node.pid) else { continue };
             let group = process::systemd_cgroup(&groups).unwrap_or_default();
             // A data node starts in the scope of its DolphinDB agent.
-            if process::service_name(&groups) != Some(&self.service) && !group.contains(PREFIX) {
+            if process::service_name(&groups) != Some(&self.service)
+                && !group.contains(SCOPE_PREFIX)
+            {
                 continue;
             }
             let mut pids = process_tree(node.pid);
@@ -121,7 +121,7 @@ fn process_tree(pid: u32) -> Vec<u32> {
 /// Writes whatever may contain `dolphindb` into a drop-in of the scope, and removes the drop-in of the node's previous
 /// process. The scope is stopped before every mount: only the node knows all its directories.
 fn write_drop_in(units: &Path, name: &str, spec: &NodeSpec, mounts: &str) -> Result<(), Error> {
-    let of_node = format!("{PREFIX}{}-", spec.port);
+    let of_node = format!("{SCOPE_PREFIX}{}-", spec.port);
     for old in fs::read_dir(units).into_iter().flatten().flatten() {
         if old.file_name().to_string_lossy().starts_with(&of_node) {
             drop(fs::remove_dir_all(old.path()));

@@ -14,19 +14,16 @@ use grayfin_types::{
 };
 
 use crate::{
-    step_context::{Context, Key, Poller, StepError},
+    step_context::{Context, Poller, StepError},
     steps::{
         common::{is_worker_role, join_summaries, with_remedy},
         failed_nodes::confirm_down_nodes,
         host::HostSteps,
         inheritance::unfinished_join,
         legacy,
-        records::{DOWN, is_signalled},
+        records::{DOWN, MEMORY, is_signalled},
     },
 };
-
-/// The list before the first stop, in the journal of `quiesce`: an undo forgets it.
-pub(super) const MEMORY: Key<Vec<MemoryObject>> = Key::new("memory");
 
 /// How long the query for a node's memory objects is retried: a busy node may be late.
 pub(super) const TELLS_MEMORY: Duration = Duration::from_secs(30);

@@ -1,7 +1,11 @@
 //! What one step records in the ledger and others read.
 
 use grayfin_agent_core::entries::BACKUP_TAKEN;
-use grayfin_types::{Code, host::ProcessIdentity, step::Step};
+use grayfin_types::{
+    Code,
+    host::{MemoryObject, ProcessIdentity},
+    step::Step,
+};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -9,6 +13,9 @@ use crate::{
     process::{LaunchSpec, units::UnitState},
     step_context::{Context, Key, StepError},
 };
+
+/// The list before the first stop, in the journal of `quiesce`: an undo forgets it.
+pub(super) const MEMORY: Key<Vec<MemoryObject>> = Key::new("memory");
 
 pub(super) const PROOF: Key<BackupProof> = Key::new(BACKUP_TAKEN);
 

@@ -17,8 +17,8 @@ use grayfin_types::{
 
 use crate::{
     data_loss, rollback,
-    state::{HostLock, HostRun, Rollout, StagingProgress, State},
-    verdicts::{Clearing, verdict},
+    state::{HostLock, HostRun, Rollout, StagingProgress, State, gate::Gate},
+    verdicts::verdict,
 };
 
 /// Says how to start a node that nothing may restart.
@@ -166,7 +166,7 @@ pub(crate) fn is_left_down_at_abort(sequence: Option<&SequenceState>) -> bool {
     let Some(SequenceState::Failed { first_start: true, code, .. }) = sequence else {
         return false;
     };
-    verdict(*code).failure.is_some_and(|rule| rule.check != Clearing::MemoryLoss)
+    verdict(*code).failure.is_some_and(|rule| rule.check != Gate::MemoryLoss)
 }
 
 fn actions_by_state(state: &State, rollout: &Rollout) -> Vec<RolloutAction> {

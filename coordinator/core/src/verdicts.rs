@@ -9,6 +9,7 @@ use self::{
     FleetStop::{AfterStart, Always, Never},
     Recording::{AfterReadBack, AtAbort, AtAbortOfHalt, AtFailedStart, AtHalt, AtOnce},
 };
+use crate::state::gate::Gate;
 
 /// Whose fault it is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,35 +53,12 @@ pub enum FleetStop {
     Always,
 }
 
-/// The checks that can clear a failure, by their names in [`crate::gates::Gate`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Clearing {
-    StaysUp,
-    Serves,
-    AcceptsWrites,
-    Latency,
-    Subscriptions,
-    Versions,
-    MemoryLoss,
-    Canary,
-    SiteCheck,
-    OldNodesServe,
-    ChunksSettled,
-    ReplicasWhole,
-    RecoveryIdle,
-    LeaderClear,
-    ControllersCaughtUp,
-    GroupsCaughtUp,
-    StreamGraphs,
-    NodesUp,
-}
-
 /// How a failure is recorded and cleared.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FailureRule {
     pub recording: Recording,
     /// The check that can see it. A soak clears the host only if this check has judged it.
-    pub check: Clearing,
+    pub check: Gate,
 }
 
 /// A row of the table.
@@ -100,12 +78,12 @@ const fn harmless(cause: Cause, fleet_stop: FleetStop) -> Verdict {
     Verdict { cause, failure: None, fleet_stop, is_probe_result: false, offers_rollback: false }
 }
 
-const fn unknown(check: Clearing) -> Verdict {
+const fn unknown(check: Gate) -> Verdict {
     let failure = Some(FailureRule { recording: AtAbortOfHalt, check });
     Verdict { failure, ..harmless(Cause::Unknown, AfterStart) }
 }
 
-const fn node(check: Clearing) -> Verdict {
+const fn node(check: Gate) -> Verdict {
     Verdict { cause: Cause::Node, fleet_stop: Always, ..unknown(check) }
 }
 
@@ -139,6 +117,11 @@ impl Verdict {
 
     const fn offers_rollback(self) -> Self {
         Self { offers_rollback: true, ..self }
+    }
+
+    /// The check that can see this failure.
+    pub fn check(self) -> Option<Gate> {
+        self.failure.map(|rule| rule.check)
     }
 
     pub fn is_recorded(self, recording: Recording) -> bool {
@@ -178,48 +161,44 @@ impl Verdict {
 pub const fn verdict(code: Code) -> Verdict {
     match code {
         // An upgraded node does not work.
-        Code::NodeExited => node(Clearing::StaysUp).recorded(AtOnce).probed(),
-        Code::NotServing => node(Clearing::Serves).recorded(AtHalt).probed(),
-        Code::WritesRefused => node(Clearing::AcceptsWrites).recorded(AtHalt).probed(),
-        Code::NodeSlow => node(Clearing::Latency).recorded(AtAbort).probed().offers_rollback(),
+        Code::NodeExited => node(Gate::StaysUp).recorded(AtOnce).probed(),
+        Code::NotServing => node(Gate::Serves).recorded(AtHalt).probed(),
+        Code::WritesRefused => node(Gate::AcceptsWrites).recorded(AtHalt).probed(),
+        Code::NodeSlow => node(Gate::Latency).recorded(AtAbort).probed().offers_rollback(),
         Code::SubscriptionFails => {
-            node(Clearing::Subscriptions).recorded(AtAbort).probed().offers_rollback()
+            node(Gate::Subscriptions).recorded(AtAbort).probed().offers_rollback()
         }
         // An old node may hang too, in its stop.
-        Code::NodeHung => node(Clearing::StaysUp).recorded(AtAbort).stops_fleet(AfterStart),
+        Code::NodeHung => node(Gate::StaysUp).recorded(AtAbort).stops_fleet(AfterStart),
         Code::StartFailed | Code::JoinFailed | Code::VersionNotReached => {
-            node(Clearing::Versions).recorded(AtFailedStart)
+            node(Gate::Versions).recorded(AtFailedStart)
         }
         // These also hold a host back before its first start.
-        Code::StepTimeout => {
-            node(Clearing::Versions).recorded(AtFailedStart).stops_fleet(AfterStart)
-        }
-        Code::MemoryLoss => node(Clearing::MemoryLoss).stops_fleet(AfterStart),
-        Code::CanaryLoss => node(Clearing::Canary).recorded(AfterReadBack),
+        Code::StepTimeout => node(Gate::Versions).recorded(AtFailedStart).stops_fleet(AfterStart),
+        Code::MemoryLoss => node(Gate::MemoryLoss).stops_fleet(AfterStart),
+        Code::CanaryLoss => node(Gate::Canary).recorded(AfterReadBack),
 
         // The cluster does not work, and nobody knows why.
         Code::SiteCheckFailed => {
-            unknown(Clearing::SiteCheck).recorded(AtHalt).probed().stops_fleet(Always)
+            unknown(Gate::SiteCheck).recorded(AtHalt).probed().stops_fleet(Always)
         }
-        Code::OldNodeFails => {
-            unknown(Clearing::OldNodesServe).stops_fleet(Always).offers_rollback()
-        }
-        Code::ChunksRecovering => unknown(Clearing::ChunksSettled),
-        Code::ReplicasMissing | Code::ReplicaAtRisk => unknown(Clearing::ReplicasWhole),
-        Code::RecoveryRunning => unknown(Clearing::RecoveryIdle),
-        Code::LeaderUnclear => unknown(Clearing::LeaderClear),
-        Code::NotCaughtUp | Code::QuorumAtRisk => unknown(Clearing::ControllersCaughtUp),
-        Code::GroupBehind | Code::GroupAtRisk => unknown(Clearing::GroupsCaughtUp),
-        Code::GraphStopped => unknown(Clearing::StreamGraphs),
+        Code::OldNodeFails => unknown(Gate::OldNodesServe).stops_fleet(Always).offers_rollback(),
+        Code::ChunksRecovering => unknown(Gate::ChunksSettled),
+        Code::ReplicasMissing | Code::ReplicaAtRisk => unknown(Gate::ReplicasWhole),
+        Code::RecoveryRunning => unknown(Gate::RecoveryIdle),
+        Code::LeaderUnclear => unknown(Gate::LeaderClear),
+        Code::NotCaughtUp | Code::QuorumAtRisk => unknown(Gate::ControllersCaughtUp),
+        Code::GroupBehind | Code::GroupAtRisk => unknown(Gate::GroupsCaughtUp),
+        Code::GraphStopped => unknown(Gate::StreamGraphs),
         Code::NodeDown | Code::SecondHostDown | Code::HaltWorsened | Code::PartitionCapacity => {
-            unknown(Clearing::NodesUp)
+            unknown(Gate::NodesUp)
         }
         Code::ScriptFailed
         | Code::UpgradeFailed
         | Code::StopFailed
         | Code::GuardRefused
         | Code::StartBlocked
-        | Code::PluginMismatch => unknown(Clearing::Versions),
+        | Code::PluginMismatch => unknown(Gate::Versions),
 
         // The site has to mend it, whatever the version.
         Code::AgentMissing

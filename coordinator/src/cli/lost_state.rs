@@ -10,8 +10,9 @@ use grayfin_types::{ClusterId, Code, HostId, rollout::HostLine};
 pub(crate) use self::state_commands::{RecoveryArgs, StateCommand, force_recover, run};
 use crate::cli::{
     client::{Client, new_request_id},
+    control,
     output::{ClusterHost, Error, Exit, HostInCluster, Output},
-    rollout, show,
+    show,
 };
 
 #[derive(Debug, Subcommand)]
@@ -214,7 +215,7 @@ pub(crate) async fn acknowledge(
         reason: args.reason.clone(),
         ..ControlRequest::default()
     };
-    rollout::send_control(client, request, output).await
+    control::send_control(client, request, output).await
 }
 
 async fn show_host(client: &Client, host: &HostId, output: Output) -> Result<HostLine, Error> {
@@ -236,7 +237,7 @@ async fn confirm_and_send(
     output: Output,
 ) -> Result<Exit, Error> {
     let reason = confirm_host(confirmation, &request.host, what, output)?;
-    rollout::send_control(
+    control::send_control(
         client,
         ControlRequest { request_id: new_request_id(), reason, ..request },
         output,

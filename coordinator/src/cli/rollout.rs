@@ -3,21 +3,19 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use grayfin_coordinator_core::gates::Gate;
+
 use grayfin_proto::command_line;
 use grayfin_proto::v1::{ControlAction, ControlRequest};
 use grayfin_types::{ClusterId, Code, HostId, RolloutId, rollout::RolloutStatus};
-use serde_json::json;
 
 use crate::cli::{
-    abort,
-    client::{CONTROL_MAX, Client, new_request_id, operator_client},
-    output::{Error, Exit, Output, Override, ensure_accepted},
+    client::{Client, new_request_id},
+    control::{action_names, control_request, send_control},
+    output::{Error, Exit, Output, Override},
     plan::{self, PlanArgs, RestartArgs, RollbackArgs, StartArgs},
     repair::{self, RepairArgs},
     show, watch, web,
 };
-use crate::legacy::coordinators::explain_unknown_action;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum RolloutCommand {
@@ -156,11 +154,6 @@ impl ResumeArgs {
             ..control_request(action, self.host.as_ref())
         }
     }
-}
-
-pub(super) fn control_request(action: ControlAction, host: Option<&HostId>) -> ControlRequest {
-    let host = host.map(ToString::to_string).unwrap_or_default();
-    ControlRequest { action: action.into(), host, ..ControlRequest::default() }
 }
 
 #[derive(Debug, Clone, Args)]
@@ -303,125 +296,6 @@ fn select_running(
                 .hint(format!("`grayfin rollout {word} {}`", first.id)))
         }
     }
-}
-
-/// Sends a control request. A refusal is an error.
-pub(super) async fn request_control(
-    client: &Client,
-    request: &ControlRequest,
-) -> Result<(), Error> {
-    let (id, (word, _)) = (&request.rollout, action_names(request.action()));
-    let answer = client
-        .call(CONTROL_MAX, async |channel| {
-            operator_client(channel).control(request.clone()).await.map_err(explain_unknown_action)
-        })
-        .await?;
-    let (about, hint) = if id.is_empty() {
-        let hint = "`grayfin hosts` and `grayfin lock show` show the present state".to_owned();
-        (format!("host {}", request.host), hint)
-    } else {
-        (format!("rollout {id}"), format!("`grayfin explain {id}` lists what you can do now"))
-    };
-    ensure_accepted(answer, format!("{about}: `{word}` was refused"))
-        .map_err(|error| error.hint(hint))
-}
-
-/// The same, and prints the outcome.
-pub(crate) async fn send_control(
-    client: &Client,
-    request: ControlRequest,
-    output: Output,
-) -> Result<Exit, Error> {
-    request_control(client, &request).await?;
-    let (id, (_, recorded)) = (&request.rollout, action_names(request.action()));
-    let mut document = json!({ "id": id, "action": recorded, "accepted": true });
-    if let (ControlAction::Abort | ControlAction::LeaveDown, Ok(id)) =
-        (request.action(), id.parse())
-    {
-        return abort::report_outcome(client, &id, &document, output).await;
-    }
-    if !request.host.is_empty()
-        && let Some(fields) = document.as_object_mut()
-    {
-        fields.insert("host".to_owned(), json!(request.host));
-    }
-    output.print_json_or_text(&document, || describe_outcome(&request) + "\n")?;
-    Ok(Exit::Done)
-}
-
-/// Describes the effect of an accepted request.
-fn describe_outcome(request: &ControlRequest) -> String {
-    let (id, host) = (&request.rollout, &request.host);
-    match request.action() {
-        ControlAction::Unspecified => "Nothing happens.".to_owned(),
-        ControlAction::Pause => {
-            format!("Rollout {id} pauses. The present host is finished first.")
-        }
-        ControlAction::Resume => format!("Rollout {id} continues."),
-        ControlAction::Abort | ControlAction::LeaveDown => {
-            format!("Rollout {id} ends. If a host is down, it comes up first.")
-        }
-        ControlAction::Retry => format!("Rollout {id} retries."),
-        ControlAction::RetryVouching | ControlAction::ResumeVouching
-            if request.overrides.contains_key(Gate::FailedVersion.name()) =>
-        {
-            format!(
-                "Rollout {id} accepts the failures of its version so far. A later one holds it back again."
-            )
-        }
-        ControlAction::RetryVouching | ControlAction::ResumeVouching => {
-            format!("Rollout {id} takes your word, for this host only.")
-        }
-        ControlAction::AcknowledgeLoss => {
-            format!("The lost or unverified rows of rollout {id} no longer block its cluster.")
-        }
-        ControlAction::Skip if host.is_empty() => {
-            format!("Rollout {id} leaves the host out.")
-        }
-        ControlAction::Skip => format!("Rollout {id} leaves {host} out."),
-        ControlAction::RollbackHost => format!(
-            "The host goes back to the version that it had. Rollout {id} stays halted: then retry or abort it."
-        ),
-        ControlAction::GiveBack | ControlAction::AwaitReboot => {
-            "The turn ends when the nodes are up.".to_owned()
-        }
-        ControlAction::BreakHold => format!(
-            "The lock on {host} is broken, and rollout {id} has ended. Nothing was changed on {host}."
-        ),
-        ControlAction::AttestPoweredOff => {
-            format!("{host} counts as dead. Grayfin does not wait for it any more.")
-        }
-        ControlAction::AcknowledgeFailure if request.clears_version => {
-            format!(
-                "{host} no longer counts as failed. Nor does a version that has failed only there."
-            )
-        }
-        ControlAction::AcknowledgeHost | ControlAction::AcknowledgeFailure => {
-            format!("{host} no longer counts as failed. A version that has failed still does.")
-        }
-        ControlAction::Readmit => format!("{host} may be upgraded again."),
-    }
-}
-
-/// Returns the command's name, and the action's name in JSON, which must stay stable.
-const fn action_names(action: ControlAction) -> (&'static str, &'static str) {
-    let word = match action {
-        ControlAction::Unspecified => "nothing",
-        ControlAction::Pause => "pause",
-        ControlAction::Resume | ControlAction::ResumeVouching => "resume",
-        ControlAction::Abort => "abort",
-        ControlAction::Retry | ControlAction::RetryVouching => "retry",
-        ControlAction::AcknowledgeLoss => "acknowledge-loss",
-        ControlAction::AcknowledgeHost | ControlAction::AcknowledgeFailure => "host acknowledge",
-        ControlAction::LeaveDown => "abort --leave-down",
-        ControlAction::Skip => "skip",
-        ControlAction::RollbackHost => "rollback-host",
-        ControlAction::GiveBack | ControlAction::AwaitReboot => "turn --end",
-        ControlAction::BreakHold => return ("lock break", "hold break"),
-        ControlAction::AttestPoweredOff => return ("host declare-dead", "hold attest"),
-        ControlAction::Readmit => "host readmit",
-    };
-    (word, word)
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Reads the answers of older coordinators. Where they lack a view, it is derived from the fields that they do send.
 
 use grayfin_coordinator_core::{
-    legacy::peers::view_from_reasons,
+    legacy::status_view::view_from_reasons,
     status_view::{self, lists},
 };
 use grayfin_proto::clock::system_ms;

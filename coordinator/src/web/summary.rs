@@ -10,7 +10,7 @@ use grayfin_language::translate;
 use grayfin_types::{
     ClusterId, Code, DdbVersion, HostId, RolloutId, RolloutKind,
     host::PendingSetting,
-    legacy::split_name_and_reason,
+    legacy::text::split_name_and_reason,
     pipelines::describe_unjudged,
     plan::{CanarySpec, FAILED_VERSION},
     proofs::EvidenceKind,

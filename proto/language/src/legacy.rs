@@ -2,8 +2,6 @@
 
 use std::ops::Range;
 
-use crate::quotes::COVERS;
-
 /// An unmarked quote begins after these words.
 const OPENINGS: [&str; 3] = ["` says: ", "` answered: ", " said: "];
 
@@ -13,7 +11,7 @@ const ENDS: [&str; 5] = ["; ", " (", ")", "`", "  "];
 /// Finds the first quote that lacks `«…»`, by the words before it.
 ///
 /// Needed up to format 11.
-pub(crate) fn find_unmarked(line: &str) -> Option<Range<usize>> {
+pub(crate) fn find_unmarked(line: &str, masks: &Range<char>) -> Option<Range<usize>> {
     let behind =
         |opening: &'static &str| line.match_indices(*opening).map(|(at, _)| at + opening.len());
     let quotes = OPENINGS.iter().flat_map(behind).filter_map(|begin| {
@@ -21,7 +19,7 @@ pub(crate) fn find_unmarked(line: &str) -> Option<Range<usize>> {
         let length = ENDS.iter().filter_map(|end| from.find(end)).min().unwrap_or(from.len());
         let quote = from.get(..length)?;
         // A single word may be ours: `nothing`.
-        (quote.contains(' ') && !quote.contains(|it| COVERS.contains(&it)))
+        (quote.contains(' ') && !quote.contains(|it| masks.contains(&it)))
             .then_some(begin..begin + length)
     });
     quotes.min_by_key(|quote| quote.start)

@@ -8,7 +8,7 @@ use std::ops::Range;
 use crate::legacy::find_unmarked;
 
 /// The mask characters, one per quote of a line: control characters that no text contains.
-pub(crate) const COVERS: Range<char> = '\u{e}'..'\u{18}';
+const COVERS: Range<char> = '\u{e}'..'\u{18}';
 
 /// A line with its foreign quotes masked, at the same length.
 pub(crate) struct MaskedLine {
@@ -37,7 +37,7 @@ impl MaskedLine {
     /// `None` if the line has more quotes than can be masked.
     pub(crate) fn from_line(line: &str) -> Option<Self> {
         let (mut masked, mut covers) = (Self { line: line.to_owned(), quotes: Vec::new() }, COVERS);
-        for find in [find_marked, find_unmarked] {
+        for find in [find_marked, |line: &str| find_unmarked(line, &COVERS)] {
             while let Some(place) = find(&masked.line) {
                 let cover = covers.next()?.to_string().repeat(place.len());
                 masked.quotes.push((cover.clone(), masked.line.get(place.clone())?.to_owned()));

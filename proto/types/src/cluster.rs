@@ -89,10 +89,10 @@ pub struct ClusterFacts {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub group_progress: Option<Vec<GroupProgress>>,
     /// What the live `cluster.cfg` says for data and compute nodes: they start with it next time.
-    #[serde(default = "crate::legacy::settings_not_reported")]
+    #[serde(default = "SettingsFacts::not_reported")]
     pub settings: Observed<SettingsFacts>,
     /// The DolphinDB features that the cluster uses.
-    #[serde(default = "crate::legacy::features_not_reported")]
+    #[serde(default = "FeaturesInUse::not_reported")]
     pub uses: Observed<FeaturesInUse>,
     /// Whether data and compute nodes answer queries. Unknown if that was not asked; `None` from host agents that predate
     /// this field.

@@ -386,7 +386,7 @@ pub struct HostFacts {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub partial_memory: Option<MemoryInventory>,
     /// What this host's nodes are configured with, as far as upgrades depend on it.
-    #[serde(default = "crate::legacy::settings_not_reported")]
+    #[serde(default = "SettingsFacts::not_reported")]
     pub settings: Observed<SettingsFacts>,
     /// What the next start of this host's nodes would change, as of the last full probe. `None` from a host agent that
     /// is too old for a restart.

@@ -28,7 +28,7 @@ pub fn quoted(text: &str) -> String {
 
 /// Quotes the reason in a stored `NAME: REASON`.
 pub fn with_quoted_reason(text: &str) -> String {
-    crate::legacy::split_name_and_reason(text)
+    crate::legacy::text::split_name_and_reason(text)
         .map_or_else(|| text.to_owned(), |(name, reason)| format!("{name}: {}", quoted(reason)))
 }
 

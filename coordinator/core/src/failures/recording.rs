@@ -10,8 +10,8 @@ use grayfin_types::{
 use crate::{
     apply::Applier,
     data_loss,
-    state::{FailedHost, Failure, FailureCause, HostRun, Rollout, State},
-    verdicts::{Cause, Clearing, Recording, verdict},
+    state::{FailedHost, Failure, FailureCause, HostRun, Rollout, State, gate::Gate},
+    verdicts::{Cause, Recording, verdict},
 };
 
 /// Far more than a cluster ever sees; it bounds what a host agent's reports can add.
@@ -243,8 +243,7 @@ impl Applier<'_> {
             .into_iter()
             .flat_map(|it| &it.nodes);
         let nodes: Vec<NodeAlias> = unstarted.map(|it| it.alias.clone()).chain(node).collect();
-        let lacks_memory =
-            verdict(why.code).failure.is_some_and(|it| it.check == Clearing::MemoryLoss);
+        let lacks_memory = verdict(why.code).failure.is_some_and(|it| it.check == Gate::MemoryLoss);
         let mut memory =
             planned.filter(|_| lacks_memory).map(|it| it.memory.clone()).unwrap_or_default();
         memory.retain(|it| {

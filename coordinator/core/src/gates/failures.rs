@@ -10,7 +10,7 @@ use crate::{
     failures::{has_soaked, owes_soak, unfinished_soak},
     gates::{Gate, GateInput, GateResult, GateVerdict, serving, subscriptions},
     state::{FailedHost, Failure, FailureCause, HostRun, Rollout, State},
-    verdicts::{Clearing, Verdict, verdict},
+    verdicts::verdict,
 };
 
 /// A plan names this many failures in other clusters.
@@ -90,22 +90,6 @@ pub(crate) fn fleet_remedy(cluster: &ClusterId) -> String {
     )
 }
 
-/// Offers to continue in spite of a verdict. An abort records that against the version, so it takes both consents.
-pub(super) fn override_verdict(input: &GateInput<'_>, gate: Gate) -> String {
-    let (request, consent) =
-        (input.repeat_request().with_override(gate.name()), Gate::FailedVersion.name());
-    let recorded = input
-        .state
-        .newest_blocking_failure(input.cluster, input.target)
-        .filter(|_| !input.is_overridden(consent));
-    let failed_in = input.rollout.map(|it| &it.id).or_else(|| recorded.map(|it| &it.rollout));
-    let Some(rollout) = failed_in.filter(|_| input.kind.is_upgrade()) else {
-        return format!("To continue in spite of it: {}", input.start_commands(&request));
-    };
-    let commands = input.start_commands(&request.with_override(&format!("{consent}@{rollout}")));
-    format!("Only if the version is not at fault: {commands}")
-}
-
 /// Those of the hosts that stay up which must pass a soak before another host is stopped.
 pub(crate) fn hosts_to_soak(input: &GateInput<'_>, staying: &[HostId]) -> Vec<HostId> {
     let upgrades = input.state.upgrades_to(input.cluster, input.target);
@@ -133,32 +117,6 @@ pub(crate) fn hosts_to_soak(input: &GateInput<'_>, staying: &[HostId]) -> Vec<Ho
         RolloutKind::Turn => false,
     };
     staying.iter().filter(must_soak).cloned().collect()
-}
-
-impl Verdict {
-    /// The check that can see this failure.
-    pub fn check(self) -> Option<Gate> {
-        Some(match self.failure?.check {
-            Clearing::StaysUp => Gate::StaysUp,
-            Clearing::Serves => Gate::Serves,
-            Clearing::AcceptsWrites => Gate::AcceptsWrites,
-            Clearing::Latency => Gate::Latency,
-            Clearing::Subscriptions => Gate::Subscriptions,
-            Clearing::Versions => Gate::Versions,
-            Clearing::MemoryLoss => Gate::MemoryLoss,
-            Clearing::Canary => Gate::Canary,
-            Clearing::SiteCheck => Gate::SiteCheck,
-            Clearing::OldNodesServe => Gate::OldNodesServe,
-            Clearing::ChunksSettled => Gate::ChunksSettled,
-            Clearing::ReplicasWhole => Gate::ReplicasWhole,
-            Clearing::RecoveryIdle => Gate::RecoveryIdle,
-            Clearing::LeaderClear => Gate::LeaderClear,
-            Clearing::ControllersCaughtUp => Gate::ControllersCaughtUp,
-            Clearing::GroupsCaughtUp => Gate::GroupsCaughtUp,
-            Clearing::StreamGraphs => Gate::StreamGraphs,
-            Clearing::NodesUp => Gate::NodesUp,
-        })
-    }
 }
 
 /// The checks that must judge a failed host before it is cleared. Any soak sees whether its nodes run.

@@ -383,23 +383,6 @@ impl<'a> GateInput<'a> {
         exited
     }
 
-    /// The hosts that the cluster must be able to do without. Before a start these are all hosts. If one is down
-    /// already, it is only that one: the others are checked when it is up again.
-    pub fn hosts_going_down(&self) -> Vec<&'a HostId> {
-        if self.hosts.len() > 1
-            && !self.unstable_nodes().is_empty()
-            && let Some(first) = super::repair::most_urgent(self, self.hosts)
-        {
-            return vec![first];
-        }
-        let down: Vec<&HostId> =
-            self.hosts.iter().filter(|host| !self.accepted_exited_nodes(host).is_empty()).collect();
-        if self.phase == GatePhase::Start && !down.is_empty() {
-            return down;
-        }
-        self.hosts.iter().collect()
-    }
-
     /// Whether a host that is accepted as down, and not done yet, has replicas. They come back with it, and are counted
     /// then.
     pub fn has_accepted_down_replicas(&self) -> bool {

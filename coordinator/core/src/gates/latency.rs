@@ -15,7 +15,7 @@ use grayfin_types::{
 
 use crate::gates::{
     Gate, GateInput, GateResult, GateVerdict,
-    failures::override_verdict,
+    remedies::override_verdict,
     serving::{BASELINE_PROBES, not_judged, probing_reason},
     snapshot,
 };

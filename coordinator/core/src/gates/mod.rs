@@ -1,6 +1,6 @@
 //! Named cluster checks with reasons. They wait where facts are unknown, stale or contradictory (S9).
 //!
-//! Each check is one function from a [`GateInput`] to a `GateResult`. This file has the only list of them, which
+//! Each check is one function from a [`GateInput`] to a `GateResult`. This file has the table of them, which
 //! defines when each runs.
 
 #![expect(clippy::uninlined_format_args, reason = "a released placeholder is a key of `facts`")]
@@ -18,6 +18,7 @@ pub(crate) mod old_nodes;
 pub(crate) mod pipelines;
 pub(crate) mod plugins;
 pub mod proofs;
+mod remedies;
 pub(crate) mod repair;
 pub(crate) mod replicas;
 pub(crate) mod restart;
@@ -51,6 +52,7 @@ use crate::{
     view::View,
 };
 
+pub use crate::state::gate::Gate;
 pub(crate) use after_host::{is_target, settling_times};
 pub(crate) use availability::{
     has_unavailable_chunks, killable_controllers, last_copy_warning, unavailable_chunk,
@@ -394,7 +396,7 @@ impl GateVerdict {
     }
 }
 
-// The only list of checks. A row fully defines a check: its comment, the text shown when it passes, its name, the
+// Each `Gate` needs a row: the text shown when it passes, its name, the
 // safety rule that it serves, when it runs, its function, and whether it can be overridden or waited for.
 
 /// A row of the table of checks.
@@ -487,13 +489,7 @@ impl GateSpec {
 }
 
 macro_rules! gates {
-    ($($(#[$doc:meta])+ $gate:ident: $pass_text:literal => $row:expr,)+) => {
-        /// The checks, in the order in which they run.
-        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-        pub enum Gate {
-            $($(#[$doc])+ $gate,)+
-        }
-
+    ($($gate:ident: $pass_text:literal => $row:expr,)+) => {
         impl Gate {
             /// Every check.
             pub const ALL: [Self; [$(stringify!($gate)),+].len()] = [$(Self::$gate),+];
@@ -515,172 +511,116 @@ macro_rules! gates {
 }
 
 gates! {
-    /// No other rollout of the cluster is unfinished.
     ClusterFree: "no other rollout of the cluster runs"
         => row("cluster-free", "S1", &[Start], host_agents::cluster_free),
-    /// An operator has acknowledged every row that an earlier rollout of the cluster lost.
     LostRows: "no lost rows wait to be acknowledged"
         => row("lost-rows", "S11", &[Start, Grant, FirstPermit], start_options::lost_rows),
-    /// The target has not failed in this cluster, and no node of another one has shown it to be at fault.
     FailedVersion: "the new version has not failed in this cluster"
         => row("failed-version", "S7", &[Start, Grant, FirstPermit], failures::failed_version).overridable().for_upgrades(),
-    /// No healthy host is stopped while a failed one waits for its repair, unless that one cannot be spared.
     FailedHosts: "no failed host must go first"
         => row("failed-hosts", "S7", &[Start, Grant], failed_hosts::failed_hosts_first).only(GateScope::FailedHosts),
-    /// No partner (`never_with`) of the cluster is being upgraded.
     Partners: "no partner of the cluster is being upgraded"
         => row("partners", "S4", &[Start, Grant, FirstPermit], start_options::partners),
-    /// Every host agent of the cluster is connected and may work.
     AgentsConnected: "every host agent is connected"
         => row("agents-connected", "S2", &[Start, Grant], host_agents::agents_connected),
-    /// No host agent has an open lock other than this rollout's.
     LocksClosed: "no other host is locked"
         => row("holds-closed", "S3", &[Start, Grant, FirstPermit], host_agents::locks_closed),
-    /// Every DolphinDB controller has its own settings again.
     DebtsPaid: "every temporary setting is restored"
         => row("debts-paid", "S10", &[After, End], start_options::settings_restored),
-    /// The facts of every host and of the cluster are present and fresh.
     FactsFresh: "what is known of hosts and cluster is new enough"
         => row("facts-fresh", "S9", &[Start, Grant, After, End], host_agents::facts_fresh),
-    /// Every live node is claimed by exactly one host agent.
     NodesClaimed: "every node belongs to one host agent"
         => row("nodes-claimed", "S1", &[Start, Grant, End], host_agents::nodes_claimed),
-    /// The configuration is the same on all hosts and in the live cluster.
     ConfigEqual: "cluster.nodes is the same everywhere"
         => row("config-equal", "S1", &[Start, Grant], node_list::config_equal),
-    /// The host agents found nothing wrong.
     HostChecks: "the host agents found nothing wrong"
         => row("host-checks", "S5", &[Start], host_agents::host_checks).overridable().for_rollouts(),
-    /// Every node is up and answers.
     NodesUp: "every node is up and answers"
         => row("nodes-up", "S4", &[Start, Grant, FirstPermit, After], host_agents::nodes_up).overridable().needs_every_node(),
-    /// No reboot is scheduled on a host of the cluster, and no package manager is running there.
     OtherTools: "no other tool is about to take a host down"
         => row("other-tools", "S4", &[Start, Grant, FirstPermit, After], host_agents::other_tools).overridable().may_wait(),
-    /// Nodes report the target version.
     Versions: "every node runs the target version"
         => row("versions", "S7", &[After, End], after_host::versions).for_rollouts(),
-    /// No process of an upgraded host has exited unasked.
     StaysUp: "no restarted node has exited"
         => row("stays-up", "S7", &[Grant, FirstPermit, After, End], stays_up::stays_up).for_rollouts(),
-    /// Every upgraded data and compute node answers a query.
     Serves: "every restarted node answers queries"
         => row("serves", "S7", &[Start, Grant, FirstPermit, After], serving::serves).overridable().for_rollouts(),
-    /// The canary has written through every upgraded data node.
     AcceptsWrites: "every restarted data node accepts writes"
         => row("accepts-writes", "S7", &[Grant, FirstPermit, After], writes::accepts_writes).overridable().for_rollouts(),
-    /// The hook `admit` has succeeded on every host that works.
     Admitted: "every host that works is admitted"
         => row("admitted", "S7", &[Grant, After], traffic::admitted).overridable().only(GateScope::TrafficHooks),
-    /// No upgraded node is much slower than before, unless the old nodes are too.
     Latency: "no restarted node is much slower than before"
         => row("latency", "S7", &[Grant, After], latency::latency).overridable().for_rollouts(),
-    /// No subscription that was healthy before keeps failing or is stuck on an upgraded node.
     Subscriptions: "no subscription of a restarted node has begun to fail"
         => row("subscriptions", "S7", &[Grant, FirstPermit, After], subscriptions::subscriptions).overridable().for_rollouts(),
-    /// Replication to or from another cluster that worked before is idle, or advances.
     Replication: "replication between clusters has not stopped"
         => row("replication", "S7", &[Start, Grant, After], pipelines::replication).overridable().only(GateScope::Replication),
-    /// Every stream graph of Orca that ran before runs.
     StreamGraphs: "no stream graph has stopped"
         => row("stream-graphs", "S7", &[Start, Grant, After], pipelines::stream_graphs).overridable().only(GateScope::StreamGraphs),
-    /// Every old node that answered queries before still does.
     OldNodesServe: "the old nodes still answer queries"
         => row("old-nodes-serve", "S7", &[Grant], old_nodes::old_nodes_serve).only(GateScope::Software),
-    /// The site's own command has passed since the last host came up.
     SiteCheck: "the site check passes"
         => row("site-check", "S7", &[Grant, After], site_check::site_check).overridable().only(GateScope::SiteCheck),
-    /// A data node that answers queries stays up.
     ServingElsewhere: "a data node that answers queries stays up"
         => row("serving-elsewhere", "S4", &[Start, Grant, FirstPermit], serving::serving_elsewhere).for_rollouts(),
-    /// A majority of the configured DolphinDB controllers names the same leader.
     LeaderClear: "the DolphinDB controllers agree on a leader"
         => row("leader-clear", "S4", &[Start, Grant, FirstPermit, Permit, After], availability::leader_clear).needs_every_node(),
-    /// Every DolphinDB controller follows the same leader, for long enough.
     ControllersCaughtUp: "every controller follows the leader"
         => row("controllers-caught-up", "S4", &[Grant, After], after_host::controllers_caught_up).needs_every_node(),
-    /// The DolphinDB controllers that stay are a majority of all configured.
     ControllerQuorum: "a majority of the controllers stays up"
         => row("controller-quorum", "S4", &[Start, Grant, FirstPermit, Permit], availability::controller_quorum),
-    /// Every streaming and MVCC Raft group keeps a majority of its members.
     RaftGroups: "every Raft group of data nodes keeps a majority"
         => row("raft-groups", "S4", &[Start, Grant, FirstPermit, Permit], availability::raft_groups),
-    /// Every running member of such a group has what its leader had.
     GroupsCaughtUp: "the members of Raft groups have caught up"
         => row("groups-caught-up", "S7", &[Start, Grant, FirstPermit, After], availability::groups_caught_up).overridable().may_wait().needs_every_node(),
-    /// Every chunk keeps a current replica on a live node of another host.
     ReplicaElsewhere: "no host takes the last copy of a chunk away"
         => row("replica-elsewhere", "S4", &[Start, Grant, FirstPermit, Permit], availability::replica_elsewhere),
-    /// Enough data nodes stay for new partitions.
     PartitionCapacity: "enough data nodes stay up for new partitions"
         => row("partition-capacity", "S4", &[Start, Grant, FirstPermit, Permit], availability::partition_capacity).overridable(),
-    /// No chunk is recovering or stuck in construction.
     ChunksSettled: "no chunk is recovering"
         => row("chunks-settled", "S7", &[Start, Grant, After], after_host::chunks_settled).overridable().may_wait().needs_every_node(),
-    /// Every chunk has its replicas, or as many as in the baseline.
     ReplicasWhole: "no chunk lacks copies"
         => row("replicas-whole", "S7", &[Start, Grant, After], replicas::replicas_complete).overridable().may_wait().needs_every_node(),
-    /// No recovery task waits or runs.
     RecoveryIdle: "no recovery runs"
         => row("recovery-idle", "S7", &[Start, Grant, After], after_host::recovery_idle).overridable().may_wait().needs_every_node(),
-    /// Every node runs the executable and the libraries that are on disk, or an operator has given up its host's undo.
     SameSoftware: "the software on disk is the one that runs"
         => row("same-software", "S12", &[Start, Grant], same_software::same_software).for_rollouts(),
-    /// The vendor supports the upgrade host by host, or an operator accepted the risk.
     Compat: "the versions can run side by side"
         => row("compat", "S12", &[Start], software::compat).for_upgrades(),
-    /// No setting is known to keep the target from starting.
     StartBlockers: "nothing known keeps the new version from starting"
         => row("start-blockers", "S5", &[Start], software::start_blockers).overridable().for_rollouts(),
-    /// The target is not older than what is installed.
     Downgrade: "the new version is not older"
         => row("downgrade", "S12", &[Start], software::downgrade).for_upgrades(),
-    /// Only the fourth number changes, and the vendor has confirmed a rollback of more than one host.
     Rollback: "a rollback may be attempted"
         => row("rollback", "S12", &[Start], rollback::rollback).only(GateScope::Rollbacks),
-    /// The target has the installed variant.
     Variant: "the package fits the installed build"
         => row("variant", "S5", &[Start], software::variant).only(GateScope::Software),
-    /// The package is present, intact and the same everywhere.
     Package: "every host has the same complete package"
         => row("package", "S5", &[Start], plugins::package_and_archives).only(GateScope::Software),
-    /// There is disk space for backup, upgrade and ledger.
     Room: "there is enough disk space"
         => row("room", "S5", &[Start], software::disk_space).overridable().for_rollouts(),
-    /// Installed plugins match the target.
     Plugins: "the plugins fit the new version"
         => row("plugins", "S5", &[Start], plugins::plugins).overridable().for_rollouts(),
-    /// No node gets another address, home, state directory or Raft group; in a restart, no other executable.
     SameNodes: "every node keeps its address, directories and Raft groups"
         => row("same-nodes", "S14", &[Start], restart::same_nodes).for_rollouts(),
-    /// The licence lets the target start.
     Licence: "the licence lets every node start"
         => row("licence", "S5", &[Start, Grant], software::licence).overridable().for_rollouts(),
-    /// What lives only in memory is provided for or accepted by name.
     MemoryLoss: "nothing that lives only in memory is lost"
         => row("memory-loss", "S13", &[Start, Grant, After], start_options::memory_loss).overridable().for_rollouts(),
-    /// No scheduled job is due within the host's predicted downtime, unless no gap fits.
     JobsDue: "the host waits for no scheduled job"
         => row("jobs-due", "S13", &[Grant, FirstPermit], scheduled_jobs::jobs_due).overridable().for_rollouts(),
-    /// The predicted downtime is within DolphinDB's recovery wait, or more is allowed.
     RecoveryWait: "DolphinDB copies nothing while a host is down, or has disk space for it"
         => row("recovery-wait", "S7", &[Start, Grant], start_options::recovery_wait).overridable().for_rollouts(),
-    /// Every DolphinDB controller exits on SIGTERM, or may be killed.
     ControllersEnd: "every controller ends on SIGTERM"
         => row("controllers-end", "S5", &[Start], availability::controllers_end).overridable().for_rollouts(),
-    /// The host of `--first` may go first.
     FirstHost: "the chosen host may go first"
         => row("first-host", "S4", &[Start], schedule::first_host).only(GateScope::FirstHost),
-    /// The time of `--not-before` has come.
     NotBefore: "the time of `--not-before` has come"
         => row("not-before", "S9", &[Grant], schedule::not_before).only(GateScope::StartTime),
-    /// A maintenance window is open.
     Window: "a maintenance window is open"
         => row("window", "S9", &[Start, Grant, FirstPermit], window::window).overridable().may_wait(),
-    /// The fleet rollout that this rollout belongs to may continue.
     FleetRollout: "no paused fleet rollout stops it"
         => row("campaign", "S9", &[Grant, FirstPermit], start_options::fleet_rollout),
-    /// The canary writes, and not on the host that is to go down.
     Canary: "the canary can write"
         => row("canary", "S11", &[Start, Grant], start_options::canary).overridable().for_rollouts(),
 }

@@ -15,8 +15,8 @@ use grayfin_types::{
 use crate::{
     failures::unfinished_soak,
     gates::{
-        Gate, GateInput, GatePhase, GateResult, GateVerdict, serving::not_judged,
-        start_options::accept_loss_remedy,
+        Gate, GateInput, GatePhase, GateResult, GateVerdict, remedies::accept_loss_remedy,
+        serving::not_judged,
     },
 };
 

@@ -14,7 +14,24 @@ use crate::gates::{self, Gate, GateInput, GatePhase};
 /// A failed node whose process has changed within this time may be in a crash loop.
 const CRASH_LOOP_MS: u64 = 300_000;
 
-impl GateInput<'_> {
+impl<'a> GateInput<'a> {
+    /// The hosts that the cluster must be able to do without. Before a start these are all hosts. If one is down
+    /// already, it is only that one: the others are checked when it is up again.
+    pub fn hosts_going_down(&self) -> Vec<&'a HostId> {
+        if self.hosts.len() > 1
+            && !self.unstable_nodes().is_empty()
+            && let Some(first) = most_urgent(self, self.hosts)
+        {
+            return vec![first];
+        }
+        let down: Vec<&HostId> =
+            self.hosts.iter().filter(|host| !self.accepted_exited_nodes(host).is_empty()).collect();
+        if self.phase == GatePhase::Start && !down.is_empty() {
+            return down;
+        }
+        self.hosts.iter().collect()
+    }
+
     /// Whether the host had failed when this rollout was planned.
     pub(crate) fn is_repair(&self, host: &HostId) -> bool {
         let has_failed = self

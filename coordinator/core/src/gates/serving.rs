@@ -12,7 +12,7 @@ use grayfin_types::{
 };
 
 use crate::gates::{
-    Gate, GateInput, GatePhase, GateResult, GateVerdict, failures::override_verdict, is_target,
+    Gate, GateInput, GatePhase, GateResult, GateVerdict, is_target, remedies::override_verdict,
 };
 
 /// So many successful probes make a node's baseline: their median ignores a cold first one.

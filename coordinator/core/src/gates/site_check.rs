@@ -4,7 +4,7 @@ use grayfin_types::{Code, reason::Reason, rollout::RolloutState, text::quoted};
 
 use crate::{
     failures::spares_version,
-    gates::{Gate, GateInput, GatePhase, GateResult, GateVerdict, failures::override_verdict},
+    gates::{Gate, GateInput, GatePhase, GateResult, GateVerdict, remedies::override_verdict},
     state::CheckVerdict,
     view::CheckResult,
 };

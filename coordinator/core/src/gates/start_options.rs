@@ -9,7 +9,7 @@ use grayfin_types::{
     plan::{CanarySpec, RecoveryPolicy},
     reason::{Observed, Reason},
     rule::check_rule,
-    text::{self, format_duration, quoted, shell_quote},
+    text::{self, format_duration, quoted},
     vouch::VouchedFact,
 };
 
@@ -17,7 +17,10 @@ use crate::{
     data_loss,
     failures::acknowledge_target,
     forecast::downtime_ms,
-    gates::{GateInput, GatePhase, GateResult, GateVerdict, check_each_host},
+    gates::{
+        GateInput, GatePhase, GateResult, GateVerdict, check_each_host,
+        remedies::accept_loss_remedy,
+    },
     locks,
     state::{CanaryPhase, HostLock, LockStage, OrderKind, Rollout},
     temporary_settings::outstanding_settings,
@@ -62,18 +65,6 @@ fn check_memory_at_risk(input: &GateInput<'_>, memory: &[MemoryObject], verdict:
         if !check_rule("loss-accepted", input.accepted_losses.contains(&name)) {
             verdict.block_at_start(input, memory_at_risk_reason(input, object));
         }
-    }
-}
-
-/// The option that accepts a loss, or the commands that start again with it.
-pub(super) fn accept_loss_remedy(input: &GateInput<'_>, name: &str) -> String {
-    match input.rollout {
-        Some(rollout) => {
-            let mut request = rollout.repeat_request();
-            request.accept_losses.push(name.to_owned());
-            request.replace_commands(&rollout.id)
-        }
-        None => format!("`--accept-loss {}`", shell_quote(name)),
     }
 }
 

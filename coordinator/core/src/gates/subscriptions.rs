@@ -15,7 +15,7 @@ use grayfin_types::{
 };
 
 use crate::{
-    gates::{Gate, GateInput, GatePhase, GateResult, GateVerdict, failures::override_verdict},
+    gates::{Gate, GateInput, GatePhase, GateResult, GateVerdict, remedies::override_verdict},
     state::Rollout,
 };
 

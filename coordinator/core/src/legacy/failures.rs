@@ -1,25 +1,14 @@
 //! How format 14 kept the one cause of a halt, and moved a cluster with a failed host to an earlier wave.
 
 use grayfin_types::{RolloutId, Seq, fleet::Strategy, reason::Reason, rollout::RolloutState};
-use serde::{Deserialize, Serialize};
 
 use crate::{
     apply::Applier,
     fleet::Waves,
+    legacy::halt_cause::HaltCause,
     state::{Rollout, commands::Response},
     verdicts::{Recording, verdict},
 };
-
-/// What the checks saw during a halt.
-///
-/// Needed up to format 14.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum HaltCause {
-    /// The first cause, or another failure that has outlasted it.
-    Standing(Reason),
-    Gone,
-}
 
 impl Rollout {
     /// The first cause may have been replaced unchecked, so it stands until its check passes.

@@ -1,8 +1,10 @@
 //! What exists only for older states, logs and peers. `docs/develop/adding.md` explains the marks.
 
 mod advice;
-pub mod failures;
+mod failures;
+pub mod halt_cause;
 mod log;
-pub mod peers;
+pub(crate) mod peers;
 pub(crate) mod state;
+pub mod status_view;
 pub(crate) mod text;

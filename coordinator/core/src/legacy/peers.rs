@@ -1,57 +1,18 @@
-//! Serves older host agents and clients, and reads the answers of older coordinators.
+//! Serves older host agents and clients.
 
 use grayfin_types::{
     Code, HostId,
     host_sequence::{Report, ReportKind, SequenceState},
     reason::Reason,
-    rollout::RolloutState,
-    status_view::{OperatorAction, RolloutHealth, StatusView},
     ways_out::{Outcome, WayKind, WaysOut},
 };
 
 use crate::{
     apply::Applier,
     state::{OrderEntry, commands::OrderAnswered},
-    status_view::rollout_waits,
 };
 
 const UPGRADE_AGENTS: &str = "upgrade Grayfin's host agents; `grayfin hosts` shows their versions";
-
-/// Builds the view for an explanation, which names neither hosts nor the canary.
-///
-/// Needed up to format 2.
-pub fn view_from_reasons(
-    state: RolloutState,
-    reasons: &[Reason],
-    actions: Vec<OperatorAction>,
-    wall_ms: u64,
-) -> StatusView {
-    let standing = if state == RolloutState::Halted {
-        RolloutHealth::Halted
-    } else if state.is_final() {
-        RolloutHealth::Ended
-    } else if reasons.is_empty() {
-        RolloutHealth::Working
-    } else {
-        RolloutHealth::Waiting
-    };
-    StatusView {
-        at_ms: wall_ms,
-        standing,
-        now: state.to_string(),
-        since_ms: None,
-        limit_ms: None,
-        left: None,
-        hosts: Vec::new(),
-        leader: None,
-        canary: String::new(),
-        waits: rollout_waits(state, reasons),
-        actions,
-        unsent: Vec::new(),
-        traffic: Vec::new(),
-        comparison: None,
-    }
-}
 
 /// Needed up to format 8.
 pub(crate) fn too_old_for_chunk_list(chunk: &str, all: u64, factor: u32, max: u32) -> Reason {

@@ -15,49 +15,53 @@ use crate::state::{
     commands::Response,
 };
 
-/// Deserializes orders, dropping those about debts: older coordinators issued them, and no host agent accepts them.
-///
-/// Needed up to format 3.
-pub(crate) fn deserialize_orders<'de, D: Deserializer<'de>>(
-    stored: D,
-) -> Result<Vec<OrderEntry>, D::Error> {
-    let mut orders = Vec::<Value>::deserialize(stored)?;
-    orders.retain(|order| order.get("kind").is_none_or(|kind| kind != "debt"));
-    serde_json::from_value(Value::Array(orders)).map_err(D::Error::custom)
+impl OrderEntry {
+    /// Deserializes orders, dropping those about debts: older coordinators issued them, and no host agent accepts them.
+    ///
+    /// Needed up to format 3.
+    pub(crate) fn deserialize_stored<'de, D: Deserializer<'de>>(
+        stored: D,
+    ) -> Result<Vec<Self>, D::Error> {
+        let mut orders = Vec::<Value>::deserialize(stored)?;
+        orders.retain(|order| order.get("kind").is_none_or(|kind| kind != "debt"));
+        serde_json::from_value(Value::Array(orders)).map_err(D::Error::custom)
+    }
 }
 
-/// Deserializes the temporary settings. Older coordinators had one host agent change a setting on every controller, and
-/// stored a debt for it. Open debts are migrated, and every host agent restores its own controller. Version 1 means
-/// that nothing was changed before.
-///
-/// Needed up to format 3.
-pub(crate) fn deserialize_temporary<'de, D: Deserializer<'de>>(
-    stored: D,
-) -> Result<BTreeMap<ClusterId, DesiredTemporarySettings>, D::Error> {
-    #[derive(Deserialize)]
-    struct LegacySettingChange {
-        cluster: ClusterId,
-        rollout: RolloutId,
-        token: Token,
-        effect: TemporarySetting,
+impl DesiredTemporarySettings {
+    /// Deserializes the temporary settings. Older coordinators had one host agent change a setting on every controller, and
+    /// stored a debt for it. Open debts are migrated, and every host agent restores its own controller. Version 1 means
+    /// that nothing was changed before.
+    ///
+    /// Needed up to format 3.
+    pub(crate) fn deserialize_stored<'de, D: Deserializer<'de>>(
+        stored: D,
+    ) -> Result<BTreeMap<ClusterId, Self>, D::Error> {
+        #[derive(Deserialize)]
+        struct LegacySettingChange {
+            cluster: ClusterId,
+            rollout: RolloutId,
+            token: Token,
+            effect: TemporarySetting,
+        }
+        #[derive(Deserialize)]
+        #[serde(untagged)]
+        enum StoredTemporarySettings {
+            Now(BTreeMap<ClusterId, DesiredTemporarySettings>),
+            Before(Vec<LegacySettingChange>),
+        }
+        let debts = match StoredTemporarySettings::deserialize(stored)? {
+            StoredTemporarySettings::Now(temporary) => return Ok(temporary),
+            StoredTemporarySettings::Before(debts) => debts,
+        };
+        let mut out = BTreeMap::<ClusterId, Self>::new();
+        for debt in debts {
+            let Self { asked, rollout } = out.entry(debt.cluster).or_default();
+            (asked.version, asked.lock, *rollout) = (2, Some(debt.token), Some(debt.rollout));
+            merge_changes(&mut asked.changes, [debt.effect]);
+        }
+        Ok(out)
     }
-    #[derive(Deserialize)]
-    #[serde(untagged)]
-    enum StoredTemporarySettings {
-        Now(BTreeMap<ClusterId, DesiredTemporarySettings>),
-        Before(Vec<LegacySettingChange>),
-    }
-    let debts = match StoredTemporarySettings::deserialize(stored)? {
-        StoredTemporarySettings::Now(temporary) => return Ok(temporary),
-        StoredTemporarySettings::Before(debts) => debts,
-    };
-    let mut out = BTreeMap::<ClusterId, DesiredTemporarySettings>::new();
-    for debt in debts {
-        let DesiredTemporarySettings { asked, rollout } = out.entry(debt.cluster).or_default();
-        (asked.version, asked.lock, *rollout) = (2, Some(debt.token), Some(debt.rollout));
-        merge_changes(&mut asked.changes, [debt.effect]);
-    }
-    Ok(out)
 }
 
 /// Whether a request ID without a digest has started another rollout than this request would.
@@ -82,17 +86,19 @@ pub(crate) fn lost_rows_after(rollout: &Rollout, run: &HostRun) -> bool {
     checked == Some(run.host.as_str()) && rollout.canary.loss().is_some()
 }
 
-/// Without a stored record, it follows from the last upgrade.
-///
-/// Needed up to format 12.
-pub(crate) fn infer_upgrade_record(state: &State, cluster: &ClusterId) -> Option<UpgradeRecord> {
-    let has_upgraded = |it: &&Rollout| {
-        it.cluster == *cluster
-            && it.plan.kind().is_upgrade()
-            && it.hosts.iter().any(HostRun::has_started_target)
-    };
-    let last = state.rollouts.values().filter(has_upgraded).max_by_key(|it| it.started_ms)?;
-    UpgradeRecord::after(state, None, &last.plan)
+impl State {
+    /// Without a stored record, it follows from the last upgrade.
+    ///
+    /// Needed up to format 12.
+    pub(crate) fn infer_upgrade_record(&self, cluster: &ClusterId) -> Option<UpgradeRecord> {
+        let has_upgraded = |it: &&Rollout| {
+            it.cluster == *cluster
+                && it.plan.kind().is_upgrade()
+                && it.hosts.iter().any(HostRun::has_started_target)
+        };
+        let last = self.rollouts.values().filter(has_upgraded).max_by_key(|it| it.started_ms)?;
+        UpgradeRecord::after(self, None, &last.plan)
+    }
 }
 
 impl Rollout {

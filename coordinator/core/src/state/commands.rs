@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     FORM,
-    legacy::failures::HaltCause,
+    legacy::halt_cause::HaltCause,
     state::NodesByCluster,
     state::{
         StagingWatch, WatchedProcesses,

@@ -6,6 +6,7 @@
 pub mod commands;
 mod failures;
 pub mod fleet;
+pub(crate) mod gate;
 mod host_agents;
 mod host_run;
 pub mod joining;
@@ -96,7 +97,7 @@ pub struct State {
     #[serde(
         default,
         rename = "debts",
-        deserialize_with = "crate::legacy::state::deserialize_temporary"
+        deserialize_with = "DesiredTemporarySettings::deserialize_stored"
     )]
     pub temporary: BTreeMap<ClusterId, DesiredTemporarySettings>,
     pub rollouts: SharedMap<RolloutId, Rollout>,

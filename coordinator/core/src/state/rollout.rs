@@ -18,7 +18,7 @@ use grayfin_types::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    legacy::failures::HaltCause,
+    legacy::halt_cause::HaltCause,
     state::{
         OrderBody,
         host_run::{HostRun, StagingProgress},

@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use grayfin_types::{ClusterId, DdbVersion, HostId, plan::Plan};
 use serde::{Deserialize, Serialize};
 
-use crate::legacy;
 use crate::state::{FailureCause, State};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,10 +58,7 @@ impl UpgradeRecord {
 
 impl State {
     pub fn upgrade_record(&self, cluster: &ClusterId) -> Option<UpgradeRecord> {
-        self.upgrades
-            .get(cluster)
-            .cloned()
-            .or_else(|| legacy::state::infer_upgrade_record(self, cluster))
+        self.upgrades.get(cluster).cloned().or_else(|| self.infer_upgrade_record(cluster))
     }
 
     pub(crate) fn unsoaked_rollbacks(

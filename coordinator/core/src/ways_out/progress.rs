@@ -8,19 +8,11 @@ use crate::{
     data_loss,
     failures::{mixed_versions, owes_soak},
     state::{HostRun, Rollout, State},
-    ways_out::{rollouts_of, situation::Situation},
+    ways_out::{
+        rollouts_of,
+        situation::{Situation, requested_rollout},
+    },
 };
-
-/// The newest rollout that planned to stop a healthy host. Repairs only serve it.
-pub(super) fn requested_rollout<'a>(state: &'a State, cluster: &ClusterId) -> Option<&'a Rollout> {
-    let stops_healthy_host = |it: &&Rollout| {
-        it.plan
-            .hosts
-            .iter()
-            .any(|host| !host.already_done && !it.plan.failed_hosts.contains(&host.host))
-    };
-    rollouts_of(state, cluster).filter(stops_healthy_host).max_by_key(|it| it.started_ms)
-}
 
 /// The hosts of a requested restart that no rollout has started since.
 pub(super) fn unrestarted_hosts(state: &State, cluster: &ClusterId) -> Vec<HostId> {

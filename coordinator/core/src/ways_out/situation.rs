@@ -14,7 +14,7 @@ use crate::{
     rollback,
     state::{Failure, FailureCause, Rollout, State},
     temporary_settings::is_up,
-    ways_out::{judge::Judge, progress::requested_rollout, rollouts_of},
+    ways_out::{judge::Judge, rollouts_of},
 };
 
 pub(super) struct Situation<'a> {
@@ -28,6 +28,17 @@ pub(super) struct Situation<'a> {
     /// See [`requested_rollout`].
     pub(super) requested: Option<&'a Rollout>,
     pub(super) failed_hosts: Vec<HostId>,
+}
+
+/// The newest rollout that planned to stop a healthy host. Repairs only serve it.
+pub(super) fn requested_rollout<'a>(state: &'a State, cluster: &ClusterId) -> Option<&'a Rollout> {
+    let stops_healthy_host = |it: &&Rollout| {
+        it.plan
+            .hosts
+            .iter()
+            .any(|host| !host.already_done && !it.plan.failed_hosts.contains(&host.host))
+    };
+    rollouts_of(state, cluster).filter(stops_healthy_host).max_by_key(|it| it.started_ms)
 }
 
 impl<'a> Situation<'a> {

@@ -25,9 +25,9 @@ use self::consents::{ConsentArgs, Consents};
 use crate::cli::{
     abort,
     client::{Client, new_request_id, operator_client},
-    names,
+    control, names,
     output::{Error, Exit, Output, parse_version},
-    plan, rollout, show,
+    plan, show,
     text::{Text, Tone},
     watch, ways_out,
 };
@@ -241,7 +241,7 @@ impl Repair<'_> {
                 .any(|it| matches!(it, WayStep::AcknowledgeHost { clears_version: true, .. }));
             if let Some(mut request) = self.control_request(step) {
                 request.clears_version &= may_clear_version;
-                rollout::request_control(self.client, &request).await?;
+                control::request_control(self.client, &request).await?;
             }
             match step {
                 WayStep::Continue { rollout, .. } => return Ok(Some(rollout.clone())),
@@ -338,7 +338,7 @@ impl Repair<'_> {
     fn control_request(&self, step: &WayStep) -> Option<ControlRequest> {
         let of = |action, rollout: &RolloutId| ControlRequest {
             rollout: rollout.to_string(),
-            ..rollout::control_request(action, None)
+            ..control::control_request(action, None)
         };
         let request = match step {
             WayStep::Continue { rollout, is_retry: true } => of(ControlAction::Retry, rollout),
@@ -352,7 +352,7 @@ impl Repair<'_> {
             WayStep::AcknowledgeHost { host, clears_version, .. } => ControlRequest {
                 cluster: self.request.cluster.to_string(),
                 clears_version: *clears_version,
-                ..rollout::control_request(ControlAction::AcknowledgeFailure, Some(host))
+                ..control::control_request(ControlAction::AcknowledgeFailure, Some(host))
             },
             WayStep::AddPackage | WayStep::Start(_) => return None,
         };

@@ -2,6 +2,7 @@
 
 mod blocking;
 mod catalogue;
+mod cycles;
 mod dependencies;
 mod door;
 mod legacy;

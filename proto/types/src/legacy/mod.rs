@@ -1,5 +1,7 @@
 //! What exists only for older documents and peers. `docs/develop/adding.md` explains the marks.
 
+pub mod text;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
@@ -27,20 +29,24 @@ pub struct LegacySettingOrder {
     pub pay: bool,
 }
 
-/// The default for host agents that are too old to report settings.
-///
-/// Needed up to format 2.
-pub(crate) fn settings_not_reported() -> Observed<SettingsFacts> {
-    Observed::Unknown("its host agent is too old to report settings: upgrade it".to_owned())
+impl SettingsFacts {
+    /// The default for host agents that are too old to report settings.
+    ///
+    /// Needed up to format 2.
+    pub(crate) fn not_reported() -> Observed<Self> {
+        Observed::Unknown("its host agent is too old to report settings: upgrade it".to_owned())
+    }
 }
 
-/// The default for host agents that are too old to report the features in use.
-///
-/// Needed up to format 8.
-pub(crate) fn features_not_reported() -> Observed<FeaturesInUse> {
-    Observed::Unknown(
-        "its host agent is too old to report what the cluster uses: upgrade it".to_owned(),
-    )
+impl FeaturesInUse {
+    /// The default for host agents that are too old to report the features in use.
+    ///
+    /// Needed up to format 8.
+    pub(crate) fn not_reported() -> Observed<Self> {
+        Observed::Unknown(
+            "its host agent is too old to report what the cluster uses: upgrade it".to_owned(),
+        )
+    }
 }
 
 impl Plan {
@@ -50,7 +56,7 @@ impl Plan {
     pub(crate) fn inferred_options(&self) -> RequestedOptions {
         let evidence = self.compatibility.evidence.as_ref();
         let waiver = evidence.filter(|it| it.kind == EvidenceKind::Operator);
-        let waiver = waiver.and_then(|it| split_name_and_reason(&it.source));
+        let waiver = waiver.and_then(|it| text::split_name_and_reason(&it.source));
         RequestedOptions {
             mode: Some(self.mode).filter(|mode| *mode == UpgradeMode::Script),
             soak_ms: Some(self.policy.soak_ms).filter(|ms| *ms != Policy::default().soak_ms),
@@ -115,13 +121,6 @@ impl HostFacts {
 }
 
 // These documents have a fact only inside a text. Rewording it takes a new format, with a field for the fact.
-
-/// Splits a stored `NAME: REASON`.
-///
-/// Needed up to format 15.
-pub fn split_name_and_reason(text: &str) -> Option<(&str, &str)> {
-    text.split_once(": ")
-}
 
 impl PendingSetting {
     /// Whether it belongs in the cluster's live configuration, and not in a file.
