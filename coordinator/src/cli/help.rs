@@ -26,6 +26,7 @@ const PAGES: &[(&str, &str)] = &[
     ("assess", include_str!("../../../docs/operate/assess.md")),
     ("backups", include_str!("../../../docs/operate/backups.md")),
     ("clients", include_str!("../../../docs/operate/clients.md")),
+    ("commands", include_str!("../../../docs/reference/commands.md")),
     ("coordinators", include_str!("../../../docs/operate/coordinators.md")),
     ("doctor", include_str!("../../../docs/operate/doctor.md")),
     ("error-codes", include_str!("../../../docs/error-codes.md")),
@@ -35,6 +36,7 @@ const PAGES: &[(&str, &str)] = &[
     ("install", include_str!("../../../docs/operate/install.md")),
     ("language", include_str!("../../../docs/operate/language.md")),
     ("load-balancers", include_str!("../../../docs/operate/load-balancers.md")),
+    ("metrics", include_str!("../../../docs/reference/metrics.md")),
     ("migration", include_str!("../../../docs/operate/migration.md")),
     ("notify", include_str!("../../../docs/operate/notify.md")),
     ("other-tools", include_str!("../../../docs/operate/other-tools.md")),
@@ -53,7 +55,7 @@ const PAGES: &[(&str, &str)] = &[
     ("when-it-waits", include_str!("../../../docs/operate/when-it-waits.md")),
 ];
 
-/// The other pages that README links to. `--help` does not list them.
+/// The pages for developers. `--help` does not list them.
 const DEVELOPER_PAGES: &[(&str, &str)] = &[
     ("CONTRIBUTING", include_str!("../../../CONTRIBUTING.md")),
     ("adding", include_str!("../../../docs/develop/adding.md")),
@@ -206,6 +208,11 @@ mod tests {
 
     use super::*;
 
+    /// The generated reference names every command, and explains none.
+    fn written_pages() -> impl Iterator<Item = &'static (&'static str, &'static str)> {
+        PAGES.iter().filter(|(name, _)| *name != "commands")
+    }
+
     #[test]
     fn codes_and_pages_are_told_from_commands() {
         let asked = |line: &str| {
@@ -245,7 +252,7 @@ mod tests {
             assert_eq!(page_name(&topic), page);
             let is_heading =
                 |line: &str| line.starts_with('#') && line.to_lowercase().contains(term);
-            let headed = PAGES.iter().filter(|(_, text)| text.lines().any(is_heading));
+            let headed = written_pages().filter(|(_, text)| text.lines().any(is_heading));
             assert_eq!(headed.map(|(name, _)| *name).collect::<Vec<_>>(), [page]);
             let (_, after) = readme.split_once(term).expect(term);
             assert!(after.starts_with(&format!("](docs/operate/{page}.md")), "{term}");
@@ -294,7 +301,7 @@ mod tests {
     #[test]
     fn every_command_is_in_the_manual() {
         let words = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
-        let manual: String = PAGES.iter().map(|(_, text)| words(text)).collect();
+        let manual: String = written_pages().map(|(_, text)| words(text)).collect();
         let ensure_named = |command: &str| {
             let ways = [format!("grayfin {command}"), format!("`{command}")];
             assert!(ways.iter().any(|way| manual.contains(way)), "docs/operate lacks `{command}`");

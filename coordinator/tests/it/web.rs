@@ -304,7 +304,7 @@ fn metrics_are_for_viewers_and_have_what_the_rules_and_the_board_name() {
             assert!(all.lines().any(|it| it == line), "no {line} in {all}");
         }
         assert!(!all.contains("grayfin_canary"), "nobody has looked for lost rows");
-        let source = include_str!("../../src/metrics.rs");
+        let source = include_str!("../../src/metrics/table.rs");
         let shipped = [
             include_str!("../../../deploy/monitoring/alerts.yml"),
             include_str!("../../../deploy/monitoring/grafana.json"),

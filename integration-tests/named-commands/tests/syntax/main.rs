@@ -1,6 +1,8 @@
 //! Every command that a text names is complete and parses: for both programs, their messages and pages, in both
 //! languages.
 
+mod reference;
+
 use std::{collections::BTreeSet, ffi::OsString, fs, path::PathBuf};
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
