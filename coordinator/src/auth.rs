@@ -5,7 +5,7 @@ mod rpc_status;
 
 use std::{convert::Infallible, future::Future, net::SocketAddr, sync::Arc, time::Duration};
 
-use grayfin_coordinator_core::{Response as CmdResponse, State, requests::ID_REUSED};
+use grayfin_coordinator_core::{Response as CmdResponse, State, apply::requests::ID_REUSED};
 use grayfin_proto::{
     certificates::{self, Identity},
     documents,

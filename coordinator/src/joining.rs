@@ -553,8 +553,7 @@ impl AdmissionService {
     ) -> Result<ControlAnswer, Status> {
         crate::planning::probe_clusters_of(&self.ctx, &host).await;
         let state = self.ctx.store.state();
-        let review =
-            |view: &_| grayfin_coordinator_core::dead_hosts::review_removal(&state, view, &host);
+        let review = |view: &_| apply::dead_hosts::review_removal(&state, view, &host);
         if let Some(refusal) = self.ctx.view.read(review) {
             return Ok(control_answer(refusal));
         }

@@ -18,7 +18,9 @@ use axum::{
     routing::get,
 };
 use grayfin_coordinator_core::{
-    State, View, failures, fleet,
+    State, View,
+    apply::failures,
+    fleet,
     status_view::{self, impact, lists},
 };
 use grayfin_proto::{

@@ -3,15 +3,16 @@
 use std::{sync::Arc, time::Duration};
 
 use grayfin_coordinator_core::{
-    Cmd, Response as CmdResponse, State, dead_hosts,
+    Cmd, Response as CmdResponse, State,
+    apply::{dead_hosts, left_down, lost_state},
+    decide::vouching,
     gates::Gate,
-    left_down, lost_state,
     state::{
         Rollout,
         commands::{Control, ControlAction},
     },
     status_view::lists,
-    vouching, ways_out,
+    ways_out,
 };
 use grayfin_proto::{
     clock::wall_ms,

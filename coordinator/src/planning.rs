@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use grayfin_coordinator_core::{
-    Cmd, Response, State, View, plan, requests, site_check, state::rollout, ways_out,
+    Cmd, Response, State, View, apply::requests, decide::site_check, plan, state::rollout, ways_out,
 };
 use grayfin_proto::{
     documents,

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use grayfin_coordinator_core::{
-    site_check::{self, CheckInput},
+    decide::site_check::{self, CheckInput},
     state::CheckVerdict,
     view::CheckResult,
 };

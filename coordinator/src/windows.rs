@@ -8,7 +8,7 @@ use std::{
 
 use grayfin_coordinator_core::{
     Cmd, State, View,
-    clocks::JUMP_MIN_MS,
+    apply::clocks::JUMP_MIN_MS,
     state::{Fleet, SharedMap, fleet::FleetCmd},
     view::OpenWindow,
 };

@@ -470,7 +470,7 @@ pub(super) fn archive_ledger(settings: &AgentConfig) -> Result<Option<PathBuf>, 
         return Ok(None);
     }
     // The nodes' environments may hold secrets.
-    remove_tree(&RealDisk, &settings.state_dir.join(crate::steps::inheritance::DIR))
+    remove_tree(&RealDisk, &settings.state_dir.join(crate::steps::support::inheritance::DIR))
         .map_err(|error| CliError::internal(error_chain(&error)))?;
     let prefix = archive_prefix(settings);
     let beside = |number: u32| settings.state_dir.with_file_name(format!("{prefix}{number}"));

@@ -4,7 +4,7 @@ use grayfin_types::host::MemoryObject;
 
 use crate::{
     step_context::{Context, StepError},
-    steps::{
+    steps::support::{
         host::HostSteps,
         inheritance,
         launch_capture::save_captured_launches,

@@ -7,7 +7,7 @@ use crate::{
     backup::{BackupStore, partial_name},
     files::remove_tree,
     step_context::{Context, StepError, StepSummary},
-    steps::{
+    steps::support::{
         backup_volume::ensure_volume_responsive,
         common::{cancellable_control, fail_point, file_error},
         copying::{NAME, back_up_parts, engage_interlock, has_backup},
@@ -108,7 +108,9 @@ mod tests {
     use crate::{
         host::state_dirs::BackupSource,
         step_context::{Canceller, Key, StepInput},
-        steps::copying::{back_up_again, ensure_backup_exists, open_manifest, run_cancellable},
+        steps::support::copying::{
+            back_up_again, ensure_backup_exists, open_manifest, run_cancellable,
+        },
         testing::{FakeEnvironment, installation, step_input},
     };
 

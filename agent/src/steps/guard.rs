@@ -4,7 +4,7 @@ use grayfin_types::Code;
 
 use crate::{
     step_context::{Context, StepError, StepSummary},
-    steps::{
+    steps::support::{
         common::installation_processes,
         copying::ensure_backup_exists,
         failed_nodes::confirm_down_nodes,

@@ -21,7 +21,7 @@ use tokio::time::Instant;
 use crate::{
     probe::node_control::{LocalNode, NodeSelfReport},
     step_context::{Context, Key, Poller, StepError, StepSummary},
-    steps::{
+    steps::support::{
         common::{is_worker_role, join_summaries, with_remedy},
         hooks::put_into_service,
         host::{HostStep, HostSteps, Precheck},

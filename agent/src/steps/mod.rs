@@ -41,46 +41,16 @@
 
 #![expect(clippy::uninlined_format_args, reason = "a released placeholder is a key of `facts`")]
 
-mod account;
 mod backup;
-mod backup_volume;
-mod common;
-mod config_drift;
-mod copying;
-mod failed_nodes;
 mod guard;
-mod hook_command;
-mod hooks;
-mod host;
-pub(crate) mod inheritance;
-mod interlock;
 mod join;
-mod launch_capture;
 #[path = "../legacy/locks.rs"]
 mod legacy;
-mod memory;
-mod node_accounts;
-mod node_identity;
-mod permit;
-mod plugins;
-mod queries;
 mod quiesce;
-mod records;
-mod release;
-mod replacement;
-mod running_software;
-mod site_paths;
-mod software;
 mod stage;
 mod start;
-mod start_logs;
-mod starting;
 mod stop;
-mod stopping;
-mod systemd;
-mod traffic;
-mod turn;
-mod unpacking;
+pub(crate) mod support;
 mod upgrade;
 
 use std::{path::Path, sync::Arc};
@@ -90,14 +60,17 @@ use grayfin_types::{
     step::{Rollback, Step},
 };
 
-use self::{host::HostStep, start::add_accepted_down_hint};
+use self::{
+    start::add_accepted_down_hint,
+    support::{host::HostStep, inheritance, release, turn},
+};
 use crate::{
     config::Installation,
     process::{Helper, Scope},
     step_context::{Context, StepError, StepSummary, process_error},
 };
 
-pub use self::{
+pub use self::support::{
     common::FAIL_POINTS,
     config_drift::snapshot_settings,
     host::{HostSteps, Precheck},

@@ -17,7 +17,7 @@ use crate::{
     probe::node_control::LocalNode,
     process::LaunchSpec,
     step_context::{Context, Poller, StepError, StepSummary, StopPermit, process_error},
-    steps::{
+    steps::support::{
         backup_volume::select_parts,
         common::{
             fail_point, format_aliases, installation_systemctl, is_worker_role, join_summaries,

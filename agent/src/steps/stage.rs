@@ -22,7 +22,7 @@ use crate::{
     host::state_dirs::{BackupSource, measure_sizes},
     packages::StagedPackage,
     step_context::{Context, StepError, StepSummary},
-    steps::{
+    steps::support::{
         backup_volume::{ensure_volume_responsive, select_parts},
         common::{
             backup_error, cancellable_control, file_error, join_summaries, package_error,
@@ -136,7 +136,7 @@ impl HostStep for StageStep {
                 ))
             })
             .await?;
-        super::plugins::ensure_unused(host, ctx, &unloadable).await?;
+        crate::steps::support::plugins::ensure_unused(host, ctx, &unloadable).await?;
         let disk_space = check_disk_space(host, ctx, None).await?;
         snapshot_settings(host, ctx).await?;
         Ok(format!("{seen}; {need}", seen = summary, need = disk_space).into())

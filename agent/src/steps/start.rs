@@ -11,20 +11,23 @@ use crate::{
     probe::node_control::LocalNode,
     step_context::{Context, StepError, StepSummary},
     steps::{
-        common::{fail_point, format_aliases, is_worker_role},
-        copying::{engage_interlock, open_manifest},
-        host::{HostStep, HostSteps, Precheck},
-        interlock::{InterlockState, installation_interlock},
         legacy::records_start_intent,
-        node_accounts::ensure_same_accounts,
-        running_software::ensure_undo_exists,
-        software::compare_with_backup,
-        start_logs::{LOG_MARKS, log_excerpt, log_marks},
-        starting::{
-            START_INTENT, runs_installed_executable, start_controlling_nodes, start_worker_nodes,
+        support::{
+            common::{fail_point, format_aliases, is_worker_role},
+            copying::{engage_interlock, open_manifest},
+            host::{HostStep, HostSteps, Precheck},
+            interlock::{InterlockState, installation_interlock},
+            node_accounts::ensure_same_accounts,
+            running_software::ensure_undo_exists,
+            software::compare_with_backup,
+            start_logs::{LOG_MARKS, log_excerpt, log_marks},
+            starting::{
+                START_INTENT, runs_installed_executable, start_controlling_nodes,
+                start_worker_nodes,
+            },
+            stopping::release_executable,
+            systemd::{move_into_scopes, unmask_units},
         },
-        stopping::release_executable,
-        systemd::{move_into_scopes, unmask_units},
     },
 };
 

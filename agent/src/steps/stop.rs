@@ -13,7 +13,7 @@ use crate::{
     config::StopMethod,
     probe::node_control::LocalNode,
     step_context::{Context, StepError, StepSummary, process_error},
-    steps::{
+    steps::support::{
         account::{script_account, site_program},
         common::{fail_point, is_control_role},
         host::{HostStep, HostSteps, Precheck},

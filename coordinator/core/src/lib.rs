@@ -21,48 +21,21 @@
 )]
 
 pub mod apply;
-pub mod assess;
-mod canary;
-pub mod clocks;
-mod control;
-pub mod data_loss;
-pub mod dead_hosts;
 pub mod decide;
-pub mod failures;
 pub mod fleet;
 mod forecast;
 pub mod gates;
-mod host_agents;
-mod joining;
-pub mod left_down;
 pub mod legacy;
-pub mod locks;
-pub mod lost_state;
-pub mod notices;
-pub mod operator_actions;
 pub mod packages;
-pub mod permit;
 pub mod plan;
-mod proofs;
-pub mod requests;
-mod rollback;
-mod rollout;
-pub mod site_check;
-mod staging;
 pub mod state;
 pub mod status_view;
-mod temporary_settings;
-pub mod turns;
-pub mod verdicts;
 pub mod view;
-pub mod vouching;
 pub mod ways_out;
-pub mod windows;
-mod workload;
 
 pub use apply::{Applied, TOKEN_LEAP, apply, restore};
+pub use decide::permit::permit;
 pub use decide::{Decision, decide};
-pub use permit::permit;
 pub use state::{
     State,
     commands::{Cmd, Response, StampedCmd},

@@ -354,7 +354,8 @@ async fn transfer_leadership(
 fn is_already_transferred(state: &State, own: u64, request_id: &str) -> bool {
     let mut newest_first = state.coordinators.acts.iter().rev();
     let last = newest_first.find(|act| act.what == GroupAction::TransferLead);
-    let transfer = grayfin_coordinator_core::requests::transfer_digest(&crate::raft::sha256_hex);
+    let transfer =
+        grayfin_coordinator_core::apply::requests::transfer_digest(&crate::raft::sha256_hex);
     state.request_digests.get(request_id) == Some(&transfer)
         && last.is_some_and(|act| act.id != own)
 }

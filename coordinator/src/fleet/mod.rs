@@ -13,7 +13,7 @@ use std::{
 use grayfin_coordinator_core::{
     Cmd,
     fleet::{self, Candidate, PendingPlan, decide, preflight_outcome},
-    gates::proofs,
+    gates::software::proofs,
     state::{
         fleet::{
             CheckOutcome, FleetAction, FleetChangeRequest, FleetCmd, FleetRolloutAction,

@@ -7,7 +7,8 @@ use std::{
 };
 
 use grayfin_coordinator_core::{
-    Cmd, Response, State, TOKEN_LEAP, permit,
+    Cmd, Response, State, TOKEN_LEAP,
+    decide::permit::{self, permit},
     state::commands::{CanaryReported, Enrol, LedgerClaims, OrderAnswered, PromiseAnswered},
     view::{AgentConnection, Fence},
 };

@@ -10,7 +10,8 @@ mod outbox;
 use std::{sync::Arc, time::Duration};
 
 use grayfin_coordinator_core::{
-    Cmd, State, notices::WaitTracker, state::commands::NoticeAction, status_view::impact, ways_out,
+    Cmd, State, apply::notices::WaitTracker, state::commands::NoticeAction, status_view::impact,
+    ways_out,
 };
 use grayfin_proto::{
     clock::wall_ms,

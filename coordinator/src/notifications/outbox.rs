@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use grayfin_coordinator_core::notices::{is_pause, is_success};
+use grayfin_coordinator_core::apply::notices::{is_pause, is_success};
 use grayfin_proto::backoff::Backoff;
 use grayfin_types::{
     Code,

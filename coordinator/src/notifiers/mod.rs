@@ -11,7 +11,7 @@ use std::{
 };
 
 use grayfin_coordinator_core::{
-    notices::{is_pause, is_success},
+    apply::notices::{is_pause, is_success},
     status_view::impact::ImpactSummary,
 };
 use grayfin_language::Language;

@@ -18,7 +18,10 @@ use std::{
     time::Instant,
 };
 
-use grayfin_coordinator_core::{Cmd, Response, StampedCmd, State, apply::Violation, requests};
+use grayfin_coordinator_core::{
+    Cmd, Response, StampedCmd, State,
+    apply::{Violation, requests},
+};
 use grayfin_proto::{clock::wall_ms, failpoint::hit_fail_point};
 use grayfin_types::{Code, Incarnation, RolloutId, Seq, Term, events::Event, text::millis};
 use serde::{Deserialize, Serialize};

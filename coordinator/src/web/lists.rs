@@ -4,7 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_coordinator_core::{
-    data_loss, failures, fleet,
+    apply::{data_loss, failures},
+    fleet,
     status_view::{self, lists},
     ways_out,
 };

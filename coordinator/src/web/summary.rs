@@ -5,7 +5,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
 };
 
-use grayfin_coordinator_core::{data_loss, state::Rollout};
+use grayfin_coordinator_core::{apply::data_loss, state::Rollout};
 use grayfin_language::translate;
 use grayfin_types::{
     ClusterId, Code, DdbVersion, HostId, RolloutId, RolloutKind,

@@ -10,7 +10,7 @@ use std::{
 use grayfin_coordinator::serve::CoordinatorHandle;
 use grayfin_coordinator_core::{
     Cmd,
-    gates::proofs::{SIDE_BY_SIDE_MS, WATCHED_MS},
+    gates::software::proofs::{SIDE_BY_SIDE_MS, WATCHED_MS},
     state::proofs::{TrialFact, TrialObservation},
 };
 use grayfin_proto::{

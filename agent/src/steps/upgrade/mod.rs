@@ -18,23 +18,25 @@ use crate::{
     process::installation::InstallationProcess,
     step_context::{Context, Key, StepError, StepSummary},
     steps::{
-        common::{
-            cancellable_control, fail_point, file_error, installation_processes, package_error,
-            stage_dir,
-        },
-        copying::{back_up_again, changed_metadata, open_manifest},
-        host::{HostStep, HostSteps, Precheck},
-        interlock::{InterlockState, ensure_nothing_runs, installation_interlock},
-        replacement::{
-            operations::{
-                Operation, OperationError, apply, is_fully_applied, placed_files, roll_back,
+        support::{
+            common::{
+                cancellable_control, fail_point, file_error, installation_processes, package_error,
+                stage_dir,
             },
-            plan::{DiffNotes, expected_entries},
+            copying::{back_up_again, changed_metadata, open_manifest},
+            host::{HostStep, HostSteps, Precheck},
+            interlock::{InterlockState, ensure_nothing_runs, installation_interlock},
+            replacement::{
+                operations::{
+                    Operation, OperationError, apply, is_fully_applied, placed_files, roll_back,
+                },
+                plan::{DiffNotes, expected_entries},
+            },
+            site_paths::captured_site_paths,
+            software::{compare_with_backup, old_tree, plan_operations, upgrade_paths},
+            stopping::wait_for_server_volume,
+            unpacking::unpack_again,
         },
-        site_paths::captured_site_paths,
-        software::{compare_with_backup, old_tree, plan_operations, upgrade_paths},
-        stopping::wait_for_server_volume,
-        unpacking::unpack_again,
         upgrade::script::{
             has_script_started, is_script_done, run_script, sync_software, undo_script,
         },

@@ -14,17 +14,17 @@ use grayfin_types::{
 };
 
 use crate::{
-    data_loss::{self, AT_END},
-    decide::{Decision, RolloutDecider, proofs},
+    apply::{
+        data_loss::{self, AT_END},
+        operator_actions,
+        temporary_settings::outstanding_settings,
+        turns,
+        windows::is_postponed,
+    },
+    decide::{Decision, RolloutDecider, proofs, vouching},
     gates::{self, GatePhase},
-    operator_actions,
-    state::{HostRun, LockStage, State, commands::Cmd},
-    temporary_settings::outstanding_settings,
-    turns,
-    verdicts::verdict,
+    state::{HostRun, LockStage, State, commands::Cmd, verdicts::verdict},
     view::{Soak, View},
-    vouching,
-    windows::is_postponed,
 };
 
 impl<'a> RolloutDecider<'a> {
@@ -285,8 +285,9 @@ impl<'a> RolloutDecider<'a> {
             self.now_ms,
         ));
         if !self.waiting.is_empty() {
-            self.waiting
-                .extend(gates::repair::hung_failed_nodes(&self.gate_input(GatePhase::Grant, None)));
+            self.waiting.extend(gates::failures::repair::hung_failed_nodes(
+                &self.gate_input(GatePhase::Grant, None),
+            ));
         }
         let restored = self.state.requested_settings(cluster).changes.is_empty();
         if self.end_canary() && self.read_back_for_abort() && restored {

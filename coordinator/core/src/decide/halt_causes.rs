@@ -7,11 +7,10 @@ use grayfin_types::{
 };
 
 use crate::{
+    apply::failures::halt_causes::{add_cause, follows_from_exit, is_node_symptom},
     decide::RolloutDecider,
-    failures::halt_causes::{add_cause, follows_from_exit, is_node_symptom},
     gates::{self, Gate, GateInput, GatePhase},
-    state::commands::Cmd,
-    verdicts::verdict,
+    state::{commands::Cmd, verdicts::verdict},
 };
 
 impl RolloutDecider<'_> {

@@ -7,11 +7,10 @@ use grayfin_types::{
 };
 
 use crate::{
+    apply::operator_actions::start_now_remedy,
     decide::RolloutDecider,
     gates::{self, Gate, GatePhase},
-    operator_actions::start_now_remedy,
-    state::{HostRun, Rollout, rollout::is_emergency},
-    verdicts::verdict,
+    state::{HostRun, Rollout, rollout::is_emergency, verdicts::verdict},
 };
 
 /// Whether the chunks are scanned during a halt: while nodes fail, so that a lost last copy is seen, and while the

@@ -1,10 +1,10 @@
 //! The soak of hosts that run the target already, but have failed or never passed one (S7). It needs no lock.
 
 use crate::{
+    apply::windows::is_postponed,
     decide::RolloutDecider,
     gates::{self, Gate, GatePhase},
     state::{HostRun, commands::Cmd},
-    windows::is_postponed,
 };
 
 impl RolloutDecider<'_> {

@@ -31,6 +31,7 @@
 //!    probe.
 
 mod alarms;
+pub(crate) mod canary;
 mod final_settings;
 mod follow;
 mod halt_causes;
@@ -38,9 +39,14 @@ mod halted;
 mod late_soak;
 mod new_version;
 pub mod next_host;
+pub mod permit;
+pub(crate) mod proof_records;
 mod proofs;
 mod read_back;
+pub mod site_check;
+pub(crate) mod staging;
 mod temporary_settings;
+pub mod vouching;
 mod workload;
 
 use std::collections::BTreeMap;
@@ -60,15 +66,19 @@ use grayfin_types::{
 };
 
 use crate::{
-    gates::{GateInput, GatePhase, host_agents::login_failures, traffic::Traffic},
-    locks,
-    operator_actions::{self, start_agent_remedy},
+    apply::{
+        locks,
+        operator_actions::{self, start_agent_remedy},
+        turns,
+    },
+    gates::{
+        GateInput, GatePhase, cluster::host_agents::login_failures, workload::traffic::Traffic,
+    },
     state::{
         BrokenLock, Enrolment, HostLock, HostRun, LockStage, OrderEntry, Rollout, StagingProgress,
         State,
         commands::{CanaryReported, Cmd},
     },
-    turns,
     view::View,
 };
 
@@ -270,7 +280,7 @@ impl<'a> RolloutDecider<'a> {
             self.rollout.current_host().is_none_or(|run| run.phase() == HostPhase::Recovering);
         if is_active && is_idle {
             let input = self.gate_input(GatePhase::Grant, None);
-            self.waiting.extend(crate::gates::host_agents::duplicates(&input));
+            self.waiting.extend(crate::gates::cluster::host_agents::duplicates(&input));
         }
         !self.waiting.is_empty()
     }

@@ -10,12 +10,10 @@ use grayfin_types::{
 };
 
 use crate::{
-    data_loss,
+    apply::{data_loss, operator_actions::is_busy},
     decide::RolloutDecider,
     gates::{self, Gate, GatePhase},
-    operator_actions::is_busy,
-    state::commands::Cmd,
-    verdicts::verdict,
+    state::{commands::Cmd, verdicts::verdict},
 };
 
 impl RolloutDecider<'_> {
@@ -102,7 +100,7 @@ impl RolloutDecider<'_> {
         let findings = gates::evaluate_gates(Gate::PROBES, &input);
         let reasons = gates::failures(&findings).into_iter();
         self.waiting.extend(reasons.filter(|why| verdict(why.code).is_probe_result));
-        self.waiting.extend(gates::repair::hung_upgraded_nodes(&input));
+        self.waiting.extend(gates::failures::repair::hung_upgraded_nodes(&input));
     }
 
     /// Called when a soak has passed. It has judged every upgraded host; that of a turn judges none.
@@ -130,7 +128,8 @@ impl RolloutDecider<'_> {
 
     /// Records how the old nodes answer, before the next host. Returns false while that is not known.
     pub(super) fn record_baseline_probes(&mut self) -> bool {
-        match gates::serving::baseline_probes(&self.gate_input(GatePhase::Grant, None)) {
+        match gates::new_version::serving::baseline_probes(&self.gate_input(GatePhase::Grant, None))
+        {
             Ok(before) if before.is_empty() => {}
             Ok(before) => {
                 self.commands.push(Cmd::RecordProbes {

@@ -7,16 +7,18 @@ use grayfin_types::{
 };
 
 use crate::{
+    apply::{
+        failures::unfinished_soak,
+        locks,
+        operator_actions::{self, start_agent_remedy},
+        temporary_settings::{missing_protection, skipped_settings},
+        turns,
+        windows::is_postponed,
+    },
     decide::{REASONS_MAX, RolloutDecider},
-    failures::unfinished_soak,
-    gates::{self, Gate, GateInput, GatePhase, serving},
-    locks,
-    operator_actions::{self, start_agent_remedy},
+    gates::{self, Gate, GateInput, GatePhase, new_version::serving},
     state::{HostLock, LockStage, Rollout, StagingProgress, State, commands::Cmd},
-    temporary_settings::{missing_protection, skipped_settings},
-    turns,
     view::{View, cluster::Topology, exceeds_baseline_max, under_replicated},
-    windows::is_postponed,
 };
 
 impl RolloutDecider<'_> {
@@ -132,9 +134,12 @@ impl RolloutDecider<'_> {
             // A scan cannot tell the replicas of a down host from those that never existed.
             (Ok(_), Ok(_)) if input.has_accepted_down_replicas() => {
                 let wall_ms = self.view.fleet.wall_ms.max(self.rollout.started_ms);
-                let source =
-                    gates::replicas::recent_baseline_source(self.state, self.rollout, wall_ms)
-                        .filter(|it| it.has_under_replicated_baseline());
+                let source = gates::cluster::replicas::recent_baseline_source(
+                    self.state,
+                    self.rollout,
+                    wall_ms,
+                )
+                .filter(|it| it.has_under_replicated_baseline());
                 self.commands.push(self.copy_baseline(source));
             }
             (Ok(factor), Ok(chunks)) => {
@@ -376,7 +381,7 @@ pub fn choose_next_host(
     let leader = input.leader().map_err(|reason| vec![reason])?;
     let topology = Topology::from_view(state, view, &rollout.cluster);
     let leader_host = topology.host_of(leader);
-    if let Some(host) = gates::repair::most_urgent(&input, remaining.iter().copied()) {
+    if let Some(host) = gates::failures::repair::most_urgent(&input, remaining.iter().copied()) {
         return Ok(Some(HostChoice {
             host: host.clone(),
             reason: urgent_reason(&input, host).to_owned(),

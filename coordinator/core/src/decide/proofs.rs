@@ -1,4 +1,4 @@
-//! Observes upgrades that may prove that two versions work side by side ([`crate::gates::proofs`]).
+//! Observes upgrades that may prove that two versions work side by side ([`crate::gates::software::proofs`]).
 //!
 //! A process that is still the same after a day has not restarted, however long its host agent was disconnected.
 
@@ -11,7 +11,7 @@ use grayfin_types::{
 };
 
 use crate::{
-    gates::{is_target, proofs::WATCHED_MS},
+    gates::{is_target, software::proofs::WATCHED_MS},
     state::{
         Enrolment, Rollout, State, Trial, TrialStage,
         commands::Cmd,

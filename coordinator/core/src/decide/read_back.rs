@@ -3,9 +3,11 @@
 use grayfin_types::{Code, HostId, reason::Reason, rollout::CanaryStatus, rule::check_rule};
 
 use crate::{
-    data_loss::{self, AFTER_REST, AFTER_VANISHING, AT_ABORT, BEFORE_NEXT},
+    apply::{
+        data_loss::{self, AFTER_REST, AFTER_VANISHING, AT_ABORT, BEFORE_NEXT},
+        operator_actions::{self, start_agent_remedy},
+    },
     decide::RolloutDecider,
-    operator_actions::{self, start_agent_remedy},
     state::{CanaryPhase, ReadBackRound, Rollout, commands::Cmd},
 };
 

@@ -14,11 +14,11 @@ use grayfin_types::{
 };
 
 use crate::{
-    decide::RolloutDecider,
-    state::{HostLock, LockStage, Rollout, State, commands::Cmd},
-    temporary_settings::{
+    apply::temporary_settings::{
         copies_elsewhere, is_up, needed_settings, outstanding_settings, would_fill_others,
     },
+    decide::RolloutDecider,
+    state::{HostLock, LockStage, Rollout, State, commands::Cmd},
     view::View,
 };
 

@@ -11,7 +11,10 @@ use grayfin_types::{
 
 use crate::{
     decide::RolloutDecider,
-    gates::{GatePhase, pipelines, subscriptions::has_upgraded_publisher},
+    gates::{
+        GatePhase,
+        workload::{pipelines, subscriptions::has_upgraded_publisher},
+    },
     state::{commands::Cmd, workload::WorkloadBaseline},
 };
 

@@ -10,11 +10,9 @@ use grayfin_types::{
 };
 
 use crate::{
-    apply::Applier,
-    failures::spares_version,
+    apply::{Applier, failures::spares_version, operator_actions::may_have_started_new},
     fleet::{self, ensure_can_start},
     gates::software,
-    operator_actions::may_have_started_new,
     state::{
         AppliedSettings, FLEET_ROLLOUTS_KEPT, FREEZES_MAX, FleetRollout, FleetRolloutMember,
         FleetRolloutStage, HostRun, MarketCalendar, VersionFailure,
@@ -24,8 +22,8 @@ use crate::{
             FleetRolloutSpec,
         },
         rollout::RolloutStart,
+        verdicts::verdict,
     },
-    verdicts::verdict,
 };
 
 /// How many operator actions a fleet rollout retains: a year of daily ones.

@@ -12,16 +12,16 @@ use grayfin_types::{
 };
 
 use crate::{
+    apply::windows::{
+        self, WindowFit, closed_reason, first_fit, fleet_hold_reason, next_opening,
+        partner_busy_reason, status_command, wave_failure_reason, wave_name, with_margin,
+    },
     fleet::Waves,
-    gates::{Gate, failures::failure_notes, proofs},
+    gates::{Gate, failures::failure_notes, software::proofs},
     state::{
         FleetRollout, FleetRolloutMember, FleetRolloutStage, HostRun, State, fleet::CheckOutcome,
     },
     view::View,
-    windows::{
-        self, WindowFit, closed_reason, first_fit, fleet_hold_reason, next_opening,
-        partner_busy_reason, status_command, wave_failure_reason, wave_name, with_margin,
-    },
 };
 
 /// A cluster whose host agents have been disconnected this long is offline, and is not waited for. Until then they may

@@ -12,10 +12,10 @@ use grayfin_types::{
 };
 
 use crate::{
+    apply::windows::{self, closed_reason, wave_name},
     fleet::eligibility::{FleetRolloutView, Reachability, ScheduleForecast},
     state::{FleetRollout, FleetRolloutMember, FleetRolloutStage, HostRun, State},
     view::View,
-    windows::{self, closed_reason, wave_name},
 };
 
 /// The declared fleet configuration, and its current effect.
@@ -209,7 +209,7 @@ impl FleetRolloutView<'_> {
         match rollout {
             Some(rollout) => {
                 // A later rollout may have replaced the target.
-                let last = crate::rollback::successor(self.state, rollout);
+                let last = crate::apply::rollback::successor(self.state, rollout);
                 let has_target = |run: &&HostRun| {
                     last.map_or_else(
                         || run.phase() == HostPhase::Done,
@@ -290,7 +290,7 @@ impl FleetRolloutView<'_> {
             } else if self.fleet_rollout.ended_ms.is_some() {
                 let planned = || self.fleet_rollout.terms.plan_request(cluster, target, "");
                 let request = rollout.map_or_else(planned, |it| {
-                    crate::operator_actions::next_request(self.state, it)
+                    crate::apply::operator_actions::next_request(self.state, it)
                 });
                 format!("`{}`", request.start_command())
             } else if self.state.newest_blocking_failure(cluster, target).is_some() {

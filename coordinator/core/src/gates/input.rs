@@ -16,8 +16,8 @@ use grayfin_types::{
 };
 
 use crate::{
+    apply::operator_actions::{reprobe_remedy, start_agent_remedy},
     gates::Gate,
-    operator_actions::{reprobe_remedy, start_agent_remedy},
     state::{Rollout, State},
     view::{ChunkScan, View, cluster::Topology, is_majority, votes_for},
 };

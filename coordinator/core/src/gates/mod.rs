@@ -5,38 +5,16 @@
 
 #![expect(clippy::uninlined_format_args, reason = "a released placeholder is a key of `facts`")]
 
-mod after_host;
-mod availability;
-mod failed_hosts;
+pub(crate) mod cluster;
 pub(crate) mod failures;
-pub(crate) mod host_agents;
 mod input;
-pub mod known_problems;
-pub mod latency;
-mod node_list;
-pub(crate) mod old_nodes;
-pub(crate) mod pipelines;
-pub(crate) mod plugins;
-pub mod proofs;
+pub mod new_version;
 mod remedies;
-pub(crate) mod repair;
-pub(crate) mod replicas;
-pub(crate) mod restart;
-pub(crate) mod rollback;
-pub(crate) mod same_software;
-mod schedule;
-pub(crate) mod scheduled_jobs;
-pub(crate) mod serving;
-pub(crate) mod site_check;
+pub(crate) mod request;
 mod snapshot;
-pub(crate) mod software;
-mod start_options;
-mod stays_up;
-pub(crate) mod subscriptions;
-pub(crate) mod traffic;
+pub mod software;
 mod unreadable;
-pub(crate) mod window;
-pub(crate) mod writes;
+pub(crate) mod workload;
 
 use grayfin_types::{
     ClusterId, Code, HostId,
@@ -46,24 +24,32 @@ use grayfin_types::{
     text::quoted,
 };
 
-use self::input::GatePhase::{After, End, FirstPermit, Grant, Permit, Start};
+use self::{
+    cluster::{after_host, availability, host_agents, node_list, replicas, restart},
+    failures::failed_hosts,
+    input::GatePhase::{After, End, FirstPermit, Grant, Permit, Start},
+    new_version::{latency, old_nodes, serving, site_check, stays_up, writes},
+    request::{schedule, start_options, window},
+    software::{plugins, rollback, same_software},
+    workload::{pipelines, scheduled_jobs, subscriptions, traffic},
+};
 use crate::{
     state::{Rollout, State},
     view::View,
 };
 
 pub use crate::state::gate::Gate;
-pub(crate) use after_host::{is_target, settling_times};
-pub(crate) use availability::{
+pub(crate) use cluster::after_host::{is_target, settling_times};
+pub(crate) use cluster::availability::{
     has_unavailable_chunks, killable_controllers, last_copy_warning, unavailable_chunk,
 };
-pub(crate) use host_agents::{nodes_down, unaccepted_down_nodes};
+pub(crate) use cluster::host_agents::{nodes_down, unaccepted_down_nodes};
 pub(crate) use input::host_version;
 pub use input::{GateInput, GatePhase};
-pub(crate) use plugins::mismatched_plugins;
+pub(crate) use new_version::stays_up::{process_changes, replaced_executables};
 pub(crate) use snapshot::snapshot;
+pub(crate) use software::plugins::mismatched_plugins;
 pub(crate) use software::{WITHOUT_SHOULD, package_of};
-pub(crate) use stays_up::{process_changes, replaced_executables};
 
 /// How many reasons one check gives; the rest are counted.
 const REASONS_MAX: usize = 10;

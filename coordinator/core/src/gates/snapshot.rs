@@ -4,9 +4,11 @@ use grayfin_types::serving::ProbeSnapshot;
 
 use crate::gates::{
     GateInput,
-    serving::{Unjudged, probed_nodes},
-    subscriptions,
-    writes::write_results,
+    new_version::{
+        serving::{Unjudged, probed_nodes},
+        writes::write_results,
+    },
+    workload::subscriptions,
 };
 
 pub(crate) fn snapshot(input: &GateInput<'_>) -> Result<ProbeSnapshot, Unjudged> {

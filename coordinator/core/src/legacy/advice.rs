@@ -5,8 +5,10 @@ use grayfin_types::{
 };
 
 use crate::{
-    apply::Applier,
-    operator_actions::{RolloutAction, can_leave_down, is_left_down_at_abort},
+    apply::{
+        Applier,
+        operator_actions::{RolloutAction, can_leave_down, is_left_down_at_abort},
+    },
     state::{HostRun, Rollout},
 };
 

@@ -6,8 +6,11 @@ use crate::{
     apply::Applier,
     fleet::Waves,
     legacy::halt_cause::HaltCause,
-    state::{Rollout, commands::Response},
-    verdicts::{Recording, verdict},
+    state::{
+        Rollout,
+        commands::Response,
+        verdicts::{Recording, verdict},
+    },
 };
 
 impl Rollout {

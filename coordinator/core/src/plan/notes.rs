@@ -14,10 +14,14 @@ use grayfin_types::{
 };
 
 use crate::{
-    gates::failures::other_cluster_notes,
-    gates::{GateInput, pipelines, repair, scheduled_jobs, serving, subscriptions},
+    apply::windows::inverted_calendar_warning,
+    gates::{
+        GateInput,
+        failures::{other_cluster_notes, repair},
+        new_version::serving,
+        workload::{pipelines, scheduled_jobs, subscriptions},
+    },
     plan::{overrides, rollback},
-    windows::inverted_calendar_warning,
 };
 
 const CLIENTS: &str = "clients that know only one node fail while its host is down: let them connect with `highAvailability` on, and with data nodes of several hosts in `highAvailabilitySites`";

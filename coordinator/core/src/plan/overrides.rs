@@ -10,7 +10,7 @@ use grayfin_types::{
     text::quoted,
 };
 
-use crate::gates::{Gate, GateInput, WITHOUT_SHOULD, serving};
+use crate::gates::{Gate, GateInput, WITHOUT_SHOULD, new_version::serving};
 
 pub(super) fn requested(request: &PlanRequest) -> Vec<Override> {
     let to_override = |(name, reason): &(String, String)| Override {

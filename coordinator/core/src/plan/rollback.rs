@@ -8,8 +8,11 @@ use grayfin_types::{
 };
 
 use crate::{
-    gates::{GateInput, package_of, plugins, rollback::newer_hosts_note, software::added_packages},
-    rollback::is_same_release,
+    apply::rollback::is_same_release,
+    gates::{
+        GateInput, package_of,
+        software::{added_packages, plugins, rollback::newer_hosts_note},
+    },
     state::UpgradeRecord,
 };
 

@@ -14,6 +14,7 @@ pub mod proofs;
 pub mod rollout;
 mod shared_map;
 mod upgrades;
+pub mod verdicts;
 pub mod workload;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

@@ -22,9 +22,9 @@ use crate::{
     state::{
         OrderBody,
         host_run::{HostRun, StagingProgress},
+        verdicts::verdict,
         workload::HostWorkload,
     },
-    verdicts::verdict,
 };
 
 /// The parameters of a new rollout.

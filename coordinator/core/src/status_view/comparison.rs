@@ -12,9 +12,12 @@ use grayfin_types::{
 use crate::{
     gates::{
         GateInput, GatePhase,
-        latency::{Speed, judge},
-        serving::{Unjudged, not_judged},
-        snapshot, subscriptions,
+        new_version::{
+            latency::{Speed, judge},
+            serving::{Unjudged, not_judged},
+        },
+        snapshot,
+        workload::subscriptions,
     },
     state::{Rollout, State},
     view::View,

@@ -12,16 +12,13 @@ use grayfin_types::{
 };
 
 use crate::{
-    data_loss,
-    decide::{decide, next_host},
-    failures,
+    apply::{
+        data_loss, failures, operator_actions, temporary_settings::outstanding_settings, turns,
+    },
+    decide::{decide, next_host, permit::lost_promises},
     gates::{self, Gate, GateInput, GatePhase},
-    operator_actions,
-    permit::lost_promises,
     state::{HostRun, Rollout, StagingProgress, State},
     status_view::{LeadersView, rollback, stop_advice, vouch_actions},
-    temporary_settings::outstanding_settings,
-    turns,
     view::View,
 };
 
@@ -350,7 +347,7 @@ pub fn explain(state: &State, view: &View, id: &RolloutId, now_ms: u64) -> Optio
     } else {
         decide(state, view, now_ms).waiting.remove(id).unwrap_or_default()
     };
-    crate::dead_hosts::update_reasons(state, rollout, &mut waiting);
+    crate::apply::dead_hosts::update_reasons(state, rollout, &mut waiting);
     add_obstacles(state, view, rollout, &mut waiting, now_ms);
     // The node states of a host whose agent is silent are unknown.
     let is_down = |host: &HostId, alias: &NodeAlias| {
@@ -532,7 +529,7 @@ fn describe_rollback(state: &State, rollout: &Rollout, in_turn: Option<&HostRun>
     if rollout.plan.kind().is_rollback() {
         return "this rollout is one".to_owned();
     }
-    if let Some(Rollout { id, .. }) = crate::rollback::successor(state, rollout) {
+    if let Some(Rollout { id, .. }) = crate::apply::rollback::successor(state, rollout) {
         return format!("rollout {id} has replaced software since: `grayfin explain {id}`");
     }
     if let Some(offer) = rollback::describe_offer(state, rollout) {

@@ -9,10 +9,13 @@ use grayfin_types::{
 use serde::Serialize;
 
 use crate::{
-    State, View, data_loss,
-    gates::{self, Gate, GateInput, GatePhase, old_nodes, serving, writes},
-    state::{CanaryPhase, Rollout},
-    verdicts::verdict,
+    State, View,
+    apply::data_loss,
+    gates::{
+        self, Gate, GateInput, GatePhase,
+        new_version::{old_nodes, serving, writes},
+    },
+    state::{CanaryPhase, Rollout, verdicts::verdict},
     view::live_canary_status,
 };
 

@@ -13,16 +13,17 @@ use grayfin_types::{
 };
 
 use crate::{
-    State, View, data_loss, dead_hosts,
+    State, View,
+    apply::{data_loss, dead_hosts, failures},
     decide::{are_same_reasons, decide},
-    failures,
     forecast::Forecast,
-    gates::{Gate, same_software::describe_drift},
-    state::rollout::is_emergency,
-    state::{HostRun, LockStage, Rollout},
+    gates::{Gate, software::same_software::describe_drift},
+    state::{HostRun, LockStage, Rollout, rollout::is_emergency},
     status_view::{self, hosts::explain, join_alike},
-    view::cluster::{Topology, join_remedy},
-    view::live_canary_status,
+    view::{
+        cluster::{Topology, join_remedy},
+        live_canary_status,
+    },
 };
 
 /// A rollout's status. `live` is the leader's current view, with the current time: it adds what is newer than the log.
@@ -59,7 +60,7 @@ pub fn describe(
 fn turn_silence_ms(rollout: &Rollout, live: Option<(&View, u64)>) -> Option<u64> {
     let (view, now_ms) =
         live.filter(|_| rollout.plan.kind().is_turn() && !rollout.state.is_final())?;
-    Some(crate::turns::silence_ms(view, rollout, now_ms))
+    Some(crate::apply::turns::silence_ms(view, rollout, now_ms))
 }
 
 /// All rollouts, newest first, each with its status view. The views of finished rollouts omit their hosts, because
@@ -250,7 +251,7 @@ pub fn enrolled_hosts(state: &State, view: &View, now_ms: u64) -> Vec<HostLine> 
             problems.extend(drift.map(|finding| {
                 own(Code::ExecutableReplaced, format!("{finding}; its upgrade would have no undo"))
             }));
-            let skew = crate::clocks::host_skew(view, &enrolment.host);
+            let skew = crate::apply::clocks::host_skew(view, &enrolment.host);
             problems.extend(skew.map(|it| own(Code::ClockSkew, it)));
             if let Some(why) = &enrolment.stale_ledger {
                 problems.push(own(Code::StaleLedger, why.clone()));
@@ -270,8 +271,12 @@ pub fn enrolled_hosts(state: &State, view: &View, now_ms: u64) -> Vec<HostLine> 
                 );
             }
             for facts in facts.iter().map(|it| &it.value) {
-                let traffic =
-                    crate::gates::traffic::Traffic { state, view, cluster: &facts.cluster, now_ms };
+                let traffic = crate::gates::workload::traffic::Traffic {
+                    state,
+                    view,
+                    cluster: &facts.cluster,
+                    now_ms,
+                };
                 problems.extend(traffic.note(facts).map(to_problem));
             }
             HostLine {

@@ -22,19 +22,19 @@ use grayfin_types::{
 };
 
 use crate::{
-    data_loss,
-    failures::spares_version,
+    apply::{
+        data_loss,
+        failures::spares_version,
+        locks, notices,
+        operator_actions::{self, RolloutAction},
+        turns,
+        windows::is_postponement,
+    },
+    decide::vouching,
     forecast::Forecast,
     gates::{self, Gate, GateInput, GatePhase},
-    locks, notices,
-    operator_actions::{self, RolloutAction},
-    state::rollout::is_emergency,
-    state::{CanaryPhase, HostRun, Rollout, State},
-    turns,
-    verdicts::verdict,
+    state::{CanaryPhase, HostRun, Rollout, State, rollout::is_emergency, verdicts::verdict},
     view::View,
-    vouching,
-    windows::is_postponement,
 };
 
 pub(crate) use hosts::is_rolling_back;
@@ -75,7 +75,8 @@ pub fn build(
     );
     seen.postpone_decision(&mut now.waits);
     now.standing = rollout_health(status, &now.waits);
-    let traffic = gates::traffic::Traffic { state, view, cluster: &rollout.cluster, now_ms };
+    let traffic =
+        gates::workload::traffic::Traffic { state, view, cluster: &rollout.cluster, now_ms };
     now.traffic = traffic.notes();
     if rollout.state.is_final() {
         return now;
@@ -612,7 +613,7 @@ fn available_actions(state: &State, rollout: &Rollout, wall_ms: u64) -> Vec<Oper
     let lent = rollout.hosts.iter().any(HostRun::is_lent);
     let is_over = rollout.plan.kind().is_turn() && verbs.is_empty() && !lent;
     let is_blocked =
-        verbs.is_empty() && crate::dead_hosts::blocks_rollouts(state, &rollout.cluster);
+        verbs.is_empty() && crate::apply::dead_hosts::blocks_rollouts(state, &rollout.cluster);
     if rollout.state == RolloutState::Succeeded || is_over || is_blocked {
         return Vec::new();
     }
@@ -626,7 +627,7 @@ fn available_actions(state: &State, rollout: &Rollout, wall_ms: u64) -> Vec<Oper
         } else if state.has_failed_hosts(&rollout.cluster) {
             "repair the failed host"
         } else if operator_actions::has_failed_target(state, rollout)
-            || crate::rollback::has_failed(state, rollout)
+            || crate::apply::rollback::has_failed(state, rollout)
         {
             "upgrade to a version with the fix"
         } else {

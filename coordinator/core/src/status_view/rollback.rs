@@ -3,8 +3,10 @@
 use grayfin_types::rollout::HostPhase;
 
 use crate::{
-    operator_actions::{RolloutAction, may_have_started_new},
-    rollback::{RollbackOffer, has_ever_failed, offer},
+    apply::{
+        operator_actions::{RolloutAction, may_have_started_new},
+        rollback::{RollbackOffer, has_ever_failed, offer},
+    },
     state::{Rollout, State},
 };
 
@@ -18,7 +20,7 @@ pub(super) fn describe_offer(state: &State, rollout: &Rollout) -> Option<String>
     } else {
         format!("possible to {previous}, at the risk that `grayfin help rollback` names")
     };
-    if crate::dead_hosts::blocks_rollouts(state, &rollout.cluster) {
+    if crate::apply::dead_hosts::blocks_rollouts(state, &rollout.cluster) {
         text = "not before the dead machine is replaced".to_owned();
     } else if rollout.state.is_final() && !state.has_failed_hosts(&rollout.cluster) {
         text = format!("{text}: `{} --watch`", request.start_command());

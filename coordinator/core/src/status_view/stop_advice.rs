@@ -9,7 +9,7 @@ use grayfin_types::{
 };
 
 use crate::{
-    gates::{self, Gate, GateInput, GatePhase, serving},
+    gates::{self, Gate, GateInput, GatePhase, new_version::serving},
     state::{Rollout, State},
     view::View,
 };

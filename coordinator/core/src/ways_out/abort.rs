@@ -11,14 +11,15 @@ use grayfin_types::{
 };
 
 use crate::{
-    apply::assume,
-    left_down::disk_risk,
-    operator_actions::{
-        has_failed_before_start, host_without_undo, is_busy, is_left_down_at_abort,
-        is_undo_impossible, locked_host, read_only_reason,
+    apply::{
+        assume,
+        left_down::disk_risk,
+        operator_actions::{
+            has_failed_before_start, host_without_undo, is_busy, is_left_down_at_abort,
+            is_undo_impossible, locked_host, read_only_reason,
+        },
     },
-    state::{HostRun, Rollout, State},
-    verdicts::verdict,
+    state::{HostRun, Rollout, State, verdicts::verdict},
     view::View,
 };
 

@@ -10,11 +10,9 @@ use grayfin_types::{
 };
 
 use crate::{
-    failures::shares_machine,
+    apply::{failures::shares_machine, left_down::acknowledgement_blocker},
     gates::{Gate, failures::is_acknowledged},
-    left_down::acknowledgement_blocker,
-    state::{CheckVerdict, Failure, Rollout},
-    verdicts::verdict,
+    state::{CheckVerdict, Failure, Rollout, verdicts::verdict},
     ways_out::situation::Situation,
 };
 

@@ -14,12 +14,13 @@ use grayfin_types::{
 };
 
 use crate::{
-    failures::{is_failed_start, owes_soak},
+    apply::{
+        failures::{is_failed_start, owes_soak},
+        operator_actions::{RolloutAction, possible_actions, start_now_remedy},
+        rollback::{has_ever_failed, is_same_release},
+    },
     gates::{self, Gate, failures::is_provable, is_target},
-    operator_actions::{RolloutAction, possible_actions, start_now_remedy},
-    rollback::{has_ever_failed, is_same_release},
-    state::{Failure, HostRun, Rollout},
-    verdicts::verdict,
+    state::{Failure, HostRun, Rollout, verdicts::verdict},
     ways_out::{abort::abort_blocker, progress::unrestarted_hosts, situation::Situation},
 };
 
@@ -353,11 +354,11 @@ impl Situation<'_> {
         {
             return Err(is_back());
         }
-        let record = gates::rollback::require_record(self.state, self.cluster)
+        let record = gates::software::rollback::require_record(self.state, self.cluster)
             .map_err(|why| why.evidence)?;
         let previous = &record.previous;
         if let Some(why) =
-            installed.iter().find_map(|it| gates::rollback::version_problem(&record, it))
+            installed.iter().find_map(|it| gates::software::rollback::version_problem(&record, it))
         {
             return Err(why);
         }
@@ -449,6 +450,9 @@ impl Situation<'_> {
             self.with_precondition(parts.join("; ")),
             Vec::new(),
         );
-        Ok(WayOut { lacks: silent.map(gates::restart::unknown_host).into_iter().collect(), ..way })
+        Ok(WayOut {
+            lacks: silent.map(gates::cluster::restart::unknown_host).into_iter().collect(),
+            ..way
+        })
     }
 }

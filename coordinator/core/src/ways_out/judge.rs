@@ -10,7 +10,7 @@ use grayfin_types::{
 };
 
 use crate::{
-    data_loss,
+    apply::data_loss,
     gates::{self, Gate, GateInput, GatePhase},
     plan::{self, Target},
     state::{Rollout, State},
@@ -191,7 +191,7 @@ impl Judge<'_> {
         let input = last.map(|it| {
             GateInput::for_rollout(self.state, self.view, it, GatePhase::Start, None, self.now_ms)
         });
-        input.map(|input| gates::repair::hung_failed_nodes(&input)).unwrap_or_default()
+        input.map(|input| gates::failures::repair::hung_failed_nodes(&input)).unwrap_or_default()
     }
 
     fn hung_nodes_of_all_hosts(&self) -> impl Iterator<Item = Reason> {
@@ -204,7 +204,9 @@ impl Judge<'_> {
                 None,
                 self.now_ms,
             );
-            last.hosts.iter().flat_map(move |run| gates::repair::hung_nodes(&input, &run.host))
+            last.hosts
+                .iter()
+                .flat_map(move |run| gates::failures::repair::hung_nodes(&input, &run.host))
         })
     }
 
@@ -226,8 +228,11 @@ impl Judge<'_> {
         let mut needed = if gates::is_passing(finding) {
             Vec::new()
         } else if gate == Gate::Window && self.state.has_failed_hosts(&request.cluster) {
-            let text =
-                gates::window::describe_consent(self.view, &request.cluster, self.failed_hosts());
+            let text = gates::request::window::describe_consent(
+                self.view,
+                &request.cluster,
+                self.failed_hosts(),
+            );
             vec![Risk { consent: overriding(REPAIR_WINDOW), text }]
         } else if gate == Gate::MemoryLoss && is_blocked {
             let lost = reasons.filter(|why| why.code == Code::MemoryLoss);

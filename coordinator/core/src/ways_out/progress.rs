@@ -5,8 +5,10 @@ use grayfin_types::{
 };
 
 use crate::{
-    data_loss,
-    failures::{mixed_versions, owes_soak},
+    apply::{
+        data_loss,
+        failures::{mixed_versions, owes_soak},
+    },
     state::{HostRun, Rollout, State},
     ways_out::{
         rollouts_of,

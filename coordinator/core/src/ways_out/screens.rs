@@ -10,8 +10,10 @@ use grayfin_types::{
 };
 
 use crate::{
-    failures::{mixed_versions, owes_soak},
-    operator_actions::RolloutAction,
+    apply::{
+        failures::{mixed_versions, owes_soak},
+        operator_actions::RolloutAction,
+    },
     state::{Rollout, State},
     view::View,
     ways_out::{find, last_rollout, progress::unrestarted_hosts, rollouts_of},

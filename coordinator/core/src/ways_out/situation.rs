@@ -10,10 +10,9 @@ use grayfin_types::{
 };
 
 use crate::{
+    apply::{rollback, temporary_settings::is_up},
     gates::{failures::is_acknowledged, host_version},
-    rollback,
     state::{Failure, FailureCause, Rollout, State},
-    temporary_settings::is_up,
     ways_out::{judge::Judge, rollouts_of},
 };
 

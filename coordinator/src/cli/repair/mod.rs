@@ -7,7 +7,7 @@ mod consents;
 use std::time::Duration;
 
 use clap::{Args, builder::TypedValueParser};
-use grayfin_coordinator_core::operator_actions::start_agent_remedy;
+use grayfin_coordinator_core::apply::operator_actions::start_agent_remedy;
 use grayfin_proto::{
     documents,
     v1::{ControlAction, ControlRequest},

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use grayfin_coordinator_core::verdicts::{Cause, verdict};
+use grayfin_coordinator_core::state::verdicts::{Cause, verdict};
 use grayfin_types::{
     Code, HostId, NodeAlias, Seq,
     events::{Event, EventBody},

@@ -7,7 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use grayfin_coordinator_core::{State, operator_actions::renew_certificate_remedy};
+use grayfin_coordinator_core::{State, apply::operator_actions::renew_certificate_remedy};
 use grayfin_proto::{
     certificates::Identity,
     server::{self, RejectedClient, RejectionReason},

@@ -2,9 +2,9 @@
 
 use grayfin_coordinator_core::{
     Cmd, Response,
+    apply::notices::WaitTracker,
     fleet::{self, Candidate, preflight_outcome},
     gates::Gate,
-    notices::WaitTracker,
     state::{
         fleet::{CheckOutcome, FleetAction, FleetCmd, FleetRolloutAction, FleetRolloutSpec},
         rollout::RolloutStart,

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use grayfin_coordinator_core::{
+    apply::windows::{WindowFit, first_fit, with_margin},
     state::{AppliedSettings, Fleet},
-    windows::{WindowFit, first_fit, with_margin},
 };
 use grayfin_types::{
     ClusterId,

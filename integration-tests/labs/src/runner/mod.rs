@@ -213,8 +213,20 @@ fn build_test_binary() -> anyhow::Result<PathBuf> {
     Ok(test_programs::build(&["labs"])?.remove(0).path)
 }
 
-/// The labs in a test binary. They are marked `ignore` there, so that `cargo test` skips them.
+/// The labs in a test binary, by their names without the topic: `PART::LAB`.
 async fn list_labs(program: &Path) -> anyhow::Result<Vec<String>> {
+    let mut names =
+        Vec::from_iter(list_tests(program).await?.iter().map(|it| lab_name(it).to_owned()));
+    names.sort();
+    Ok(names)
+}
+
+fn lab_name(test: &str) -> &str {
+    test.split_once("::").map_or(test, |(_, name)| name)
+}
+
+/// Labs are marked `ignore`, so that `cargo test` skips them.
+async fn list_tests(program: &Path) -> anyhow::Result<Vec<String>> {
     let mut command = tokio::process::Command::new(program);
     let output = command.args(["--list", "--ignored"]).output().await?;
     anyhow::ensure!(output.status.success(), "list the labs: {}", output.status);
@@ -229,6 +241,8 @@ async fn run_lab(
     logs: PathBuf,
     run: &'static str,
 ) -> anyhow::Result<LabRun> {
+    let test = list_tests(&program).await?.into_iter().find(|it| lab_name(it) == name);
+    let test = test.with_context(|| format!("there is no lab `{name}`"))?;
     let log = log_path(&logs, &name, run);
     let verdict = log.with_extension("verdict");
     fs::remove_file(&verdict).ok();
@@ -236,7 +250,7 @@ async fn run_lab(
     let (variable, value) = Verdict::env_var(verdict.clone());
     let began = Instant::now();
     let status = tokio::process::Command::new(program)
-        .args([&name, "--exact", "--ignored", "--nocapture"])
+        .args([&test, "--exact", "--ignored", "--nocapture"])
         .env(variable, value)
         .env(binaries::NO_BUILD, "1")
         .envs((name == IDLE_LAB).then_some((NO_SLOT, "1")))

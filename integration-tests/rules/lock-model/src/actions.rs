@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use grayfin_coordinator_core::{
-    Cmd, State, operator_actions,
+    Cmd, State,
+    apply::operator_actions,
     state::commands::{
         Control, ControlAction, Enrol, LedgerClaims, OrderAnswered, PermitDecision,
         PromiseAnswered, TurnChange,

@@ -6,9 +6,10 @@ use std::{
 };
 
 use grayfin_coordinator_core::{
-    Cmd, Response, StampedCmd, State, View, apply, decide,
+    Cmd, Response, StampedCmd, State, View,
+    apply::{apply, turns::ToolExit},
+    decide,
     state::{HostLock, LockStage, OrderKind, commands::TurnChange, rollout::RolloutStart},
-    turns::ToolExit,
     view::AgentConnection,
 };
 use grayfin_types::{Incarnation, Seq, Term, Token, plan::Plan, rollout::RolloutState, rule};

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use grayfin_agent_core::{EntryBody, HostLock, entries::Event};
-use grayfin_coordinator_core::permit::Request;
+use grayfin_coordinator_core::decide::permit::Request;
 use grayfin_types::{Code, NodeAlias, ids::NodeRole};
 use serde_json::json;
 

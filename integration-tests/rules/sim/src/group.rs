@@ -9,9 +9,11 @@ use std::collections::BTreeMap;
 
 use grayfin_agent_core::entries::{Authority, Order, Task};
 use grayfin_coordinator_core::{
-    Applied, Cmd, Decision, Response, StampedCmd, State, View, apply, decide,
-    decide::PendingOrder,
-    permit::{self, permit},
+    Applied, Cmd, Decision, Response, StampedCmd, State, View, apply,
+    decide::{
+        PendingOrder, decide,
+        permit::{self, permit},
+    },
     state::{OrderBody, OrderKind},
 };
 use grayfin_types::{HostId, Incarnation, Term};

@@ -2,7 +2,7 @@
 
 use grayfin_agent_core::entries::{Authority, Order};
 use grayfin_coordinator_core::{
-    permit::Request,
+    decide::permit::Request,
     state::commands::{CanaryReported, OrderAnswered, PromiseAnswered},
 };
 use grayfin_types::{

@@ -9,13 +9,14 @@
 //! Only seeds from [`TOOLS_FROM`] on have tools, so the others stay what they were.
 
 use grayfin_coordinator_core::{
-    Cmd, Response, plan,
+    Cmd, Response,
+    apply::turns::{RENEWAL_FRESH_MS, ToolExit},
+    plan,
     state::{
         HostRun, Rollout, TurnHandover,
         commands::{ControlAction, TurnChange},
         rollout::RolloutStart,
     },
-    turns::{RENEWAL_FRESH_MS, ToolExit},
 };
 use grayfin_types::{
     Code, RolloutId, Token,

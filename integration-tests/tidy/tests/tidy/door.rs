@@ -63,10 +63,10 @@ const NO_DOOR: [(&str, &[&str], &str); 13] = [
         &["create", "replace", "sync"],
         "the state folder is the host agent's own",
     ),
-    ("steps/inheritance.rs", &["load"], "the state folder is the host agent's own"),
-    ("steps/starting/attempts.rs", &["conflicting_sockets"], "it reads /proc"),
-    ("steps/starting/mod.rs", &["load_environment"], NOTES),
-    ("steps/start_logs.rs", &["last_command", "log_excerpt", "record_start"], NOTES),
+    ("steps/support/inheritance.rs", &["load"], "the state folder is the host agent's own"),
+    ("steps/support/starting/attempts.rs", &["conflicting_sockets"], "it reads /proc"),
+    ("steps/support/starting/mod.rs", &["load_environment"], NOTES),
+    ("steps/support/start_logs.rs", &["last_command", "log_excerpt", "record_start"], NOTES),
     ("steps/start.rs", &["recorded_start_failure", "record_start_failure"], NOTES),
 ];
 

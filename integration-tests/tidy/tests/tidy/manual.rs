@@ -42,9 +42,11 @@ fn the_index_has_every_error_code() {
 #[test]
 fn every_part_of_the_labs_is_in_the_manual() {
     let text = fs::read_to_string(root().join("docs/develop/testing.md")).expect("it is readable");
-    let labs = fs::read_to_string(root().join("integration-tests/labs/tests/labs/main.rs"));
-    let labs = labs.expect("it is readable");
-    let parts: Vec<&str> = labs.lines().filter_map(|l| l.strip_prefix("mod ")).collect();
+    let topics =
+        fs::read_dir(root().join("integration-tests/labs/tests/labs")).expect("it is readable");
+    let labs: String =
+        topics.filter_map(|it| fs::read_to_string(it.ok()?.path().join("mod.rs")).ok()).collect();
+    let parts: Vec<&str> = labs.lines().filter_map(|l| l.strip_prefix("pub(crate) mod ")).collect();
     assert!(parts.len() > 10, "{parts:?}");
     for part in parts {
         let part = part.trim_end_matches(';');

@@ -62,7 +62,7 @@ fn imports_are_found_however_they_are_written() {
 #[test]
 fn each_module_imports_only_from_those_before_it() {
     let (part, sources) = (part("Who may use whom"), every_source());
-    let (part, _) = part.split_once(STEPS).expect("the steps have an order of their own");
+    let (part, _) = part.split_once(STEPS).expect("the steps have a rule of their own");
     let crates: Vec<_> = part.split("\n- `").skip(1).filter_map(|it| it.split_once("`:")).collect();
     assert_eq!(crates.len(), 6);
     let mut wrong = Vec::new();
@@ -93,25 +93,19 @@ fn each_module_imports_only_from_those_before_it() {
 
 #[test]
 fn steps_import_only_what_they_share() {
-    let part = part("Who may use whom");
-    let listed = part.split_once(STEPS).and_then(|(_, rest)| rest.split_once(":\n"));
-    let order: Vec<&str> = listed.expect("the order is there").1.split_whitespace().collect();
     let (steps, mut imports) = (root().join("agent/src/steps"), 0);
     for (path, text) in every_source().iter().filter(|(path, _)| !is_for_tests(path)) {
         let Some(inside) = path.strip_prefix(&steps).ok().and_then(Path::to_str) else { continue };
         let own = word(inside);
-        let allowed: Vec<&str> = order.iter().copied().take_while(|it| *it != own).collect();
         let code = product_part(text).lines().filter(|line| !line.trim_start().starts_with("//"));
-        let code = code.collect::<Vec<_>>().join("\n").replace("super::", "steps::");
+        let depth = inside.trim_end_matches("/mod.rs").split('/').count();
+        let code = code.collect::<Vec<_>>().join("\n").replace(&"super::".repeat(depth), "steps::");
         for name in code.split("steps::").skip(1).flat_map(first_words) {
             imports += 1;
-            assert!(
-                ["", "legacy", own].contains(&name) || allowed.contains(&name),
-                "{inside} uses `{name}`"
-            );
+            assert!(["", "legacy", "support", own].contains(&name), "{inside} uses `{name}`");
         }
     }
-    assert!(imports > 50, "only {imports} imports were found");
+    assert!(imports > 25, "only {imports} imports were found");
 }
 
 #[test]

@@ -12,12 +12,13 @@ use super::{
     site::Site,
 };
 use crate::{
-    failures::FIX,
-    model::{alias, host, version},
-    serving::CANARY,
-    typing::type_command,
-    ways_out::way,
-    world::request,
+    new_version::serving::CANARY,
+    repairs::{failures::FIX, ways_out::way},
+    support::{
+        model::{alias, host, version},
+        typing::type_command,
+        world::request,
+    },
 };
 
 /// No goal takes more choices.

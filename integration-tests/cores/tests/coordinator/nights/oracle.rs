@@ -8,11 +8,13 @@ use grayfin_types::{
 
 use super::{Cause, FIRST, Goal, Symptom, site::Site};
 use crate::{
-    failures::{FIX, records, refusals},
-    model::{NEW, OLD, cluster, version},
-    released::ways_for_format_14,
-    serving::CANARY,
-    world::{World, request},
+    new_version::serving::CANARY,
+    repairs::failures::{FIX, records, refusals},
+    storage::released::ways_for_format_14,
+    support::{
+        model::{NEW, OLD, cluster, version},
+        world::{World, request},
+    },
 };
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

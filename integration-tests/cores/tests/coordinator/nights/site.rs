@@ -1,6 +1,6 @@
 //! The cluster of a night, and what its cause does to it.
 
-use grayfin_coordinator_core::{Cmd, notices::WaitTracker, ways_out};
+use grayfin_coordinator_core::{Cmd, apply::notices::WaitTracker, ways_out};
 use grayfin_types::{
     Code, HostId, NodeAlias,
     reason::Observed,
@@ -11,13 +11,17 @@ use grayfin_types::{
 
 use super::{Cause, Night, Symptom};
 use crate::{
-    agent::Fault,
-    dead_ends::availability,
-    failures::{FIX, restart},
-    model::{Model, NEW, OLD, alias, cluster, host, version},
-    probes::{FAST, ReadProber, WriteProber},
-    serving::{CANARY, behave},
-    world::{STEP_MS, World, request},
+    new_version::serving::{CANARY, behave},
+    repairs::{
+        dead_ends::availability,
+        failures::{FIX, restart},
+    },
+    support::{
+        agent::Fault,
+        model::{Model, NEW, OLD, alias, cluster, host, version},
+        probes::{FAST, ReadProber, WriteProber},
+        world::{STEP_MS, World, request},
+    },
 };
 
 pub(super) struct Site {

@@ -1,0 +1,168 @@
+//! What goes into a backup, and whether its volume responds and is fast enough.
+
+use std::time::Duration;
+
+use grayfin_types::{Code, NodeAlias, host::BackupClass};
+
+use crate::{
+    backup::create_backup_dir,
+    files::{PathExt, is_responsive},
+    host::state_dirs::{BackupSource, InstallationSource, find_parts},
+    step_context::{Boxed, Context, StepError, process_error},
+    steps::support::{
+        common::{backup_error, installation_systemctl},
+        failed_nodes::down_failed_nodes,
+        host::HostSteps,
+        inheritance,
+        records::BACKUP_SOURCES,
+    },
+};
+
+/// The override that omits backup parts of class *should*.
+const WITHOUT_SHOULD: &str = "backup-should";
+
+/// Selects the parts of this host's backup from the running configuration.
+pub(in crate::steps) async fn select_parts(
+    host: &HostSteps,
+    ctx: &Context,
+) -> Result<Vec<BackupSource>, StepError> {
+    let without_should = ctx.plan().is_overridden(WITHOUT_SHOULD);
+    let least = if without_should { BackupClass::Must } else { BackupClass::Should };
+    Ok(all_parts(host, ctx).await?.into_iter().filter(|part| part.class <= least).collect())
+}
+
+/// The same with the parts that are not copied.
+pub(in crate::steps) async fn all_parts(
+    host: &HostSteps,
+    ctx: &Context,
+) -> Result<Vec<BackupSource>, StepError> {
+    let sources = ctx.with_deadline(host.nodes(ctx).node_sources(ctx)).await??;
+    let installation = ctx.installation();
+    let mut unit_files = Vec::new();
+    for unit in installation.units.names.values() {
+        let shown = installation_systemctl(ctx).unit_files(unit).await;
+        unit_files.extend(shown.map_err(|e| process_error(&e, "ask for a unit"))?);
+    }
+    let source = InstallationSource {
+        server_dir: installation.server_dir.clone(),
+        executable: installation.executable.clone(),
+        work_dir: installation.work_dir.clone(),
+        apart: vec![installation.package_dir.clone(), installation.backup_dir.clone()],
+        unit_files,
+    };
+    let down =
+        if ctx.has_first_start() { Vec::new() } else { down_failed_nodes(host, ctx).await? };
+    ctx.run_blocking(move |ctx| inherit_parts(ctx, find_parts(&source, &sources), &down)).await
+}
+
+/// The directories of a node that does not answer are a guess. Those in which it last had its state take their place.
+fn inherit_parts(
+    ctx: &Context,
+    mut parts: Vec<BackupSource>,
+    down: &[NodeAlias],
+) -> Result<Vec<BackupSource>, StepError> {
+    if down.is_empty() {
+        return Ok(parts);
+    }
+    let mut inherited = inheritance::load(ctx, &BACKUP_SOURCES)?;
+    inherited.retain(|part| {
+        part.required
+            && down.iter().any(|node| node.as_str() == part.node)
+            && part.path().entry_exists()
+    });
+    parts.retain(|part| inherited.iter().all(|it| it.id != part.id && it.path() != part.path()));
+    parts.extend(inherited);
+    Ok(parts)
+}
+
+pub(in crate::steps) fn prepare_backup_dir(
+    host: &HostSteps,
+    ctx: &Context,
+) -> Result<(), StepError> {
+    let folder = &ctx.installation().backup_dir;
+    create_backup_dir(&*host.disk, folder).map_err(|e| backup_error(ctx, &e))
+}
+
+/// Rate limit for an early copy while nodes are serving, in bytes per second; each byte is written and read back. The
+/// slowest kind of disk that databases run on does as much.
+pub(in crate::steps) const COPY_PACE: u64 = 128 << 20;
+
+/// Timeout for a probe of the backup volume.
+const SILENT: Duration = Duration::from_secs(30);
+
+/// How many consecutive probes may time out while nodes are down. A restarting file server is back by then, and no host
+/// stays down for hours because of its backup.
+const SILENT_TIMES: u64 = 4;
+
+/// Fails if the backup volume is unresponsive, since any access to it would block.
+pub(in crate::steps) fn ensure_volume_responsive(ctx: &Context) -> Result<(), StepError> {
+    let folder = &ctx.installation().backup_dir;
+    let _looking = ctx.io_tracker().begin_read(folder);
+    if is_responsive(folder, SILENT) { Ok(()) } else { Err(unresponsive_volume_error(ctx)) }
+}
+
+pub(in crate::steps) fn unresponsive_volume_error(ctx: &Context) -> StepError {
+    let text = format!(
+        "the volume of `{}`, where backups go, does not answer: see whether its server runs and it is mounted. If it \
+         never comes back, set `backup_dir` in `agent.toml` to a directory elsewhere and start the host agent again",
+        ctx.installation().backup_dir.display()
+    );
+    StepError::new(Code::BackupIncomplete, text)
+}
+
+/// Whether a backup would also time out with the nodes down: less than half was copied within `limit`, and the volume
+/// was the bottleneck, not the rate limit.
+pub(in crate::steps) const fn is_too_slow(copied: u64, total: u64, limit: Duration) -> bool {
+    let moved = copied.saturating_mul(2);
+    moved < COPY_PACE.saturating_mul(limit.as_secs()) / 2 && moved < total
+}
+
+pub(in crate::steps) fn slow_backup_error(ctx: &Context, copied: u64, total: u64) -> StepError {
+    let text = format!(
+        "copying to `{}` is too slow: {} of {} MiB were copied in the time that a backup may take, and with the nodes \
+         down it would not be ready in time either. Set `backup_dir` in `agent.toml` to a faster volume, start the \
+         host agent again and retry. Or end the rollout, set a larger `backup_timeout_ms` in `coordinator.toml`, \
+         restart the coordinators, and start it again",
+        ctx.installation().backup_dir.display(),
+        copied >> 20,
+        total >> 20
+    );
+    StepError::new(Code::BackupIncomplete, text)
+}
+
+/// Waits until several consecutive probes of a volume have failed.
+pub(in crate::steps) async fn wait_until_unresponsive(
+    answers: &(dyn Fn() -> Boxed<'static, bool> + Sync),
+) {
+    let mut missed = 0;
+    while missed < SILENT_TIMES {
+        tokio::time::sleep(SILENT).await;
+        missed = if answers().await { 0 } else { missed + 1 };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicU64, Ordering};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_backup_is_given_up_when_its_volume_is_silent_for_long() {
+        let asked = AtomicU64::new(0);
+        let ask = || -> Boxed<'static, bool> {
+            let number = asked.fetch_add(1, Ordering::Relaxed);
+            Box::pin(std::future::ready(number == 2))
+        };
+        wait_until_unresponsive(&ask).await;
+        assert_eq!(asked.load(Ordering::Relaxed), 3 + SILENT_TIMES, "one answer counts");
+    }
+
+    #[test]
+    fn nothing_is_stopped_for_a_backup_that_its_volume_cannot_take_in_time() {
+        let (gib, limit) = (1_u64 << 30, Duration::from_secs(1_800));
+        assert!(is_too_slow(25 * gib, 100 * gib, limit), "a busy file server");
+        assert!(!is_too_slow(55 * gib, 100 * gib, limit), "the rest takes less time");
+        assert!(!is_too_slow(110 * gib, 300 * gib, limit), "it was held up by us");
+    }
+}

@@ -1,0 +1,411 @@
+//! Takes, repeats and opens the backup of a lock, and copies most of it before the stop.
+
+use std::{
+    io::{self, Read},
+    path::PathBuf,
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::{Duration, Instant},
+};
+
+use grayfin_types::{Code, step::Step, text::format_bytes};
+
+use crate::{
+    backup::{
+        self, Backup, BackupHeader, BackupRequest, BackupStore, CompletedBackup, MANIFEST,
+        PrecopyRequest, create_backup, remove_precopies, run_precopy,
+    },
+    files::{Disk, IoControl, PathExt, RealDisk, create_dirs_durably},
+    host::state_dirs::BackupSource,
+    probe::node_control::LocalNode,
+    step_context::{Boxed, Context, Key, StepError, StepSummary},
+    steps::support::{
+        backup_volume::{
+            COPY_PACE, ensure_volume_responsive, is_too_slow, prepare_backup_dir, select_parts,
+            slow_backup_error, unresponsive_volume_error, wait_until_unresponsive,
+        },
+        common::{backup_error, cancellable_control, fail_point, file_error},
+        host::HostSteps,
+        interlock::{InterlockState, ensure_nothing_runs, installation_interlock},
+        node_identity::unacknowledged,
+        permit::check_host,
+        records::{BackupProof, PROOF, backup_proof, backup_sources},
+        software::compare_with_backup,
+    },
+};
+
+/// The burst that is copied without rate limiting: two seconds' work for such a disk.
+const UNPACED: u64 = 256 << 20;
+
+/// The size limit of a manifest copy stored next to the ledger: half of the disk space reserved there.
+const KEPT_MAX: u64 = 8 << 20;
+
+/// The journal's key for the name that was chosen.
+pub(in crate::steps) const NAME: Key<String> = Key::new("name");
+
+/// Copies what it can of the backup while the nodes still run, so that only later changes are copied during the
+/// downtime. If that cannot be written, neither could a backup, and nothing is stopped.
+pub(in crate::steps) async fn precopy(
+    host: &HostSteps,
+    ctx: &Context,
+) -> Result<String, StepError> {
+    let here = host.local_nodes(ctx, |_| true).await?;
+    let accepted = ctx.plan().down.as_deref().unwrap_or_default();
+    let runs = |node: &&LocalNode| node.process.is_some();
+    let is_up = |node: &LocalNode| runs(&node) || accepted.contains(&node.spec.alias);
+    if here.iter().filter(runs).count() == 0 || !here.iter().all(is_up) {
+        // The downtime has begun already, and what was copied before is still there.
+        return Ok(String::new());
+    }
+    let parts = select_parts(host, ctx).await?;
+    let this = host.clone();
+    let copied = ctx.run_blocking(move |ctx| {
+        ensure_volume_responsive(ctx)?;
+        prepare_backup_dir(&this, ctx)?;
+        let policy = &ctx.plan().policy;
+        let limit = Duration::from_millis(policy.backup_timeout_ms);
+        let until = Instant::now() + limit;
+        let (control, expected) = progress_control(ctx);
+        let done = run_precopy(&PrecopyRequest {
+            disk: &*this.disk,
+            control: &control.with_rate_limit(COPY_PACE).with_burst(UNPACED),
+            backup_dir: &ctx.installation().backup_dir,
+            host: &ctx.input().host,
+            cluster: &ctx.installation().cluster,
+            token: ctx.token(),
+            parts: &parts,
+            floor_bytes: policy.free_floor_bytes,
+            until,
+            expect: &|bytes| expected.store(bytes, Ordering::Relaxed),
+        });
+        let done = done.map_err(|e| file_error(ctx, Code::BackupIncomplete, &e))?;
+        // Copied and read back.
+        let total = expected.load(Ordering::Relaxed) / 2;
+        if Instant::now() >= until && is_too_slow(done.bytes, total, limit) {
+            return Err(slow_backup_error(ctx, done.bytes, total));
+        }
+        Ok(done)
+    });
+    let done = copied.await?;
+    fail_point("step.quiesce.copied");
+    // That may have taken an hour, and the guard's probe is as old.
+    check_host(host, ctx).await?;
+    Ok(format!("{} files, {} copied before", done.files, format_bytes(done.bytes)))
+}
+
+/// Removes the precopy of a backup that will not be taken.
+pub(in crate::steps) async fn remove_precopy(host: &HostSteps, ctx: &Context) {
+    let this = host.clone();
+    let dropped = ctx.run_blocking(move |ctx| {
+        ensure_volume_responsive(ctx)?;
+        let owner = (&ctx.input().host, &ctx.installation().cluster);
+        remove_precopies(&*this.disk, &ctx.installation().backup_dir, owner, None)
+            .map_err(|e| file_error(ctx, Code::UndoFailed, &e))
+    });
+    if let Err(error) = dropped.await {
+        tracing::warn!(%error, "an early copy stays until the next upgrade has ended");
+    }
+}
+
+/// Whether this sequence has a complete, current backup, so that it takes no other one.
+pub(in crate::steps) fn has_backup(host: &HostSteps, ctx: &Context) -> Result<bool, StepError> {
+    let Some(proven) = backup_proof(ctx)? else { return Ok(false) };
+    Ok(installation_interlock(ctx).state() == InterlockState::On
+        && !is_outdated(host, ctx, &proven)?)
+}
+
+/// Keeps everybody from starting a node.
+pub(in crate::steps) fn engage_interlock(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
+    ensure_nothing_runs(ctx)?;
+    installation_interlock(ctx).turn_on(&*host.disk)?;
+    fail_point("step.backup.locked");
+    // A process that started before the interlock is seen now; none can start after it.
+    ensure_nothing_runs(ctx)
+}
+
+/// Copies parts into a new backup and verifies it. The ledger gets the proof under `key`.
+pub(in crate::steps) async fn back_up_parts(
+    host: &HostSteps,
+    ctx: &Context,
+    parts: Vec<BackupSource>,
+    key: &Key<BackupProof>,
+) -> Result<StepSummary, StepError> {
+    let mine = ctx.clone();
+    let ask = move || -> Boxed<'static, bool> {
+        let ctx = mine.clone();
+        Box::pin(async move { ctx.run_blocking(ensure_volume_responsive).await.is_ok() })
+    };
+    tokio::select! {
+        biased;
+        done = copy_all(host, ctx, parts, key) => done,
+        () = wait_until_unresponsive(&ask) => Err(unresponsive_volume_error(ctx)),
+    }
+}
+
+async fn copy_all(
+    host: &HostSteps,
+    ctx: &Context,
+    parts: Vec<BackupSource>,
+    key: &Key<BackupProof>,
+) -> Result<StepSummary, StepError> {
+    let this = host.clone();
+    let name = ctx.run_blocking(move |ctx| {
+        prepare_backup_dir(&this, ctx)?;
+        backup_name(ctx)
+    });
+    let name = name.await?;
+    let (this, mine) = (host.clone(), ctx.clone());
+    let copying = run_cancellable(move |wanted| take_backup(&this, &mine, name, &parts, wanted));
+    let taken = copying.await?;
+
+    let key = key.clone();
+    ctx.run_blocking(move |ctx| {
+        fail_point("step.backup.taken");
+        ensure_nothing_runs(ctx)?;
+        let name = taken.path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        let seen = format!("backup `{name}`: {} files, {}", taken.files, format_bytes(taken.bytes));
+        let proven = BackupProof { name, digest: taken.digest, bytes: taken.bytes };
+        ctx.append_journal(&key, &proven)?;
+        Ok(seen.into())
+    })
+    .await
+}
+
+/// Only reads this host and writes to the backup volume, so it is safe to leave running detached.
+fn take_backup(
+    host: &HostSteps,
+    ctx: &Context,
+    name: String,
+    parts: &[BackupSource],
+    wanted: Weak<()>,
+) -> Result<CompletedBackup, StepError> {
+    let (control, expected) = progress_control(ctx);
+    let mine = ctx.clone();
+    let control =
+        control.with_cancel(move || wanted.strong_count() == 0 || mine.check_cancelled().is_err());
+    let header = BackupHeader {
+        name,
+        cluster: ctx.plan().cluster.clone(),
+        host: ctx.input().host.clone(),
+        rollout: ctx.input().rollout.clone(),
+        token: ctx.token(),
+        created_ms: ctx.wall_ms(),
+        from: ctx.host_plan().from.clone(),
+        to: ctx.plan().target.clone(),
+        parts: Vec::new(),
+    };
+    let taken = create_backup(&BackupRequest {
+        disk: &*host.disk,
+        control: &control,
+        backup_dir: &ctx.installation().backup_dir,
+        header,
+        parts,
+        moved: &[("executable".to_owned(), installation_interlock(ctx).held)],
+        expect: &|bytes| expected.store(bytes, Ordering::Relaxed),
+    });
+    let taken = taken.map_err(|e| backup_error(ctx, &e))?;
+    if let Err(error) = store_manifest_copy(ctx, &taken) {
+        tracing::warn!(%error, "the rollback will need the volume of the backups");
+    }
+    Ok(taken)
+}
+
+/// The name of this sequence's backup: chosen once, and unused.
+fn backup_name(ctx: &Context) -> Result<String, StepError> {
+    let folder = &ctx.installation().backup_dir;
+    let known: Vec<String> = ctx.read_journal(ctx.step(), &NAME)?;
+    // One that was completed by an attempt whose proof did not reach the ledger stays as it is;
+    // this attempt takes its own.
+    if let Some(name) = known.last().filter(|name| !folder.join(name).entry_exists()) {
+        return Ok(name.clone());
+    }
+    let base = backup::backup_name(&ctx.plan().cluster, ctx.wall_ms(), ctx.token());
+    let mut name = base.clone();
+    let mut number = 2_u32;
+    while folder.join(&name).entry_exists() {
+        name = format!("{base}-{number}");
+        number = number.saturating_add(1);
+    }
+    ctx.append_journal(&NAME, &name)?;
+    Ok(name)
+}
+
+/// Opens the backup that this sequence verified; `None` if there is none, or if its digest differs.
+pub(in crate::steps) fn open_backup(
+    host: &HostSteps,
+    ctx: &Context,
+) -> Result<Option<Backup>, StepError> {
+    let Some(proven) = backup_proof(ctx)? else { return Ok(None) };
+    ensure_volume_responsive(ctx)?;
+    let disk: &dyn Disk = &*host.disk;
+    let store = BackupStore { disk, folder: &ctx.installation().backup_dir };
+    let backup = store.open(&proven.name).map_err(|e| backup_error(ctx, &e))?;
+    Ok((backup.digest == proven.digest).then_some(backup))
+}
+
+/// The same for comparing only: the manifest, without the files. The backup volume may be gone by now, and a host whose
+/// software is intact has to start without it.
+pub(in crate::steps) fn open_manifest(
+    host: &HostSteps,
+    ctx: &Context,
+) -> Result<Option<Backup>, StepError> {
+    let Some(proven) = backup_proof(ctx)? else { return Ok(None) };
+    let folder = manifests_dir(ctx);
+    let store = BackupStore { disk: &*host.disk, folder: &folder };
+    match store.open(&proven.name) {
+        Ok(kept) if kept.digest == proven.digest => Ok(Some(kept)),
+        Ok(_) | Err(_) => open_backup(host, ctx),
+    }
+}
+
+/// The directory with copies of the backups' manifests, in one subdirectory per backup.
+fn manifests_dir(ctx: &Context) -> PathBuf {
+    ctx.work_dir().join("manifests")
+}
+
+/// Stores a copy of a backup's manifest next to the ledger. It need not be durable: the ledger has its digest, and
+/// without it the backup's own is read.
+fn store_manifest_copy(ctx: &Context, taken: &CompletedBackup) -> io::Result<()> {
+    let from = taken.path.join(MANIFEST);
+    let file = RealDisk.open_read(&from)?;
+    let bytes = file.metadata()?.len();
+    if bytes > KEPT_MAX {
+        return Err(io::Error::other(format!("its manifest has {bytes} bytes")));
+    }
+    let to = manifests_dir(ctx).join(taken.path.file_name().unwrap_or_default());
+    create_dirs_durably(&RealDisk, &to, 0o700)?;
+    let to = to.join(MANIFEST);
+    drop(RealDisk.remove_file(&to));
+    let mut copy = RealDisk.create_file(&to, 0o600)?;
+    io::copy(&mut file.take(KEPT_MAX), &mut copy)?;
+    Ok(())
+}
+
+/// Runs blocking work that is abandoned when the returned future is dropped. Its `Weak` then has no owner, which tells
+/// it to stop. A thread that writes to a hung volume cannot be killed, not even with this process.
+pub(in crate::steps) async fn run_cancellable<T: Send + 'static>(
+    work: impl FnOnce(Weak<()>) -> Result<T, StepError> + Send + 'static,
+) -> Result<T, StepError> {
+    let wanted = Arc::new(());
+    let still = Arc::downgrade(&wanted);
+    let span = tracing::Span::current();
+    let done = tokio::task::spawn_blocking(move || span.in_scope(|| work(still))).await;
+    drop(wanted);
+    done.unwrap_or_else(|e| {
+        Err(StepError::new(Code::Internal, format!("copying the backup broke off: {e}")))
+    })
+}
+
+/// A control that reports progress, and the counter for its expected total in bytes.
+fn progress_control(ctx: &Context) -> (IoControl, Arc<AtomicU64>) {
+    let expected = Arc::new(AtomicU64::new(0));
+    let (told, total) = (ctx.clone(), Arc::clone(&expected));
+    let control = cancellable_control(ctx).with_progress(move |done| {
+        // What has changed since it was copied is copied and read back.
+        told.report_progress(done, total.load(Ordering::Relaxed).max(done), "bytes");
+    });
+    (control, expected)
+}
+
+// Metadata that have changed since the backup (S6).
+//
+// If the undo fails, somebody may start the old version by hand before an operator retries. The first start of the new
+// one then rewrites metadata that no backup has. So they get a second backup first. The undo still compares with the
+// first one: later changes may be in a format that the old version cannot read (S12).
+
+/// The key under which the step `upgrade` records such a backup.
+const SECOND_BACKUP: Key<BackupProof> = Key::new("backed-up-again");
+
+/// The key under which the step `guard` records the name of a backup that it reported as missing.
+const REPORTED_MISSING: Key<Vec<String>> = Key::new("told-missing");
+
+/// Fails if the backup that this sequence verified is gone. Passes if there is none yet. Its volume may be lost for
+/// good: a retry after the report continues without it, and [`Self::back_up_again`] backs up what is there now.
+pub(in crate::steps) fn ensure_backup_exists(
+    host: &HostSteps,
+    ctx: &Context,
+) -> Result<(), StepError> {
+    let mut backups: Vec<BackupProof> = ctx.read_journal(Step::Backup, &PROOF)?;
+    let Some(BackupProof { name, digest, .. }) = backups.pop() else { return Ok(()) };
+    ensure_volume_responsive(ctx)?;
+    let folder = &ctx.installation().backup_dir;
+    let store = BackupStore { disk: &*host.disk, folder };
+    let is_there = store.has_manifest(&name, &digest, &cancellable_control(ctx));
+    if is_there.map_err(|e| file_error(ctx, Code::BackupIncomplete, &e))? {
+        return Ok(());
+    }
+    if unacknowledged(ctx, &REPORTED_MISSING, vec![name.clone()])?.is_empty() {
+        return Ok(());
+    }
+    let text = format!(
+        "the backup `{name}` of this host is not in `{}` any more: mount its volume, or put it back there, and \
+             retry. If it is lost for good, retry without it: then the metadata are backed up as they are now, and \
+             the upgrade continues",
+        folder.display()
+    );
+    Err(StepError::new(Code::BackupIncomplete, text))
+}
+
+/// Backs up what has changed, and returns a summary. If somebody has put the executable back, the interlock is engaged
+/// again.
+pub(in crate::steps) async fn back_up_again(
+    host: &HostSteps,
+    ctx: &Context,
+) -> Result<String, StepError> {
+    let this = host.clone();
+    let parts = ctx.run_blocking(move |ctx| {
+        if ctx.is_backup_suspect() && installation_interlock(ctx).state() == InterlockState::Off {
+            engage_interlock(&this, ctx)?;
+        }
+        changed_metadata(&this, ctx)
+    });
+    let parts = parts.await?;
+    if parts.is_empty() {
+        return Ok(String::new());
+    }
+    let seen = back_up_parts(host, ctx, parts, &SECOND_BACKUP).await?;
+    Ok(format!("the backup lacked what has changed since, or was gone; {}", seen.0))
+}
+
+/// Returns all metadata if any of them are not as in the last backup.
+pub(in crate::steps) fn changed_metadata(
+    host: &HostSteps,
+    ctx: &Context,
+) -> Result<Vec<BackupSource>, StepError> {
+    let mut backups: Vec<BackupProof> = ctx.read_journal(Step::Backup, &PROOF)?;
+    backups.extend(ctx.read_journal(Step::Upgrade, &SECOND_BACKUP)?);
+    let Some(last) = backups.last() else { return Ok(Vec::new()) };
+    if !is_outdated(host, ctx, last)? {
+        return Ok(Vec::new());
+    }
+    let mut parts = backup_sources(ctx)?;
+    parts.retain(BackupSource::is_metadata);
+    // Somebody may have moved damaged ones away.
+    parts.iter_mut().for_each(|part| part.required = false);
+    Ok(parts)
+}
+
+/// Whether a backup lacks what nodes have written since, or is gone. That can only be after a failed undo: otherwise
+/// nothing has run, and the comparison is skipped.
+fn is_outdated(host: &HostSteps, ctx: &Context, proven: &BackupProof) -> Result<bool, StepError> {
+    if !ctx.is_backup_suspect() {
+        return Ok(false);
+    }
+    ensure_volume_responsive(ctx)?;
+    let store = BackupStore { disk: &*host.disk, folder: &ctx.installation().backup_dir };
+    let backup = store.open(&proven.name).ok().filter(|it| it.digest == proven.digest);
+    let Some(backup) = backup else { return Ok(true) };
+    match compare_with_backup(
+        host,
+        ctx,
+        &backup,
+        &BackupSource::is_metadata,
+        Code::BackupSourceChanged,
+    ) {
+        Ok(()) => Ok(false),
+        Err(error) if error.code == Code::BackupSourceChanged => Ok(true),
+        Err(error) => Err(error),
+    }
+}

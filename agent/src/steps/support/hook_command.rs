@@ -1,0 +1,98 @@
+//! Runs one of the site's hooks, with the environment that all of them get.
+
+use std::time::Duration;
+
+use grayfin_types::{
+    Code, HostId,
+    hooks::HookSubject,
+    ids::NodeRole,
+    text::{format_duration, millis, truncate_foreign},
+};
+use tokio::time::Instant;
+
+use crate::{
+    checks::why_not_runnable,
+    config::Installation,
+    process::{Helper, Owner, launch::Program},
+    step_context::{StepError, process_error},
+    steps::support::account::site_program,
+};
+
+pub(in crate::steps) struct HookCommand<'a> {
+    pub(in crate::steps) name: &'a str,
+    pub(in crate::steps) words: &'a [String],
+    pub(in crate::steps) host: &'a HostId,
+    pub(in crate::steps) installation: &'a Installation,
+    pub(in crate::steps) subject: &'a HookSubject,
+    pub(in crate::steps) outcome: &'a str,
+}
+
+pub(in crate::steps) struct HookSuccess {
+    pub(in crate::steps) summary: String,
+    /// Its lines that begin with `warning:`.
+    pub(in crate::steps) warning: Option<String>,
+}
+
+const fn role_name(role: NodeRole) -> &'static str {
+    match role {
+        NodeRole::Controller => "controller",
+        NodeRole::DdbAgent => "ddb_agent",
+        NodeRole::DataNode => "data_node",
+        NodeRole::ComputeNode => "compute_node",
+    }
+}
+
+impl HookCommand<'_> {
+    pub(in crate::steps) fn program(&self, owner: Owner) -> Result<Program, StepError> {
+        let Self { name, words, installation, subject, .. } = *self;
+        if let Some(why) = why_not_runnable(words, &installation.work_dir, &installation.path) {
+            return Err(StepError::new(Code::HookFailed, format!("the hook `{name}` {why}")));
+        }
+        let lines = subject.nodes.iter().map(|it| {
+            [role_name(it.role), it.alias.as_str(), &it.address, &it.port.to_string()].join(" ")
+        });
+        let (rollout, target) = subject
+            .rollout
+            .as_ref()
+            .map(|(id, target)| (id.to_string(), target.to_string()))
+            .unwrap_or_default();
+        Ok(site_program(installation, owner, words, &installation.work_dir)
+            .with_env("GRAYFIN_HOOK", name)
+            .with_env("GRAYFIN_HOST", self.host.as_str())
+            .with_env("GRAYFIN_CLUSTER", installation.cluster.as_str())
+            .with_env("GRAYFIN_NODES", &Vec::from_iter(lines).join("\n"))
+            .with_env("GRAYFIN_ROLLOUT", &rollout)
+            .with_env("GRAYFIN_TARGET", &target)
+            .with_env("GRAYFIN_OUTCOME", self.outcome))
+    }
+
+    /// Runs it to completion, and describes its success.
+    pub(in crate::steps) async fn run(
+        &self,
+        helper: &Helper,
+        program: &Program,
+        limit: Duration,
+    ) -> Result<HookSuccess, StepError> {
+        let (name, began) = (self.name, Instant::now());
+        let ended = helper.run(program, "", limit).await.map_err(|e| {
+            let error = process_error(&e, &format!("run the hook `{name}`"));
+            StepError { code: Code::HookFailed, ..error }
+        })?;
+        let took = format_duration(millis(began.elapsed()));
+        let said = ended.output_tail();
+        if !ended.succeeded() {
+            let text = format!(
+                "the hook `{name}` (`{}`) ended with {} after {took}; it said: {said}",
+                program.display(),
+                ended.status
+            );
+            return Err(StepError::new(Code::HookFailed, text));
+        }
+        let warnings = ended.output.lines().filter_map(|line| line.strip_prefix("warning:"));
+        let warnings = Vec::from_iter(warnings.map(str::trim)).join("; ");
+        Ok(HookSuccess {
+            summary: format!("`{name}` ended well after {took}; it said: {said}"),
+            warning: (!warnings.is_empty()).then(|| truncate_foreign(&warnings).into_owned()),
+        })
+    }
+}

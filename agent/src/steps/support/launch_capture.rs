@@ -1,0 +1,155 @@
+//! Captures how each node is launched: from its process or, if it is down on a failed host, from the lock that last
+//! stopped it. On other hosts that record may be months old, and is not used.
+
+use grayfin_types::{Code, host::NodeSpec};
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    checks::account::{check_no_su, check_root_command},
+    files::write_durably,
+    probe::node_control::LocalNode,
+    process::{self, LaunchSpec, Owner, boot_id},
+    step_context::{Context, Key, StepError, process_error},
+    steps::support::{
+        account::{choose_account, reject_guessed_root},
+        common::{file_error, installation_systemctl, is_control_role, is_worker_role},
+        failed_nodes::has_failed,
+        host::HostSteps,
+        inheritance,
+        records::LAUNCH_SPECS,
+        starting::{environment_file, load_environment, start_command},
+    },
+};
+
+const LAST_LAUNCHES: Key<Vec<Launch>> = Key::new("launches");
+
+/// Has no `Debug`: the environment may hold secrets.
+#[derive(Serialize, Deserialize)]
+struct Launch {
+    spec: LaunchSpec,
+    environment: Vec<(String, String)>,
+}
+
+/// Once per lock.
+pub(in crate::steps) async fn capture_launch_specs(
+    host: &HostSteps,
+    ctx: &Context,
+) -> Result<(), StepError> {
+    if ctx.captured(&LAUNCH_SPECS)?.is_some() {
+        return Ok(());
+    }
+    let boot = boot_id().map_err(|e| {
+        StepError::new(Code::FactUnknown, format!("read the machine's boot id: {e}"))
+    })?;
+    let (mut launches, mut unknown) = (Vec::new(), Vec::new());
+    for (at, node) in host.local_nodes(ctx, |_| true).await?.into_iter().enumerate() {
+        let configured = ctx.installation().units.unit_for(&node.spec).map(str::to_owned);
+        let launch = match inspect_launch(ctx, &node, &boot).await {
+            // The process of a crash loop may end while it is read, and show an empty environment.
+            _ if has_failed(ctx, &node.spec.alias)
+                && node.process.as_ref().is_none_or(process::has_exited) =>
+            {
+                None
+            }
+            result => result?,
+        };
+        let launch =
+            if launch.is_some() { launch } else { inherit_launch(ctx, &node.spec).await? };
+        match launch {
+            Some(launch) => launches.push(launch),
+            None => unknown.push((at, node.spec, configured.unwrap_or_default())),
+        }
+    }
+    let mut specs: Vec<LaunchSpec> = launches.iter().map(|it| it.spec.clone()).collect();
+    for (at, spec, unit) in unknown {
+        let owner = choose_account(ctx.installation(), &specs)?;
+        specs.insert(at, LaunchSpec { unit, ..LaunchSpec::for_stopped_node(&spec, owner, &boot) });
+    }
+    // Checked before anything is stopped: a script that may not be run could not start the node again.
+    for spec in specs.iter().filter(|it| it.unit.is_empty() && is_control_role(it.spec.role)) {
+        let command = start_command(ctx.installation(), spec.spec.role);
+        reject_guessed_root(&spec.owner, ctx.installation(), &specs)?;
+        check_root_command(&spec.owner, ctx.installation(), command)?;
+        check_no_su(&spec.owner, ctx.installation(), command)?;
+    }
+    launches.iter().try_for_each(|launch| save_environment(host, ctx, launch))?;
+    if inheritance::is_failed_host(ctx) {
+        // A record that was passed over for a wrong `user` serves again once that is corrected.
+        let mut unused = inheritance::load(ctx, &LAST_LAUNCHES)?;
+        unused.retain(|old| launches.iter().all(|it| it.spec.spec.alias != old.spec.spec.alias));
+        launches.append(&mut unused);
+    }
+    inheritance::save(host, ctx, &LAST_LAUNCHES, &launches)?;
+    ctx.capture(&LAUNCH_SPECS, &specs).map(drop)
+}
+
+async fn inspect_launch(
+    ctx: &Context,
+    node: &LocalNode,
+    boot: &str,
+) -> Result<Option<Launch>, StepError> {
+    let failed = |error| inspect_error(&error);
+    let Some(process) = &node.process else { return Ok(None) };
+    let unit = match ctx.installation().units.unit_for(&node.spec) {
+        Some(unit) => Some(unit.to_owned()),
+        None if is_worker_role(node.spec.role) => None,
+        None => installation_systemctl(ctx).find_unit(process).await.map_err(failed)?,
+    };
+    let spec = LaunchSpec::from_process(&node.spec, process, &unit.unwrap_or_default(), boot)
+        .map_err(failed)?;
+    Ok(Some(Launch { environment: spec.environment(), spec }))
+}
+
+/// Saves what this lock has captured, before its work directory is removed.
+pub(in crate::steps) fn save_captured_launches(
+    host: &HostSteps,
+    ctx: &Context,
+) -> Result<(), StepError> {
+    let mut launches = inheritance::load(ctx, &LAST_LAUNCHES)?;
+    for spec in
+        ctx.captured(&LAUNCH_SPECS)?.into_iter().flatten().filter(|it| it.identity.is_some())
+    {
+        launches.retain(|it| it.spec.spec.alias != spec.spec.alias);
+        launches.push(Launch { environment: load_environment(ctx, &spec), spec });
+    }
+    inheritance::save(host, ctx, &LAST_LAUNCHES, &launches)
+}
+
+fn inspect_error(error: &process::Error) -> StepError {
+    process_error(error, "see how the nodes run")
+}
+
+/// The account and the unit that `agent.toml` names now take precedence.
+async fn inherit_launch(ctx: &Context, node: &NodeSpec) -> Result<Option<Launch>, StepError> {
+    if !inheritance::is_failed_host(ctx) {
+        return Ok(None);
+    }
+    let failed = |error| inspect_error(&error);
+    let user =
+        ctx.installation().user.as_deref().map(Owner::from_name).transpose().map_err(failed)?;
+    let Some(mut launch) = inheritance::load(ctx, &LAST_LAUNCHES)?.into_iter().find(|it| {
+        it.spec.spec.alias == node.alias
+            && user.as_ref().is_none_or(|user| user.uid == it.spec.owner.uid)
+    }) else {
+        return Ok(None);
+    };
+    launch.spec.spec = node.clone();
+    let unit = &mut launch.spec.unit;
+    if let Some(configured) = ctx.installation().units.unit_for(node) {
+        configured.clone_into(unit);
+    } else if !unit.is_empty() {
+        let state = ctx.with_deadline(installation_systemctl(ctx).show(unit)).await?;
+        if state.map_err(failed)?.load == "not-found" {
+            unit.clear();
+        }
+    }
+    Ok(Some(launch))
+}
+
+/// This lock's own copy, which only root reads, and which is removed with the lock.
+fn save_environment(host: &HostSteps, ctx: &Context, launch: &Launch) -> Result<(), StepError> {
+    let path = environment_file(ctx, &launch.spec.spec.alias);
+    let bytes = serde_json::to_vec(&launch.environment).unwrap_or_default();
+    write_durably(&*host.disk, &path, &bytes, 0o600)
+        .map_err(|e| file_error(ctx, Code::FactUnknown, &e))
+}

@@ -1,0 +1,251 @@
+//! What the host's nodes hold only in memory, judged before their stop (S13).
+//!
+//! The coordinator's list may be half a minute old, and a host may wait for its permit for much longer. So the host
+//! agent makes its own: once when the host is out of service, to wait for batch jobs, and again with the first permit.
+
+use std::time::Duration;
+
+use grayfin_types::{
+    Code,
+    host::{MemoryInventory, MemoryObject},
+    step::Step,
+    text::{format_duration, millis},
+    vouch::VouchedFact,
+};
+
+use crate::{
+    step_context::{Context, Poller, StepError},
+    steps::{
+        legacy,
+        support::{
+            common::{is_worker_role, join_summaries, with_remedy},
+            failed_nodes::confirm_down_nodes,
+            host::HostSteps,
+            inheritance::unfinished_join,
+            records::{DOWN, MEMORY, is_signalled},
+        },
+    },
+};
+
+/// How long the query for a node's memory objects is retried: a busy node may be late.
+pub(in crate::steps) const TELLS_MEMORY: Duration = Duration::from_secs(30);
+
+const JOB_POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Objects named in a message; the rest are left out.
+const SHOWN_MAX: usize = 5;
+
+/// What the nodes of this host hold only in memory. It has gaps only if an operator accepts that, and is `None` if then
+/// nothing at all can be read.
+pub(in crate::steps) async fn memory_objects(
+    host: &HostSteps,
+    ctx: &Context,
+) -> Result<Option<MemoryInventory>, StepError> {
+    let (until, mut poller) = (ctx.now() + TELLS_MEMORY, Poller::default());
+    loop {
+        let (why, partial) = match ctx.with_deadline(host.nodes(ctx).memory_objects(ctx)).await? {
+            Ok(inventory) => match inventory.why_incomplete() {
+                Some(why) if !are_gaps_excused(host, ctx, &inventory).await? => {
+                    (why.to_owned(), Some(inventory))
+                }
+                Some(_) | None => return Ok(Some(inventory)),
+            },
+            Err(unknown) if unknown.code == Code::FactUnknown => (unknown.message, None),
+            Err(error) => return Err(error),
+        };
+        if ctx.is_vouched(VouchedFact::Memory) || is_memory_overridden(ctx) {
+            return Ok(partial);
+        }
+        if ctx.now() >= until {
+            return Err(StepError::new(
+                Code::FactUnknown,
+                with_remedy(ctx, VouchedFact::Memory, &why),
+            ));
+        }
+        poller.pause(ctx).await?;
+    }
+}
+
+/// A failed node that is not up has nothing to lose.
+async fn are_gaps_excused(
+    host: &HostSteps,
+    ctx: &Context,
+    inventory: &MemoryInventory,
+) -> Result<bool, StepError> {
+    if ctx.has_first_start() {
+        return Ok(false);
+    }
+    let down = confirm_down_nodes(host, ctx).await?;
+    Ok(inventory.gaps.iter().all(|gap| down.contains(&gap.node)))
+}
+
+/// The objects that are known to be there now.
+async fn known_objects(host: &HostSteps, ctx: &Context) -> Result<Vec<MemoryObject>, StepError> {
+    Ok(memory_objects(host, ctx).await?.unwrap_or_default().objects)
+}
+
+/// Tells whether the rollout was started with `--override memory-loss`.
+pub(in crate::steps) fn is_memory_overridden(ctx: &Context) -> bool {
+    ctx.plan().is_overridden(VouchedFact::Memory.name())
+}
+
+/// The site's limit for queries and for batch jobs, as far as it leaves the step time for the stop.
+pub(in crate::steps) fn job_wait_limit(ctx: &Context) -> Duration {
+    let extra = Duration::from_millis(ctx.plan().extra_job_wait_ms());
+    Duration::from_millis(ctx.plan().job_wait_ms()).min(ctx.remaining() / 4 + extra)
+}
+
+/// Waits for the batch jobs that are running now. Later ones do not hold the stop: a stream of short jobs never ends.
+pub(in crate::steps) async fn wait_for_jobs(
+    host: &HostSteps,
+    ctx: &Context,
+) -> Result<String, StepError> {
+    if !is_before_first_stop(host, ctx).await? || is_memory_overridden(ctx) {
+        return Ok(String::new());
+    }
+    let (began, limit) = (ctx.now(), job_wait_limit(ctx));
+    let awaited = jobs_at_risk(ctx, &known_objects(host, ctx).await?)?;
+    let mut running = awaited.clone();
+    while let Some(job) = running.first() {
+        if ctx.now().duration_since(began) >= limit {
+            let (waited, jobs) = (format_duration(millis(limit)), describe(&running));
+            let (rollout, accept) = (&ctx.input().rollout, accept_commands(ctx, &running));
+            let text = format!(
+                "these batch jobs still run after {waited}, so nothing was stopped: {jobs}. When they have ended: \
+                 `grayfin rollout retry {rollout}`. To accept the loss: {accept}"
+            );
+            return Err(StepError::new(Code::MemoryLoss, text));
+        }
+        let name = job_label(job, &job.name);
+        ctx.report_node(&job.node, &format!("is still running the batch job {name}"));
+        ctx.with_deadline(tokio::time::sleep(JOB_POLL_INTERVAL)).await?;
+        let now = jobs_at_risk(ctx, &known_objects(host, ctx).await?)?;
+        running.retain(|job| now.contains(job));
+    }
+    if awaited.is_empty() {
+        return Ok(String::new());
+    }
+    let waited = format_duration(millis(ctx.now().duration_since(began)));
+    Ok(format!("waited {waited} for these batch jobs: {}", describe(&awaited)))
+}
+
+/// Makes the last list before the first stop, and records it for `join`. Does nothing before a later stop.
+pub(in crate::steps) async fn judge_before_stop(
+    host: &HostSteps,
+    ctx: &Context,
+) -> Result<(), StepError> {
+    if ctx.step() != Step::Quiesce || !is_before_first_stop(host, ctx).await? {
+        return Ok(());
+    }
+    let objects = known_objects(host, ctx).await?;
+    if !is_memory_overridden(ctx) {
+        jobs_at_risk(ctx, &objects)?;
+    }
+    if recorded_list(ctx)?.as_ref() != Some(&objects) {
+        ctx.append_journal(&MEMORY, &objects)?;
+    }
+    Ok(())
+}
+
+/// Names what the stop has destroyed although nobody accepted it by name.
+pub(in crate::steps) fn describe_losses(ctx: &Context) -> Result<String, StepError> {
+    let (jobs, others) = split_at_risk(ctx, &recorded_list(ctx)?.unwrap_or_default());
+    let mut seen = Vec::new();
+    if !jobs.is_empty() {
+        let jobs = describe_all(&jobs).join(", ");
+        seen.push(format!(
+            "these batch jobs were running just before the stop, which ends them: {jobs}"
+        ));
+    }
+    if !others.is_empty() {
+        seen.push(format!(
+            "lost with the stop, as `--override memory-loss` allows: {}",
+            describe(&others)
+        ));
+    }
+    Ok(join_summaries(seen).0)
+}
+
+/// What must be there again after the start. Batch jobs were awaited or named.
+pub(in crate::steps) fn expected_objects(ctx: &Context) -> Result<Vec<MemoryObject>, StepError> {
+    let mut objects: Vec<MemoryObject> = match recorded_list(ctx)? {
+        Some(objects) => objects.into_iter().filter(|it| !it.is_batch_job()).collect(),
+        None => legacy::captured_memory(ctx)?,
+    };
+    let mut inherited = unfinished_join(ctx)?.memory;
+    inherited.retain(|it| !objects.contains(it));
+    objects.extend(inherited);
+    Ok(objects)
+}
+
+fn recorded_list(ctx: &Context) -> Result<Option<Vec<MemoryObject>>, StepError> {
+    Ok(ctx.read_journal(Step::Quiesce, &MEMORY)?.pop())
+}
+
+/// Whether data or compute nodes run, and this attempt has signalled none. After an undo they are new processes.
+pub(in crate::steps) async fn is_before_first_stop(
+    host: &HostSteps,
+    ctx: &Context,
+) -> Result<bool, StepError> {
+    if ctx.captured(&DOWN)?.is_some() && recorded_list(ctx)?.is_some() {
+        return Ok(false);
+    }
+    let workers = host.running_nodes(ctx, is_worker_role).await?;
+    for process in workers.iter().filter_map(|node| node.process.as_ref()) {
+        if is_signalled(ctx, process)? {
+            return Ok(false);
+        }
+    }
+    Ok(!workers.is_empty())
+}
+
+/// The batch jobs and the other objects that are neither provided for nor accepted by name.
+fn split_at_risk(
+    ctx: &Context,
+    objects: &[MemoryObject],
+) -> (Vec<MemoryObject>, Vec<MemoryObject>) {
+    let accepted = &ctx.plan().accepted_losses;
+    let at_risk =
+        objects.iter().filter(|it| !it.provided_for && !accepted.contains(&it.loss_name()));
+    at_risk.cloned().partition(MemoryObject::is_batch_job)
+}
+
+/// The batch jobs that a stop would end. Fails if it would lose anything else.
+fn jobs_at_risk(ctx: &Context, objects: &[MemoryObject]) -> Result<Vec<MemoryObject>, StepError> {
+    let (jobs, others) = split_at_risk(ctx, objects);
+    if others.is_empty() {
+        return Ok(jobs);
+    }
+    let (names, accept) = (describe(&others), accept_commands(ctx, &others));
+    let text = format!(
+        "a restart would lose what is only in memory, so nothing was stopped: {names}. Have startup.dos create it, \
+         or remove it, then `grayfin rollout retry {}`. To accept the loss: {accept}",
+        ctx.input().rollout
+    );
+    Err(StepError::new(Code::MemoryLoss, text))
+}
+
+/// Names the objects that the message shows. The new rollout's checks list any others.
+fn accept_commands(ctx: &Context, objects: &[MemoryObject]) -> String {
+    let names: Vec<String> = objects.iter().take(SHOWN_MAX).map(MemoryObject::loss_name).collect();
+    ctx.plan().accept_loss_commands(&ctx.input().rollout, &names, grayfin_proto::clock::wall_ms())
+}
+
+/// Adds a batch job's user to its name.
+fn job_label(object: &MemoryObject, name: &str) -> String {
+    object.user.as_ref().map_or_else(|| name.to_owned(), |user| format!("{name} ({user})"))
+}
+
+fn describe_all(objects: &[MemoryObject]) -> Vec<String> {
+    objects.iter().map(|it| job_label(it, &it.loss_name())).collect()
+}
+
+fn describe(objects: &[MemoryObject]) -> String {
+    format_names(&describe_all(objects))
+}
+
+pub(in crate::steps) fn format_names(names: &[String]) -> String {
+    let shown: Vec<&str> = names.iter().take(SHOWN_MAX).map(String::as_str).collect();
+    let more = if names.len() > SHOWN_MAX { ", …" } else { "" };
+    format!("{}{more}", shown.join(", "))
+}

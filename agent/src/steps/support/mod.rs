@@ -1,0 +1,33 @@
+//! What the eight steps share, and what a lock needs outside them. Nothing here imports a step.
+
+pub(super) mod account;
+pub(super) mod backup_volume;
+pub(super) mod common;
+pub(super) mod config_drift;
+pub(super) mod copying;
+pub(super) mod failed_nodes;
+pub(super) mod hook_command;
+pub(super) mod hooks;
+pub(super) mod host;
+pub(crate) mod inheritance;
+pub(super) mod interlock;
+pub(super) mod launch_capture;
+pub(super) mod memory;
+pub(super) mod node_accounts;
+pub(super) mod node_identity;
+pub(super) mod permit;
+pub(super) mod plugins;
+pub(super) mod queries;
+pub(super) mod records;
+pub(super) mod release;
+pub(super) mod replacement;
+pub(super) mod running_software;
+pub(super) mod site_paths;
+pub(super) mod software;
+pub(super) mod start_logs;
+pub(super) mod starting;
+pub(super) mod stopping;
+pub(super) mod systemd;
+pub(super) mod traffic;
+pub(super) mod turn;
+pub(super) mod unpacking;

@@ -1,0 +1,637 @@
+//! Checks that a restarted node is the one that was stopped: the same name, address, home, data and Raft groups. One
+//! that came up on another directory responds like any other, but is new and empty. Scheduled jobs are compared with a
+//! node's other objects ([`crate::steps::join`]).
+//!
+//! A disk may be lost for good, or data be moved to another one on purpose. Nothing here can tell that from an
+//! unmounted volume, so an operator confirms it with an empty file ([`has_ack_file`]).
+
+use std::{
+    collections::BTreeMap,
+    os::unix::fs::MetadataExt,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::UNIX_EPOCH,
+};
+
+use grayfin_types::{
+    Code, NodeAlias, Token, cluster::RaftGroup, ids::NodeRole, plan::RecoveryPolicy,
+    rule::check_rule, text::millis,
+};
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    files::{PathExt, decode_path, encode_path},
+    host::state_dirs::{BackupSource, CHUNKS, NodeSource, volumes},
+    step_context::{Context, Key, Poller, StepError},
+    steps::support::{
+        backup_volume::select_parts,
+        failed_nodes::down_failed_nodes,
+        host::HostSteps,
+        inheritance,
+        records::{backup_sources, is_backed_up},
+    },
+};
+
+/// The nodes' identities before they were stopped.
+pub(in crate::steps) const IDENTITIES: Key<IdentitySnapshot> = Key::new("same");
+
+/// The identities that the next lock inherits.
+const LAST_IDENTITIES: Key<LastIdentities> = Key::new("identities");
+
+/// Changes that were reported to an operator, and may be intentional.
+const REPORTED_CHANGES: Key<Vec<String>> = Key::new("told-groups");
+
+/// Partitions are dropped at any time, and the cluster's checks cover each chunk that is left. A node has lost its
+/// chunks if it has fewer than its earlier count divided by this.
+const KEPT: u64 = 2;
+
+/// The wait for a leader that reports the Raft groups, or for an unmounted volume, is at most the step's remaining time
+/// divided by this.
+const SHARE: u32 = 4;
+
+/// Alias, address, home and volumes: they must be the same after a restart.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct NodeIdentity {
+    alias: NodeAlias,
+    /// Address and port.
+    site: String,
+    /// Its home directory, encoded.
+    home: String,
+    /// Where it stores chunks.
+    volumes: Vec<Volume>,
+}
+
+/// A volume of a data node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct Volume {
+    /// The volume's directory, encoded as text: paths need not be UTF-8.
+    path: String,
+    /// The inode of the chunk directory. Dropping all databases leaves that directory; on an unmounted volume a node
+    /// creates a new one.
+    inode: Option<u64>,
+    /// The creation time of that directory, if known: new file systems assign the same inode numbers, and numbers are
+    /// reused.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    made_ms: Option<u64>,
+    /// The chunk directory is not empty.
+    has_chunks: bool,
+}
+
+impl Volume {
+    /// Whether this inode and creation time are those of the recorded chunk directory.
+    fn is_same_dir(&self, (inode, made_ms): (Option<u64>, Option<u64>)) -> bool {
+        let differs = self.made_ms.zip(made_ms).is_some_and(|(then, now)| then != now);
+        self.inode == inode && !differs
+    }
+}
+
+/// The nodes' identities before the stop, to compare after the start.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::steps) struct IdentitySnapshot {
+    nodes: Vec<NodeIdentity>,
+    /// `None` if this host could not query them: then there is nothing to compare.
+    groups: Option<Vec<RaftGroup>>,
+    /// How many chunks data nodes had.
+    #[serde(default)]
+    chunks: BTreeMap<NodeAlias, u64>,
+    /// The host agent that stopped them also records when data and compute nodes are told to start
+    /// ([`crate::steps::start`]). Older host agents did not.
+    #[serde(default)]
+    pub(in crate::steps) notes_start: bool,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct LastIdentities {
+    nodes: Vec<NodeIdentity>,
+    /// The nodes were started since their stop, and found to be the same.
+    verified: bool,
+}
+
+/// The identities that an earlier lock has recorded, of nodes that cannot show their own: those that are down, and
+/// those of a failed host that were started without the comparison.
+async fn inherit_identities(
+    host: &HostSteps,
+    ctx: &Context,
+) -> Result<Vec<NodeIdentity>, StepError> {
+    let nodes = host.local_nodes(ctx, |_| true).await?;
+    let is_failed = inheritance::is_failed_host(ctx);
+    if !is_failed && nodes.iter().all(|node| node.process.is_some()) {
+        return Ok(Vec::new());
+    }
+    let last = inheritance::load(ctx, &LAST_IDENTITIES)?;
+    let down = down_failed_nodes(host, ctx).await?;
+    let inherits_all = is_failed && !last.verified;
+    let inherit = |identity: NodeIdentity| {
+        let node = nodes.iter().find(|node| node.spec.alias == identity.alias)?;
+        // The plan has its address.
+        let site = format!("{}:{}", node.spec.address, node.spec.port);
+        (inherits_all || node.process.is_none() || down.contains(&identity.alias))
+            .then_some(NodeIdentity { site, ..identity })
+    };
+    Ok(last.nodes.into_iter().filter_map(inherit).collect())
+}
+
+/// Fails if a node that is down would not start on the data that it had. Call before anything is stopped.
+pub(in crate::steps) async fn ensure_inherited_data(
+    host: &HostSteps,
+    ctx: &Context,
+) -> Result<(), StepError> {
+    let (before, token) = (inherit_identities(host, ctx).await?, ctx.token());
+    if before.is_empty() {
+        return Ok(());
+    }
+    let now = read_identities(host, ctx).await?;
+    let problem = ctx.run_blocking(move |_| {
+        let changes = volume_changes(&before, &now, token);
+        if changes.is_empty() {
+            return Ok(None);
+        }
+        let is_configured = |chunks: &PathBuf| {
+            let mut volumes = now.iter().flat_map(|node| &node.volumes);
+            volumes.any(|volume| decode_path(&volume.path).as_deref() == chunks.parent())
+        };
+        Ok(Some(match find_missing_dir(&before, &[], token).filter(is_configured) {
+            Some(gone) => describe_missing_dir(&gone, token),
+            None => describe_changes(&changes, Some(token)),
+        }))
+    });
+    problem.await?.map_or(Ok(()), |text| Err(StepError::new(Code::GuardRefused, text)))
+}
+
+/// Compares only volumes: the home of a node that is down may be a guess.
+fn volume_changes(before: &[NodeIdentity], now: &[NodeIdentity], token: Token) -> Vec<String> {
+    identity_changes(before, &with_volumes_of(before, now), token)
+}
+
+fn with_volumes_of(identities: &[NodeIdentity], now: &[NodeIdentity]) -> Vec<NodeIdentity> {
+    let update = |identity: &NodeIdentity| {
+        let current = now.iter().find(|it| it.alias == identity.alias).unwrap_or(identity);
+        NodeIdentity { volumes: current.volumes.clone(), ..identity.clone() }
+    };
+    identities.iter().map(update).collect()
+}
+
+/// The identities that the nodes must have after their start. If the inherited volumes are there, or their change is
+/// accepted, the current ones take their place.
+fn merge_identities(
+    mut inherited: Vec<NodeIdentity>,
+    mut now: Vec<NodeIdentity>,
+    token: Token,
+) -> Vec<NodeIdentity> {
+    if volume_changes(&inherited, &now, token).is_empty() {
+        inherited = with_volumes_of(&inherited, &now);
+    }
+    now.retain(|node| inherited.iter().all(|it| it.alias != node.alias));
+    [now, inherited].concat()
+}
+
+/// Records the nodes' identities, once per lock.
+pub(in crate::steps) async fn capture_identities(
+    host: &HostSteps,
+    ctx: &Context,
+) -> Result<(), StepError> {
+    if ctx.captured(&IDENTITIES)?.is_none() {
+        let inherited = inherit_identities(host, ctx).await?;
+        let now = read_identities(host, ctx).await?;
+        let nodes =
+            ctx.run_blocking(move |ctx| Ok(merge_identities(inherited, now, ctx.token()))).await?;
+        let last = LastIdentities { nodes: nodes.clone(), verified: false };
+        inheritance::save(host, ctx, &LAST_IDENTITIES, &last)?;
+        let live = ctx.with_deadline(host.nodes(ctx).live_settings(ctx)).await?;
+        let groups = live.ok().map(|live| live.groups);
+        let chunks = ctx.with_deadline(host.nodes(ctx).chunk_counts(ctx)).await?;
+        ctx.capture(&IDENTITIES, &IdentitySnapshot { nodes, groups, chunks, notes_start: true })?;
+    }
+    Ok(())
+}
+
+pub(in crate::steps) fn save_captured_identities(
+    host: &HostSteps,
+    ctx: &Context,
+) -> Result<(), StepError> {
+    let Some(IdentitySnapshot { nodes, .. }) = ctx.captured(&IDENTITIES)? else { return Ok(()) };
+    inheritance::save(host, ctx, &LAST_IDENTITIES, &LastIdentities { nodes, verified: false })
+}
+
+/// The directories that the nodes had before their stop.
+pub(in crate::steps) fn homes_and_volumes(ctx: &Context) -> Result<Vec<PathBuf>, StepError> {
+    let nodes = ctx.captured(&IDENTITIES)?.unwrap_or_default().nodes;
+    let volumes = nodes.iter().flat_map(|node| &node.volumes).map(|volume| &volume.path);
+    Ok(nodes
+        .iter()
+        .map(|node| &node.home)
+        .chain(volumes)
+        .filter_map(|path| decode_path(path))
+        .collect())
+}
+
+/// Waits for what the nodes had on disk when they were stopped. After a reboot a volume may be mounted late, or
+/// not at all, and a node that starts without it begins with nothing.
+pub(in crate::steps) async fn wait_for_volumes(ctx: &Context) -> Result<(), StepError> {
+    let before = ctx.captured(&IDENTITIES)?.unwrap_or_default().nodes;
+    // A backup has proven that these were there.
+    let mut parts = if is_backed_up(ctx)? { backup_sources(ctx)? } else { Vec::new() };
+    parts.retain(|part| part.required && part.is_metadata());
+    let (looked_for, token) = (Arc::new((before, parts)), ctx.token());
+    let until = ctx.now() + ctx.remaining() / SHARE;
+    let mut poller = Poller::default();
+    loop {
+        let all = Arc::clone(&looked_for);
+        let looked = ctx.run_blocking(move |_| Ok(find_missing_dir(&all.0, &all.1, token)));
+        let Some(gone) = looked.await? else { return Ok(()) };
+        if ctx.now() >= until {
+            let text = describe_missing_dir(&gone, token);
+            return Err(StepError::new(Code::StartFailed, text));
+        }
+        poller.pause(ctx).await?;
+    }
+}
+
+/// Fails with everything that is not as it was.
+pub(in crate::steps) async fn ensure_same_nodes(
+    host: &HostSteps,
+    ctx: &Context,
+) -> Result<(), StepError> {
+    // The host agent version that stopped them may have recorded only the paths of their metadata.
+    let before = ctx.captured(&IDENTITIES)?.unwrap_or_default();
+    let token = ctx.token();
+    let nodes = read_identities(host, ctx).await?;
+    let mut differ = identity_changes(&before.nodes, &nodes, token);
+    differ.extend(moved_metadata(&backup_sources(ctx)?, &select_parts(host, ctx).await?, token));
+    let ack_token = (!differ.is_empty()).then_some(token);
+    let mut meant =
+        chunk_losses(&before.chunks, &ctx.with_deadline(host.nodes(ctx).chunk_counts(ctx)).await?);
+    // Other nodes have re-replicated its chunks meanwhile, if recovery was allowed.
+    if !meant.is_empty()
+        && ctx.plan().policy.recovery == RecoveryPolicy::Allow
+        && ctx.with_deadline(host.nodes(ctx).is_recovery_enabled(ctx)).await?
+    {
+        meant.clear();
+    }
+    if let Some(groups) = &before.groups {
+        let own: Vec<&NodeAlias> = before.nodes.iter().map(|node| &node.alias).collect();
+        meant.extend(lost_memberships(&own, groups, &wait_for_groups(host, ctx).await?));
+    }
+    differ.extend(unacknowledged(ctx, &REPORTED_CHANGES, meant)?);
+    if !check_rule("same-node-again", differ.is_empty()) {
+        return Err(StepError::new(Code::JoinFailed, describe_changes(&differ, ack_token)));
+    }
+    // No reason to fail a host that is up: the record from before the stop stays.
+    if let Err(error) =
+        inheritance::save(host, ctx, &LAST_IDENTITIES, &LastIdentities { nodes, verified: true })
+    {
+        tracing::warn!(%error, "cannot record the nodes' identities");
+    }
+    Ok(())
+}
+
+/// With a token, it also says how to accept a changed directory.
+fn describe_changes(changes: &[String], ack_token: Option<Token>) -> String {
+    let or_meant = ack_token.map(ack_file_name).map_or_else(String::new, |mark| {
+        format!(". If a directory is meant to be another one, put an empty file `{mark}` into it, and retry")
+    });
+    format!(
+        "{}. Grayfin has not touched its old state: find out what has changed, put that right, and retry{or_meant}",
+        changes.join("; ")
+    )
+}
+
+fn describe_missing_dir(gone: &Path, token: Token) -> String {
+    format!(
+        "`{}` is not there any more, or empty, and a node of this host had its data in it: nothing is \
+         started without them. Is its volume mounted? Mount it and retry. If it is lost for good, {}",
+        gone.display(),
+        data_loss_remedy(gone, token)
+    )
+}
+
+/// Returns the findings unless an operator has acknowledged them. Groups and data are changed by people, perhaps just
+/// now, and a job that was running is gone for good: an ordered retry after the report accepts them. `about` is the key
+/// in the step's journal.
+pub(in crate::steps) fn unacknowledged(
+    ctx: &Context,
+    about: &Key<Vec<String>>,
+    found: Vec<String>,
+) -> Result<Vec<String>, StepError> {
+    let meant = about.with_suffix("-meant");
+    let is_last = |key: &Key<Vec<String>>| {
+        let all = ctx.read_journal(ctx.step(), key);
+        all.map(|all| all.last() == Some(&found))
+    };
+    if found.is_empty() || is_last(&meant)? {
+        return Ok(Vec::new());
+    }
+    let told = is_last(about)?;
+    if told && ctx.is_ordered() {
+        ctx.append_journal(&meant, &found)?;
+        return Ok(Vec::new());
+    }
+    if !told {
+        ctx.append_journal(about, &found)?;
+    }
+    Ok(found)
+}
+
+async fn read_identities(host: &HostSteps, ctx: &Context) -> Result<Vec<NodeIdentity>, StepError> {
+    let sources = ctx.with_deadline(host.nodes(ctx).node_sources(ctx)).await??;
+    ctx.run_blocking(move |_| Ok(sources.iter().map(read_identity).collect())).await
+}
+
+/// The groups were known before, so they must be known again.
+async fn wait_for_groups(host: &HostSteps, ctx: &Context) -> Result<Vec<RaftGroup>, StepError> {
+    let until = ctx.now() + ctx.remaining() / SHARE;
+    let mut poller = Poller::default();
+    loop {
+        match ctx.with_deadline(host.nodes(ctx).live_settings(ctx)).await? {
+            Ok(live) => return Ok(live.groups),
+            Err(why) if ctx.now() >= until => {
+                let text = format!("in which Raft groups the nodes are now is unknown: {why}");
+                return Err(StepError::new(Code::JoinFailed, text));
+            }
+            Err(_) => {
+                poller.pause(ctx).await?;
+            }
+        }
+    }
+}
+
+fn read_identity(source: &NodeSource) -> NodeIdentity {
+    let mut all = volumes(source);
+    all.retain(|_| source.spec.role == NodeRole::DataNode);
+    let volumes = all.into_iter().map(|volume| {
+        let chunks = volume.join(CHUNKS);
+        let (inode, made_ms) = dir_identity(&chunks);
+        Volume {
+            path: encode_path(&canonical_path(&volume)),
+            inode,
+            made_ms,
+            has_chunks: chunks.list_dir().is_ok_and(|mut all| all.next().is_some()),
+        }
+    });
+    NodeIdentity {
+        alias: source.spec.alias.clone(),
+        site: format!("{}:{}", source.spec.address, source.spec.port),
+        home: encode_path(&canonical_path(&source.home)),
+        volumes: volumes.collect(),
+    }
+}
+
+/// A directory's inode and creation time.
+fn dir_identity(folder: &Path) -> (Option<u64>, Option<u64>) {
+    let Ok(found) = folder.stat() else { return (None, None) };
+    let made = found.created().ok().and_then(|made| made.duration_since(UNIX_EPOCH).ok());
+    (Some(found.ino()), made.map(millis))
+}
+
+/// The name of the empty file with which an operator confirms that a directory has changed on purpose. It is valid for
+/// one lock.
+fn ack_file_name(token: Token) -> String {
+    format!(".grayfin-meant-{token}")
+}
+
+/// Whether an operator has put that file into a directory, or into an ancestor.
+fn has_ack_file(path: &Path, token: Token) -> bool {
+    let mark = ack_file_name(token);
+    path.ancestors().any(|folder| folder.join(&mark).entry_exists())
+}
+
+/// The remedy if the data that [`find_missing_dir`] reports are lost for good.
+fn data_loss_remedy(gone: &Path, token: Token) -> String {
+    if gone.ends_with(CHUNKS) {
+        let mark = ack_file_name(token);
+        return format!(
+            "mount another one there, put an empty file `{mark}` beside `{CHUNKS}`, and retry: the data node then \
+             starts without these data, and what has no replica on another host is lost"
+        );
+    }
+    let text = "mount another one there. Only if no node has run here since the backup, restore what that has of it \
+        (`grayfin help backups.md`), and retry";
+    text.to_owned()
+}
+
+/// Finds a data directory whose volume has gone since it was recorded. It is no loss if somebody has dropped the last
+/// database, or moved a controller's damaged metadata away, as the manual advises: it gets them from the leader.
+fn find_missing_dir(
+    nodes: &[NodeIdentity],
+    parts: &[BackupSource],
+    token: Token,
+) -> Option<PathBuf> {
+    let is_empty =
+        |folder: &Path| folder.list_dir().map_or(true, |mut entries| entries.next().is_none());
+    let lost = |volume: &Volume| {
+        let chunks = decode_path(&volume.path)?.join(CHUNKS);
+        let is_still = volume.is_same_dir(dir_identity(&chunks));
+        let is_lost = !is_still && is_empty(&chunks) && !has_ack_file(&chunks, token);
+        is_lost.then_some(chunks)
+    };
+    let volumes = nodes.iter().flat_map(|node| &node.volumes).filter(|volume| volume.has_chunks);
+    let is_gone = |path: &PathBuf| path.parent().is_some_and(is_empty);
+    volumes.filter_map(lost).chain(parts.iter().map(BackupSource::path).filter(is_gone)).next()
+}
+
+fn canonical_path(path: &Path) -> PathBuf {
+    path.realpath().unwrap_or_else(|_| path.to_path_buf())
+}
+
+/// Describes how nodes differ from their recorded identities.
+fn identity_changes(before: &[NodeIdentity], now: &[NodeIdentity], token: Token) -> Vec<String> {
+    let shown = |path: &str| decode_path(path).unwrap_or_default().display().to_string();
+    let meant = |path: &str| decode_path(path).is_some_and(|path| has_ack_file(&path, token));
+    let mut all = Vec::new();
+    for old in before {
+        let alias = &old.alias;
+        let Some(new) = now.iter().find(|new| new.alias == *alias) else {
+            all.push(format!("`{alias}` is not there any more"));
+            continue;
+        };
+        if new.site != old.site {
+            all.push(format!("`{alias}` is at {} now, not at {}", new.site, old.site));
+        }
+        if new.home != old.home && !meant(&new.home) {
+            let (new, old) = (shown(&new.home), shown(&old.home));
+            all.push(format!("`{alias}` has its home in `{new}` now, not in `{old}`"));
+        }
+        let still = |old: &Volume| {
+            let is_it =
+                |now: &Volume| now.path == old.path && old.is_same_dir((now.inode, now.made_ms));
+            new.volumes.iter().any(is_it)
+        };
+        let lost = old.volumes.iter().enumerate().filter(|(at, volume)| {
+            // With its home, a node may have moved its volumes too.
+            let has_moved = || new.volumes.get(*at).is_some_and(|now| meant(&now.path));
+            volume.has_chunks && !still(volume) && !meant(&volume.path) && !has_moved()
+        });
+        all.extend(lost.map(|(_, volume)| {
+            let volume = shown(&volume.path);
+            format!(
+                "`{alias}` does not have its chunks in `{volume}` any more: is that volume mounted?"
+            )
+        }));
+    }
+    all
+}
+
+/// Describes the metadata that are stored elsewhere now.
+fn moved_metadata(before: &[BackupSource], now: &[BackupSource], token: Token) -> Vec<String> {
+    let same_part = |old: &BackupSource| now.iter().find(|new| new.id == old.id);
+    let needed = before.iter().filter(|part| part.required && part.is_metadata());
+    let pairs = needed.filter_map(|old| Some((old, same_part(old)?)));
+    pairs
+        .filter(|(old, new)| {
+            canonical_path(&old.path()) != canonical_path(&new.path())
+                && !has_ack_file(&new.path(), token)
+        })
+        .map(|(old, new)| {
+            let (node, what) = (&old.node, &old.what);
+            let (then, now) = (old.path(), new.path());
+            format!(
+                "`{node}` has its {what} in `{}` now, not in `{}`",
+                now.display(),
+                then.display()
+            )
+        })
+        .collect()
+}
+
+/// Describes the data nodes that have lost their chunks.
+fn chunk_losses(before: &BTreeMap<NodeAlias, u64>, now: &BTreeMap<NodeAlias, u64>) -> Vec<String> {
+    let both = before.iter().filter_map(|(alias, had)| Some((alias, had, now.get(alias)?)));
+    let lost = both.filter(|(_, had, has)| **has < had.div_ceil(KEPT));
+    lost.map(|(alias, had, has)| format!("`{alias}` has {has} chunks now, and had {had}")).collect()
+}
+
+/// Describes the Raft groups that local nodes are no longer in.
+fn lost_memberships(own: &[&NodeAlias], before: &[RaftGroup], now: &[RaftGroup]) -> Vec<String> {
+    let mut all = Vec::new();
+    for old in before {
+        let new = now.iter().find(|new| new.kind == old.kind && new.id == old.id);
+        let is_in = |alias: &NodeAlias| new.is_some_and(|group| group.members.contains(alias));
+        let gone = old.members.iter().filter(|alias| own.contains(alias) && !is_in(alias));
+        let (kind, id) = (&old.kind, &old.id);
+        all.extend(gone.map(|it| format!("`{it}` is not in the {kind} Raft group {id} any more")));
+    }
+    all
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::host::config_files::NodeAddress;
+
+    const LOCK: Token = Token(5);
+
+    #[test]
+    fn another_home_address_or_an_empty_volume_is_another_node() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::create_dir_all(dir.path().join("v1/CHUNKS/db")).unwrap();
+        std::fs::create_dir_all(dir.path().join("v2/CHUNKS")).unwrap();
+        let source = |site: &str, home: &str| NodeSource {
+            spec: NodeAddress::parse(site).unwrap().to_spec(NodeRole::DataNode),
+            home: dir.path().join(home),
+            config: BTreeMap::from([(
+                "volumes".to_owned(),
+                format!("{0}/v1,{0}/v2", dir.path().display()),
+            )]),
+        };
+        let before = [read_identity(&source("h:1:n1", "home"))];
+        let with_chunks = before[0].volumes.iter().filter(|it| it.has_chunks).count();
+        assert_eq!(with_chunks, 1, "an empty one proves nothing");
+        assert!(identity_changes(&before, &before, LOCK).is_empty());
+        let moved = identity_changes(&before, &[read_identity(&source("h:2:n1", "other"))], LOCK);
+        assert_eq!(moved.len(), 2, "{moved:?}");
+        assert!(
+            moved[0].contains("h:2 now, not at h:1") && moved[1].contains("other"),
+            "{moved:?}"
+        );
+        let again = || identity_changes(&before, &[read_identity(&source("h:1:n1", "home"))], LOCK);
+        std::fs::remove_dir(dir.path().join("v1/CHUNKS/db")).unwrap();
+        assert!(again().is_empty(), "somebody has dropped it");
+        std::fs::rename(dir.path().join("v1"), dir.path().join("old")).unwrap();
+        std::fs::create_dir_all(dir.path().join("v1/CHUNKS/db")).unwrap();
+        let empty = again();
+        assert!(empty.len() == 1 && empty[0].contains("v1` any more"), "{empty:?}");
+        assert!(identity_changes(&before, &[], LOCK)[0].contains("not there any more"));
+    }
+
+    #[test]
+    fn a_folder_that_an_operator_has_marked_is_meant_to_be_another_one() {
+        let dir = tempfile::tempdir().unwrap();
+        let (volume, other) = (dir.path().join("home/storage"), dir.path().join("other"));
+        std::fs::create_dir_all(volume.join("CHUNKS/db")).unwrap();
+        let source = |home: &str| NodeSource {
+            spec: NodeAddress::parse("h:1:n1").unwrap().to_spec(NodeRole::DataNode),
+            home: dir.path().join(home),
+            config: BTreeMap::new(),
+        };
+        let before = [read_identity(&source("home"))];
+        assert_eq!(find_missing_dir(&before, &[], LOCK), None);
+
+        // Its disk is lost, and an empty one mounted.
+        std::fs::rename(&volume, dir.path().join("lost")).unwrap();
+        std::fs::create_dir_all(volume.join("CHUNKS")).unwrap();
+        let gone = find_missing_dir(&before, &[], LOCK).unwrap();
+        assert!(data_loss_remedy(&gone, LOCK).contains("`.grayfin-meant-5` beside `CHUNKS`"));
+        std::fs::write(volume.join(".grayfin-meant-4"), "").unwrap();
+        assert!(find_missing_dir(&before, &[], LOCK).is_some(), "that was for an earlier upgrade");
+        let again = || identity_changes(&before, &[read_identity(&source("home"))], LOCK);
+        assert_eq!(again().len(), 1);
+        std::fs::write(volume.join(".grayfin-meant-5"), "").unwrap();
+        assert_eq!(find_missing_dir(&before, &[], LOCK), None);
+        assert_eq!(again(), Vec::<String>::new());
+
+        // The home has moved to another disk.
+        std::fs::remove_file(volume.join(".grayfin-meant-5")).unwrap();
+        std::fs::create_dir(&other).unwrap();
+        let elsewhere = || identity_changes(&before, &[read_identity(&source("other"))], LOCK);
+        assert_eq!(elsewhere().len(), 2);
+        std::fs::write(other.join(".grayfin-meant-5"), "").unwrap();
+        assert_eq!(elsewhere(), Vec::<String>::new());
+    }
+
+    /// Two disks that were formatted on the same day, and changed places.
+    #[test]
+    fn a_folder_with_the_same_number_is_another_one_if_it_was_made_at_another_time() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::create_dir_all(dir.path().join("home/storage/CHUNKS/db")).unwrap();
+        let now = [read_identity(&NodeSource {
+            spec: NodeAddress::parse("h:1:n1").unwrap().to_spec(NodeRole::DataNode),
+            home: dir.path().join("home"),
+            config: BTreeMap::new(),
+        })];
+        let mut before = now.clone();
+        assert_eq!(identity_changes(&before, &now, LOCK), Vec::<String>::new());
+        before[0].volumes[0].made_ms = Some(1);
+        assert_eq!(identity_changes(&before, &now, LOCK).len(), 1);
+        // As an earlier host agent has written it, or where the file system does not know.
+        before[0].volumes[0].made_ms = None;
+        assert_eq!(identity_changes(&before, &now, LOCK), Vec::<String>::new());
+    }
+
+    #[test]
+    fn a_data_node_without_its_chunks_is_named_and_one_that_lost_a_partition_is_not() {
+        let has = |count| BTreeMap::from([("n1".parse().unwrap(), count)]);
+        assert_eq!(chunk_losses(&has(40), &has(3)), ["`n1` has 3 chunks now, and had 40"]);
+        assert_eq!(chunk_losses(&has(1), &has(0)).len(), 1);
+        for (had, has_now) in [(40, 38), (40, 20), (0, 0), (1, 1), (3, 90)] {
+            assert!(chunk_losses(&has(had), &has(has_now)).is_empty(), "{had} {has_now}");
+        }
+        assert!(chunk_losses(&has(40), &BTreeMap::new()).is_empty(), "it does not tell");
+    }
+
+    #[test]
+    fn a_node_that_left_its_raft_group_is_named() {
+        let group = |id: &str, members: &[&str]| RaftGroup {
+            kind: "streaming".into(),
+            id: id.into(),
+            members: members.iter().map(|it| it.parse().unwrap()).collect(),
+        };
+        let before = [group("2", &["n1", "n2", "n3"]), group("3", &["n2", "n3", "n4"])];
+        let own = ["n1".parse().unwrap()];
+        let own: Vec<&NodeAlias> = own.iter().collect();
+        // Others may come and go.
+        assert!(lost_memberships(&own, &before, &[group("2", &["n1", "n5"])]).is_empty());
+        let gone = lost_memberships(&own, &before, &[group("2", &["n2", "n3"])]);
+        assert_eq!(gone, ["`n1` is not in the streaming Raft group 2 any more"]);
+        assert_eq!(lost_memberships(&own, &before, &[]).len(), 1);
+    }
+}

@@ -1,0 +1,80 @@
+//! Prepares a failed host for being left down. Neither `after_join` nor the cleanup runs: the repair does both.
+
+use grayfin_types::{Code, DdbVersion};
+
+use crate::{
+    packages::BINARY,
+    step_context::{Context, StepError},
+    steps::{
+        legacy,
+        support::{
+            common::cancellable_control,
+            copying::open_manifest,
+            host::HostSteps,
+            inheritance,
+            interlock::{InterlockState, installation_interlock},
+            memory::expected_objects,
+            running_software::{ensure_unchanged, ensure_undo_exists},
+            software::compare_with_backup,
+            systemd::{DEPENDENT_UNITS, unmask_units},
+        },
+    },
+};
+
+pub(in crate::steps) async fn release_host(
+    host: &HostSteps,
+    ctx: &Context,
+) -> Result<(), StepError> {
+    ctx.run_blocking(ensure_startable).await?;
+    legacy::save_captures(host, ctx)?;
+    let mut unfinished = inheritance::unfinished_join(ctx)?;
+    unfinished.units.extend(ctx.captured(&DEPENDENT_UNITS)?.unwrap_or_default());
+    unfinished.memory = expected_objects(ctx)?.into_iter().filter(|it| it.provided_for).collect();
+    inheritance::save(host, ctx, &inheritance::UNFINISHED_JOIN, &unfinished)?;
+    let this = host.clone();
+    if let Some(version) = &ctx.run_blocking(move |ctx| Ok(identify_executable(&this, ctx))).await?
+    {
+        ctx.with_deadline(host.nodes(ctx).assume_version(version)).await?;
+    }
+    unmask_units(ctx).await
+}
+
+fn ensure_startable(ctx: &Context) -> Result<(), StepError> {
+    let interlock = installation_interlock(ctx);
+    interlock.ensure_no_partial_restore()?;
+    match interlock.state() {
+        InterlockState::Off => Ok(()),
+        InterlockState::On => {
+            ensure_undo_exists(ctx)?;
+            let text = format!(
+                "its executable is still held, which a plain `grayfin rollout abort {}` must undo first",
+                ctx.input().rollout
+            );
+            Err(StepError::new(Code::LeaveDownRefused, text))
+        }
+        InterlockState::Both => Err(interlock.duplicate_executable_error()),
+        InterlockState::Neither => Err(interlock.missing_executable_error()),
+    }
+}
+
+/// The version of an executable that may never have answered; `None` if somebody has put another one there.
+fn identify_executable(host: &HostSteps, ctx: &Context) -> Option<DdbVersion> {
+    if is_staged_executable(host, ctx) == Some(true) {
+        return Some(ctx.plan().target.clone());
+    }
+    ensure_unchanged(ctx).ok()?;
+    let backup = open_manifest(host, ctx).ok()??;
+    compare_with_backup(host, ctx, &backup, &|part| part.id == "executable", Code::FactUnknown)
+        .ok()?;
+    ctx.host_plan().from.clone()
+}
+
+fn is_staged_executable(host: &HostSteps, ctx: &Context) -> Option<bool> {
+    let (staged, installation) = (host.open_staged(ctx).ok()??, ctx.installation());
+    let mut entry = staged.entries.iter().find(|it| it.path == format!("server/{BINARY}"))?.clone();
+    entry.path.clone_from(&installation.executable);
+    let result = staged
+        .compare_options(&*host.disk, &cancellable_control(ctx))
+        .run(&installation.server_dir, &[entry]);
+    Some(result.ok()?.differences.is_empty())
+}

@@ -1,0 +1,405 @@
+//! Computes the file operations that turn the installed software into the staged one.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs::Metadata,
+    os::unix::fs::MetadataExt,
+    path::{Path, PathBuf},
+};
+
+use grayfin_proto::packages::is_contained_link;
+use parking_lot::{Mutex, MutexGuard};
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    files::{
+        Attributes, Blake3BySha256, Disk, Error as FilesError, FileKind, FileStamp, IoControl,
+        PathExt, TreeEntry, blake3_file, encode_path, hash_file,
+    },
+    packages::{BINARY, TOP},
+    process::installation::OWN_PREFIX,
+    steps::support::replacement::operations::{Operation, UpgradePaths, retire_operation},
+};
+
+/// Package contents that an upgrade never touches: the site's configuration, licence and work directory.
+pub(in crate::steps) const NEVER: [&str; 3] = ["clusterDemo", "dolphindb.cfg", "dolphindb.lic"];
+
+/// Directories to which sites add their own files. Links and mounts there are kept and reported. So are files that a
+/// new package no longer ships, since a node may load them at startup.
+const SITES_OWN: [&str; 4] = ["plugins", "modules", "dict", "tzdb"];
+
+/// Names listed in a report; the rest is counted.
+const SHOWN_MAX: usize = 5;
+
+/// The operations that turn the installed software into the staged one.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(in crate::steps) struct UpgradeDiff {
+    pub(in crate::steps) operations: Vec<Operation>,
+    pub(in crate::steps) notes: DiffNotes,
+}
+
+/// The findings of an [`UpgradeDiff`] that are reported to the operator.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::steps) struct DiffNotes {
+    /// Files that are the same in both.
+    pub(super) unchanged: usize,
+    /// Files of the package that were not installed, because a link or mount is in their place.
+    pub(in crate::steps) kept: Vec<String>,
+    /// Files that only the old package had.
+    pub(super) retired: Vec<String>,
+    /// Other files, and entire directories, that the new package lacks: the site's own, plugins that it may use, or
+    /// files of the old package if that is unavailable.
+    pub(super) unknown: Vec<String>,
+    /// The old package was available for comparison.
+    pub(super) old_known: bool,
+}
+
+impl DiffNotes {
+    /// A human-readable line.
+    pub(in crate::steps) fn summary(&self) -> String {
+        let mut text = format!("{} files unchanged", self.unchanged);
+        for (what, list) in [
+            ("kept because a link or mount is in their place", &self.kept),
+            ("retired because only the old package has them", &self.retired),
+            ("left alone although the new package does not have them", &self.unknown),
+        ] {
+            if list.is_empty() {
+                continue;
+            }
+            let shown: Vec<&str> = list.iter().take(SHOWN_MAX).map(String::as_str).collect();
+            let more = if list.len() > SHOWN_MAX { ", …" } else { "" };
+            text.push_str(&format!("; {} {what} ({}{more})", list.len(), shown.join(", ")));
+        }
+        if !self.old_known {
+            text.push_str("; the old package is not there, so nothing was retired for its sake");
+        }
+        text
+    }
+}
+
+/// Why the file operations cannot be planned.
+#[derive(Debug, thiserror::Error)]
+pub(in crate::steps) enum DiffError {
+    /// A file could not be read.
+    #[error(transparent)]
+    Files(#[from] FilesError),
+    /// The path is occupied by something that an upgrade must not move.
+    #[error("`{path}` is {what}, but the package has a file there: replace it by hand")]
+    InTheWay {
+        /// Relative to the installation.
+        path: String,
+        what: &'static str,
+    },
+}
+
+/// Digests of the installed files, read during the dry run before the nodes stopped. An unmodified file is not hashed
+/// again for the operation list. Nothing is proven by this: afterwards every file is read and compared with the
+/// package.
+#[derive(Debug, Default)]
+pub(in crate::steps) struct DigestCache(Mutex<BTreeMap<PathBuf, (FileStamp, String)>>);
+
+impl DigestCache {
+    pub(in crate::steps) fn clear(&self) {
+        self.lock().clear();
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<PathBuf, (FileStamp, String)>> {
+        self.0.lock()
+    }
+}
+
+/// The installed software and the staged package, compared to plan an upgrade's file operations.
+#[derive(Debug)]
+pub(in crate::steps) struct DiffInput<'a> {
+    pub(in crate::steps) disk: &'a dyn Disk,
+    pub(in crate::steps) control: &'a IoControl,
+    pub(in crate::steps) hashed: &'a DigestCache,
+    pub(in crate::steps) paths: &'a UpgradePaths,
+    /// Where the executable is now.
+    pub(in crate::steps) executable: &'a Path,
+    /// The staged package's entries.
+    pub(in crate::steps) entries: &'a [TreeEntry],
+    /// Their BLAKE3 digests, which are faster to compute.
+    pub(in crate::steps) quick: &'a Blake3BySha256,
+    /// File names in the old package, if it is available.
+    pub(in crate::steps) old_names: Option<&'a BTreeSet<PathBuf>>,
+    /// The directory of scripts, configuration and data, if it is inside the installation.
+    pub(in crate::steps) work_dir: &'a Path,
+    /// The nodes' own files and directories, relative to the installation. They are never retired.
+    pub(in crate::steps) site_paths: &'a [PathBuf],
+    /// Mount points inside the installation.
+    pub(in crate::steps) mounts: &'a [PathBuf],
+}
+
+impl DiffInput<'_> {
+    /// Computes the operation list. Changes nothing.
+    pub(in crate::steps) fn diff(&self) -> Result<UpgradeDiff, DiffError> {
+        let mut change = UpgradeDiff::default();
+        change.notes.old_known = self.old_names.is_some();
+        let mut new_names = BTreeSet::new();
+        for entry in self.entries {
+            let Some(path) = self.installed_path(entry) else { continue };
+            match self.find_obstacle(&path, entry)? {
+                None => {}
+                Some(_) if is_site_owned(&path) => {
+                    if entry.kind != FileKind::Folder {
+                        change.notes.kept.push(encode_path(&path));
+                    }
+                    new_names.insert(path);
+                    continue;
+                }
+                Some(what) => {
+                    return Err(DiffError::InTheWay { path: encode_path(&path), what });
+                }
+            }
+            self.plan_entry(&path, entry, &mut change)?;
+            new_names.insert(path);
+        }
+        self.plan_leftovers(&new_names, &mut change)?;
+        Ok(change)
+    }
+
+    /// Where a package entry is installed; `None` if an upgrade never touches it.
+    fn installed_path(&self, entry: &TreeEntry) -> Option<PathBuf> {
+        let relative = entry.relative_path()?;
+        let path = relative.strip_prefix(TOP).ok()?;
+        if path.as_os_str().is_empty() || NEVER.iter().any(|never| path.starts_with(never)) {
+            return None;
+        }
+        if path == Path::new(BINARY) {
+            return Some(PathBuf::from(&self.paths.executable));
+        }
+        Some(path.to_path_buf())
+    }
+
+    fn plan_entry(
+        &self,
+        path: &Path,
+        entry: &TreeEntry,
+        change: &mut UpgradeDiff,
+    ) -> Result<(), DiffError> {
+        let here = self.current_path(path);
+        let there = metadata_if_exists(&here)?;
+        match &entry.kind {
+            FileKind::Folder => {
+                if there.is_none() {
+                    let attributes = entry.attributes.clone();
+                    let path = encode_path(path);
+                    change.operations.push(Operation::MakeFolder { path, attributes });
+                }
+            }
+            FileKind::File { size, sha256 } => {
+                let mut attributes = entry.attributes.clone();
+                if let Some(metadata) = &there {
+                    let same =
+                        metadata.len() == *size && self.has_digest(&here, metadata, sha256)?;
+                    let runs = *path != *self.paths.executable || metadata.mode() & 0o111 != 0;
+                    if same && runs {
+                        change.notes.unchanged += 1;
+                        return Ok(());
+                    }
+                    let old = Attributes::read(&here, metadata)
+                        .map_err(FilesError::with_context("read the attributes of", &here))?;
+                    attributes = Attributes { mtime_ns: attributes.mtime_ns, ..old };
+                    change.operations.push(retire_operation(path));
+                }
+                if *path == *self.paths.executable {
+                    attributes.mode |= 0o111 & (attributes.mode >> 2 | 0o100);
+                }
+                change.operations.push(Operation::Place {
+                    path: encode_path(path),
+                    from: entry.path.clone(),
+                    attributes,
+                });
+            }
+            FileKind::Link { target } => {
+                if here.link_target().is_ok_and(|found| encode_path(&found) == *target) {
+                    change.notes.unchanged += 1;
+                    return Ok(());
+                }
+                change.operations.extend(there.map(|_| retire_operation(path)));
+                change.operations.push(Operation::Place {
+                    path: encode_path(path),
+                    from: entry.path.clone(),
+                    attributes: entry.attributes.clone(),
+                });
+            }
+            // Unpacking creates no special files.
+            FileKind::Special => {}
+        }
+        Ok(())
+    }
+
+    /// Whether the file's content has this SHA-256.
+    fn has_digest(
+        &self,
+        file: &Path,
+        metadata: &Metadata,
+        sha256: &String,
+    ) -> Result<bool, FilesError> {
+        let quick = self.quick.get(sha256);
+        let expected = quick.unwrap_or(sha256);
+        let stamp = FileStamp::from_metadata(metadata);
+        if let Some((_, known)) = self.hashed.lock().get(file).filter(|(then, _)| *then == stamp) {
+            return Ok(known == expected);
+        }
+        let hash = if quick.is_some() { blake3_file } else { hash_file };
+        let (digest, _) = hash(self.disk, file, self.control)?;
+        let is_same = digest == *expected;
+        self.hashed.lock().insert(file.to_owned(), (stamp, digest));
+        Ok(is_same)
+    }
+
+    /// Handles files that are not in the new package: those of the old one are retired, others are only listed. A
+    /// directory that neither package has is listed as one entry: a site may store data there, in millions of files.
+    fn plan_leftovers(
+        &self,
+        new: &BTreeSet<PathBuf>,
+        change: &mut UpgradeDiff,
+    ) -> Result<(), DiffError> {
+        let work = self.work_dir.strip_prefix(&self.paths.server).ok();
+        let names = new.iter().chain(self.old_names.into_iter().flatten());
+        let known: BTreeSet<&Path> = names.flat_map(|name| name.ancestors()).collect();
+        let skip = |path: &Path| {
+            NEVER.iter().any(|never| path == Path::new(never))
+                || work == Some(path)
+                || self.site_paths.iter().any(|own| own == path)
+                || path.as_os_str().as_encoded_bytes().starts_with(OWN_PREFIX.as_bytes())
+                || *path == *self.paths.executable
+                || path.parent().is_some_and(|folder| !known.contains(folder))
+        };
+        // It may be a link to another disk.
+        let server = self
+            .paths
+            .server
+            .realpath()
+            .map_err(FilesError::with_context("inspect", &self.paths.server))?;
+        for found in crate::files::walk(&server, &skip)? {
+            let path = found.relative;
+            let is_own_folder = found.metadata.is_dir() && !known.contains(&*path);
+            if !(found.metadata.is_file() || is_own_folder) || new.contains(&path) {
+                continue;
+            }
+            let stays = is_site_owned(&path) || self.ancestor_obstacle(&path)?.is_some();
+            if !stays && self.old_names.is_some_and(|old| old.contains(&path)) {
+                change.notes.retired.push(encode_path(&path));
+                change.operations.push(retire_operation(&path));
+            } else {
+                change.notes.unknown.push(encode_path(&path));
+            }
+        }
+        Ok(())
+    }
+
+    /// What prevents installing an entry at `path`, if anything.
+    fn find_obstacle(
+        &self,
+        path: &Path,
+        entry: &TreeEntry,
+    ) -> Result<Option<&'static str>, DiffError> {
+        if let Some(what) = self.ancestor_obstacle(path)? {
+            return Ok(Some(what));
+        }
+        let Some(metadata) = metadata_if_exists(&self.current_path(path))? else { return Ok(None) };
+        let is_dir = metadata.is_dir();
+        let wants_dir = entry.kind == FileKind::Folder;
+        // A link that points inside the installation is assumed to come from an earlier package; any other belongs to
+        // the site.
+        let is_vendors_link = matches!(entry.kind, FileKind::Link { .. })
+            && self
+                .current_path(path)
+                .link_target()
+                .is_ok_and(|target| is_contained_link(path, &target));
+        Ok(match () {
+            () if is_vendors_link => None,
+            () if metadata.file_type().is_symlink() => Some("a link"),
+            () if self.is_other_volume(path, &metadata)? => Some("a mount"),
+            () if is_dir && !wants_dir => Some("a directory"),
+            () if !is_dir && wants_dir => Some("a file in place of a directory"),
+            () if !is_dir && !metadata.is_file() => Some("no regular file"),
+            () => None,
+        })
+    }
+
+    /// Finds a link, file or mount among the ancestors of `path`.
+    fn ancestor_obstacle(&self, path: &Path) -> Result<Option<&'static str>, DiffError> {
+        for above in path.ancestors().skip(1).filter(|p| !p.as_os_str().is_empty()) {
+            let Some(metadata) = metadata_if_exists(&self.paths.server.join(above))? else {
+                continue;
+            };
+            if metadata.file_type().is_symlink() {
+                return Ok(Some("below a link"));
+            }
+            if !metadata.is_dir() {
+                return Ok(Some("below a file"));
+            }
+            if self.is_other_volume(above, &metadata)? {
+                return Ok(Some("below a mount"));
+            }
+        }
+        Ok(None)
+    }
+
+    fn is_other_volume(&self, path: &Path, metadata: &Metadata) -> Result<bool, DiffError> {
+        if self.mounts.iter().any(|mount| mount == path) {
+            return Ok(true);
+        }
+        let server = self
+            .paths
+            .server
+            .stat()
+            .map_err(FilesError::with_context("inspect", &self.paths.server))?;
+        Ok(metadata.dev() != server.dev())
+    }
+
+    /// The current location of a file of the installation.
+    fn current_path(&self, path: &Path) -> PathBuf {
+        if *path == *self.paths.executable {
+            self.executable.to_path_buf()
+        } else {
+            self.paths.server.join(path)
+        }
+    }
+}
+
+fn is_site_owned(path: &Path) -> bool {
+    SITES_OWN.iter().any(|own| path.starts_with(own))
+}
+
+fn metadata_if_exists(path: &Path) -> Result<Option<Metadata>, FilesError> {
+    match path.lstat() {
+        Ok(metadata) => Ok(Some(metadata)),
+        Err(e)
+            if matches!(
+                e.kind(),
+                std::io::ErrorKind::NotFound | std::io::ErrorKind::NotADirectory
+            ) =>
+        {
+            Ok(None)
+        }
+        Err(e) => Err(FilesError::with_context("inspect", path)(e)),
+    }
+}
+
+/// The package's files and links as they should be installed, for comparison by hash: the path relative to the
+/// installation, and the entry.
+pub(in crate::steps) fn expected_entries(
+    entries: &[TreeEntry],
+    executable: &str,
+    kept: &[String],
+) -> Vec<(PathBuf, TreeEntry)> {
+    entries
+        .iter()
+        .filter(|entry| matches!(entry.kind, FileKind::File { .. } | FileKind::Link { .. }))
+        .filter_map(|entry| {
+            let relative = entry.relative_path()?;
+            let path = relative.strip_prefix(TOP).ok()?.to_path_buf();
+            let never = NEVER.iter().any(|never| path.starts_with(never));
+            if never || kept.contains(&encode_path(&path)) {
+                return None;
+            }
+            let path = if path == Path::new(BINARY) { PathBuf::from(executable) } else { path };
+            Some((path, entry.clone()))
+        })
+        .collect()
+}

@@ -1,0 +1,169 @@
+//! Where an upgrade keeps the old software, and dry runs that staging shares with it.
+
+use std::{
+    collections::BTreeSet,
+    path::{Path, PathBuf},
+};
+
+use grayfin_types::Code;
+
+use crate::{
+    backup::Backup,
+    files::{PathExt, display_path, volumes::nested_mounts},
+    host::state_dirs::BackupSource,
+    packages::{self, BINARY, Error, StagedPackage, adjacent_dir},
+    step_context::{Context, StepError},
+    steps::support::{
+        common::{backup_error, cancellable_control, file_error, package_error, stage_dir},
+        host::HostSteps,
+        interlock::{InterlockState, installation_interlock},
+        replacement::{
+            operations::UpgradePaths,
+            plan::{DiffError, DiffInput, UpgradeDiff},
+        },
+    },
+};
+
+/// Fails with `code` if parts on the host differ from the backup.
+pub(in crate::steps) fn compare_with_backup(
+    host: &HostSteps,
+    ctx: &Context,
+    backup: &Backup,
+    wanted: &dyn Fn(&BackupSource) -> bool,
+    code: Code,
+) -> Result<(), StepError> {
+    let lock = installation_interlock(ctx);
+    let moved = if lock.state() == InterlockState::On {
+        vec![("executable".to_owned(), lock.held)]
+    } else {
+        Vec::new()
+    };
+    let differences = backup
+        .compare_sources(&*host.disk, &cancellable_control(ctx), wanted, &moved)
+        .map_err(|e| backup_error(ctx, &e))?;
+    let Some(first) = differences.first() else { return Ok(()) };
+    let text = format!(
+        "{} things differ from the backup `{}`, the first is {first}",
+        differences.len(),
+        backup.header.name
+    );
+    Err(StepError::new(code, text))
+}
+
+/// The name prefix of old trees.
+pub(in crate::steps) const OLD_PREFIX: &str = ".grayfin-old-";
+
+/// Plans the operations without changing anything, so that obstacles are found before anything is stopped.
+pub(in crate::steps) fn dry_run_native(
+    host: &HostSteps,
+    ctx: &Context,
+    staged: &StagedPackage,
+    site_paths: &[PathBuf],
+) -> Result<String, StepError> {
+    // Each attempt rehashes all files, whatever went wrong in the previous one.
+    host.hashed.clear();
+    let change = plan_operations(host, ctx, staged, site_paths)?;
+    let is_kept = |dir: &&String| change.notes.kept.iter().any(|it| Path::new(it).starts_with(dir));
+    if let Some(dir) = staged.plugin_dirs.iter().find(is_kept) {
+        let text = format!(
+            "a link or mount is in the way of the plugin in `{dir}`: make it a plain directory, or remove its archive with `grayfin package remove` and start again"
+        );
+        return Err(StepError::new(Code::PluginMismatch, text));
+    }
+    let mut text = format!("{} operations; {}", change.operations.len(), change.notes.summary());
+    if !staged.plugin_dirs.is_empty() {
+        text.push_str(&format!("; from plugin archives: {}", staged.plugin_dirs.join(", ")));
+    }
+    Ok(text)
+}
+
+pub(in crate::steps) fn old_tree(ctx: &Context) -> PathBuf {
+    let token = ctx.token().to_string();
+    adjacent_dir(&ctx.installation().server_dir, OLD_PREFIX, &token)
+}
+
+pub(in crate::steps) fn upgrade_paths(ctx: &Context) -> UpgradePaths {
+    let installation = ctx.installation();
+    UpgradePaths {
+        server: installation.server_dir.clone(),
+        stage: stage_dir(ctx),
+        old: old_tree(ctx),
+        executable: installation.executable.clone(),
+        held: installation_interlock(ctx).held,
+    }
+}
+
+pub(in crate::steps) fn plan_operations(
+    host: &HostSteps,
+    ctx: &Context,
+    staged: &StagedPackage,
+    site_paths: &[PathBuf],
+) -> Result<UpgradeDiff, StepError> {
+    let installation = ctx.installation();
+    let paths = upgrade_paths(ctx);
+    let lock = installation_interlock(ctx);
+    let executable = if lock.state() == InterlockState::On { &lock.held } else { &lock.open };
+    let old_names = old_package_names(host, ctx)?;
+    let comparing = DiffInput {
+        disk: &*host.disk,
+        control: &cancellable_control(ctx),
+        hashed: &host.hashed,
+        paths: &paths,
+        executable,
+        entries: &staged.entries,
+        quick: &staged.quick,
+        old_names: old_names.as_ref(),
+        work_dir: &installation.work_dir,
+        site_paths,
+        mounts: &nested_mounts(&installation.server_dir),
+    };
+    comparing.diff().map_err(|e| match &e {
+        DiffError::Files(e) => file_error(ctx, Code::UpgradeFailed, e),
+        DiffError::InTheWay { .. } => StepError::new(Code::UpgradeFailed, e.to_string()),
+    })
+}
+
+/// The file names in the package of the installed version, if it is in the package directory.
+fn old_package_names(
+    host: &HostSteps,
+    ctx: &Context,
+) -> Result<Option<BTreeSet<PathBuf>>, StepError> {
+    let Some(from) = &ctx.host_plan().from else { return Ok(None) };
+    let Ok(file) = packages::find(&ctx.installation().package_dir, from) else {
+        return Ok(None);
+    };
+    // A damaged old package only means that less is known.
+    match packages::list_names(&*host.disk, &file.path) {
+        Ok(names) => Ok(Some(names)),
+        Err(Error::Files(e)) => Err(package_error(ctx, &Error::Files(e))),
+        Err(Error::Missing { .. } | Error::Invalid(_) | Error::Differs { .. }) => Ok(None),
+    }
+}
+
+/// Finds anything that would prevent running the script, before any node is stopped.
+pub(in crate::steps) fn dry_run_script(ctx: &Context) -> Result<String, StepError> {
+    let installation = ctx.installation();
+    let refused = |text: String| Err(StepError::new(Code::ScriptFailed, text));
+    if installation.executable != BINARY {
+        return refused(format!(
+            "the executable is called `{}`, but the upgrade script replaces `{BINARY}`: use native mode",
+            installation.executable
+        ));
+    }
+    if script_dir(ctx).parent() != Some(&installation.server_dir) {
+        return refused(format!(
+            "{} is not in a directory directly below {}: it would replace something else",
+            display_path(&installation.upgrade_script),
+            display_path(&installation.server_dir)
+        ));
+    }
+    if !installation.upgrade_script.is_regular_file() {
+        return refused(format!("{} is not there", display_path(&installation.upgrade_script)));
+    }
+    Ok("the site's script will replace the software".to_owned())
+}
+
+pub(in crate::steps) fn script_dir(ctx: &Context) -> PathBuf {
+    let script = &ctx.installation().upgrade_script;
+    script.parent().unwrap_or(script).to_path_buf()
+}

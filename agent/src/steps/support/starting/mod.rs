@@ -1,0 +1,564 @@
+//! Starts nodes, each as it ran before: controllers and the DolphinDB agent by their commands, data and compute nodes
+//! through the leader.
+
+pub(in crate::steps) mod attempts;
+
+use std::{path::PathBuf, time::Duration};
+
+use grayfin_types::{
+    Code, DdbVersion, NodeAlias,
+    host::{NodeSpec, ProcessIdentity},
+    host_sequence::node_state,
+    ids::NodeRole,
+    reason::Observed,
+};
+use serde_json::Value;
+use tokio::{
+    task::JoinSet,
+    time::{Instant, timeout_at},
+};
+use tracing::Instrument;
+
+use crate::{
+    config::Installation,
+    files::PathExt,
+    probe::node_control::{LocalNode, StartRequestOutcome},
+    process::{LaunchSpec, ProcessSession, installation, is_alive, launch::Program},
+    step_context::{Context, Key, Poller, StepError, StepSummary, process_error},
+    steps::support::{
+        common::{format_aliases, installation_processes, installation_systemctl, is_worker_role},
+        failed_nodes::skipped_by_undo,
+        host::HostSteps,
+        interlock::installation_interlock,
+        node_identity::wait_for_volumes,
+        records::launch_specs,
+        running_software::ensure_unchanged,
+        start_logs::{
+            StartProgress, describe_waiting, has_failed, log_excerpt, log_marks, output_file,
+            record_start,
+        },
+        starting::attempts::{RetrySchedule, find_port_owner, start_with_retries},
+    },
+    threads::allow_blocking,
+};
+
+/// Whether a node that reports version `answered` may be running `wanted`. Some servers do not report their build
+/// variant.
+pub(in crate::steps) fn is_version_match(answered: &DdbVersion, wanted: &DdbVersion) -> bool {
+    answered.has_same_numbers(wanted)
+        && (answered.variant().is_empty() || answered.has_same_variant(wanted))
+}
+
+/// The file that stores a node's environment.
+pub(in crate::steps) fn environment_file(ctx: &Context, alias: &NodeAlias) -> PathBuf {
+    ctx.work_dir().join(format!("environment-{alias}.json"))
+}
+
+/// Interval between requests to the leader to start nodes that have not appeared, if it may have accepted the first.
+/// The DolphinDB agent has to connect first, which takes a heartbeat or two.
+const ASK_AGAIN: Duration = Duration::from_secs(3);
+
+/// Minimum retry interval if the request was rejected, because there is no leader or the agent is not connected yet. A
+/// node that was started despite the rejection has a process by then.
+const NOT_TAKEN_AGAIN: Duration = Duration::from_millis(20);
+
+/// Above the minimum, the interval is the elapsed time divided by this, up to [`ASK_AGAIN`]. It is a quarter of that
+/// once a node of this host has written to its log, as when it has found the leader.
+const NOT_TAKEN_PART: u32 = 8;
+
+/// A node that has been alive this long has bound its port, though it may load for long before it responds. A node
+/// whose port is in use exits almost immediately.
+const SETTLED: Duration = Duration::from_secs(5);
+
+/// How long data nodes stay down while their controller's temporary settings cannot be reapplied.
+const SET_AGAIN_MAX: Duration = Duration::from_secs(30);
+
+/// Whether a node runs the currently installed executable.
+pub(in crate::steps) fn runs_installed_executable(ctx: &Context, node: &LocalNode) -> bool {
+    let open = installation_interlock(ctx).open;
+    let real = open.realpath().unwrap_or(open);
+    node.process.as_ref().is_some_and(|process| {
+        !process.executable_deleted && std::path::Path::new(&process.executable) == real
+    })
+}
+
+fn specs_to_start(ctx: &Context) -> Result<Vec<LaunchSpec>, StepError> {
+    let (mut specs, skipped) = (launch_specs(ctx)?, skipped_by_undo(ctx)?);
+    specs.retain(|it| !skipped.contains(&it.spec.alias));
+    Ok(specs)
+}
+
+/// Starts the controllers, waiting for each to respond, then the DolphinDB agent.
+pub(in crate::steps) async fn start_controlling_nodes(
+    host: &HostSteps,
+    ctx: &Context,
+) -> Result<(), StepError> {
+    wait_for_volumes(ctx).await?;
+    let how = specs_to_start(ctx)?;
+    let marks = log_marks(ctx)?;
+    let wave = |role| how.iter().filter(move |one| one.spec.role == role);
+    for one in wave(NodeRole::Controller) {
+        start_with_retries(host, ctx, one, &marks).await?;
+    }
+    let agents = async {
+        for one in wave(NodeRole::DdbAgent) {
+            start_with_retries(host, ctx, one, &marks).await?;
+        }
+        Ok(())
+    };
+    let Some(one) = wave(NodeRole::Controller).next() else { return agents.await };
+    reapply_settings(ctx, &one.spec.alias).await?;
+    // Once a controller responds, the metadata have changed anyway. Writing the intent here spares the data nodes,
+    // which come next, the wait for it.
+    let (noted, started) = tokio::join!(record_start_intent(ctx), agents);
+    noted.and(started)
+}
+
+/// A restarted controller has lost the settings that suspend recovery while this host is down and keep it from starting
+/// nodes. They are reapplied before anything else on the host runs. If that fails, the data nodes are delayed only for
+/// a limited time: they matter more.
+async fn reapply_settings(ctx: &Context, alias: &NodeAlias) -> Result<(), StepError> {
+    let until = ctx.now() + SET_AGAIN_MAX.min(ctx.remaining() / 4);
+    let mut poller = Poller::default();
+    loop {
+        let why = match ctx.with_deadline(timeout_at(until, ctx.reapply_settings())).await? {
+            Ok(Ok(())) => return Ok(()),
+            Ok(Err(why)) => why,
+            Err(_) => "it does not answer".to_owned(),
+        };
+        if ctx.now() >= until {
+            ctx.report_node(alias, &format!("runs without its temporary settings: {why}"));
+            return Ok(());
+        }
+        poller.pause(ctx).await?;
+    }
+}
+
+/// Starts a controller or DolphinDB agent as it ran before: through its unit, or with the configured command as the
+/// owner, with its previous environment, limits, umask and cgroup. Returns the command's process session.
+async fn launch_node(
+    host: &HostSteps,
+    ctx: &Context,
+    spec: &LaunchSpec,
+) -> Result<Option<ProcessSession>, StepError> {
+    let alias = &spec.spec.alias;
+    installation_interlock(ctx).ensure_no_partial_restore()?;
+    let failed = |e: crate::process::Error| process_error(&e, &format!("start `{alias}`"));
+    if !spec.unit.is_empty() {
+        record_start(ctx, alias, None);
+        let started = ctx.with_deadline(installation_systemctl(ctx).start(&spec.unit)).await?;
+        let Err(error) = started else { return Ok(None) };
+        if matches!(error, crate::process::Error::Timeout { .. }) {
+            // Systemd continues the start: some start commands only return when the node is ready, minutes later.
+            return Ok(None);
+        }
+        let (unit, why) = (&spec.unit, grayfin_proto::client::error_chain(&error));
+        let said = log_excerpt(host, ctx, &spec.spec).await;
+        let text = format!(
+            "`{unit}` of `{alias}` does not start: {why}{said}; see `journalctl -u {unit}`"
+        );
+        return Err(StepError::new(Code::StartFailed, text));
+    }
+    let installation = ctx.installation();
+    let command = start_command(installation, spec.spec.role);
+    let environment = load_environment(ctx, spec);
+    let program = spec.program(command, &installation.work_dir, environment, &installation.path);
+    let _changing = ctx.begin_change(&installation.work_dir)?;
+    let started = ctx.with_deadline(run_command(host, ctx, alias, &program)).await?;
+    started.map(Some).map_err(failed)
+}
+
+/// Starts data and compute nodes: through their unit if they have one, else through the leader, retrying until they
+/// appear.
+pub(in crate::steps) async fn start_worker_nodes(
+    host: &HostSteps,
+    ctx: &Context,
+) -> Result<(), StepError> {
+    record_start_intent(ctx).await?;
+    let how = specs_to_start(ctx)?;
+    let working = how.iter().filter(|one| is_worker_role(one.spec.role));
+    let (by_unit, by_leader): (Vec<&LaunchSpec>, Vec<&LaunchSpec>) =
+        working.partition(|one| !one.unit.is_empty());
+    // Concurrently: each may load for minutes.
+    let mut starting = JoinSet::new();
+    for one in by_unit {
+        let (this, ctx, one, marks) = (host.clone(), ctx.clone(), one.clone(), log_marks(ctx)?);
+        let start = async move { start_with_retries(&this, &ctx, &one, &marks).await };
+        starting.spawn(allow_blocking(start.in_current_span()));
+    }
+    let specs: Vec<NodeSpec> = by_leader.iter().map(|one| one.spec.clone()).collect();
+    let mut accepted = 0;
+    if let Err(error) = start_through_leader(host, ctx, &specs, &mut accepted).await {
+        return Err(if accepted == 0 { blame_login(host, ctx, error).await } else { error });
+    }
+    while let Some(started) = starting.join_next().await {
+        started
+            .map_err(|e| StepError::new(Code::Internal, format!("a start broke off: {e}")))??;
+    }
+    Ok(())
+}
+
+/// For a wait that has timed out although no node has failed: names the host agent's login, if that is refused.
+pub(in crate::steps) async fn blame_login(
+    host: &HostSteps,
+    ctx: &Context,
+    error: StepError,
+) -> StepError {
+    if !matches!(error.code, Code::StartFailed | Code::JoinFailed | Code::StepTimeout) {
+        return error;
+    }
+    let failure = host.nodes(ctx).login_failure().await;
+    failure.map_or(error, |why| StepError::new(Code::CredentialsRefused, why))
+}
+
+/// `accepted` counts the requests that the leader has accepted.
+async fn start_through_leader(
+    host: &HostSteps,
+    ctx: &Context,
+    specs: &[NodeSpec],
+    accepted: &mut u32,
+) -> Result<(), StepError> {
+    let limit = Duration::from_millis(ctx.plan().policy.start_timeout_ms).min(ctx.remaining());
+    let (deadline, mut still) = (ctx.now() + limit, StartProgress::new(ctx, limit));
+    let mut asked_at: Option<Instant> = None;
+    let (mut again, mut after_line, mut apart) = (ASK_AGAIN, ASK_AGAIN, ASK_AGAIN);
+    let attempts = ctx.plan().policy.start_attempts.max(1);
+    let mut pace = RetrySchedule::new(ctx, limit);
+    let mut why = String::new();
+    let (mut poller, mut up_since) = (host.log_poller(ctx).await?, None);
+    loop {
+        let (mut missing, mut up) = (Vec::new(), Vec::new());
+        for spec in specs {
+            let node = local_node(host, ctx, spec).await?;
+            if live_process(&node)?.is_none() { &mut missing } else { &mut up }.push(node);
+        }
+        if missing.is_empty() {
+            let since = *up_since.get_or_insert_with(|| ctx.now());
+            if are_all_responsive(host, ctx, &up).await? || since.elapsed() >= SETTLED {
+                specs.iter().for_each(|spec| ctx.report_node(&spec.alias, node_state::STARTED));
+                return Ok(());
+            }
+            poller.pause(ctx).await?;
+            continue;
+        }
+        up_since = None;
+        let due = asked_at.is_none_or(|at| at.elapsed() >= again);
+        let gone = due && asked_at.is_some() && missing.iter().all(|node| has_failed(ctx, node));
+        if gone || ctx.now() >= deadline {
+            let (said, has_port) = describe_missing(host, ctx, &missing).await?;
+            let left = pace.remaining(ctx, has_port);
+            let in_vain = ctx.has_first_start() && *accepted >= attempts && left.is_zero();
+            if in_vain || ctx.now() >= deadline {
+                let names = format_aliases(missing.iter().map(|node| &node.spec.alias));
+                let text = format!("{names} did not start{why}{said}");
+                return Err(StepError::new(Code::StartFailed, text));
+            }
+            for node in &missing {
+                ctx.report_start_failure(&node.spec.alias, said.trim_start_matches("; "), left);
+            }
+            apart = pace.next_delay().max(ASK_AGAIN);
+        }
+        if due {
+            if asked_at.is_none() {
+                for node in &missing {
+                    record_start(ctx, &node.spec.alias, None);
+                    ctx.report_node(&node.spec.alias, node_state::STARTING);
+                }
+            }
+            let wanted: Vec<NodeSpec> = missing.iter().map(|node| node.spec.clone()).collect();
+            (why, again, after_line) =
+                match ctx.with_deadline(host.nodes(ctx).request_start(ctx, &wanted)).await? {
+                    StartRequestOutcome::Accepted => {
+                        *accepted += 1;
+                        ("; the leading controller accepted the request".to_owned(), apart, apart)
+                    }
+                    StartRequestOutcome::Rejected(text) => {
+                        let pause = (still.begun.elapsed() / NOT_TAKEN_PART).min(ASK_AGAIN);
+                        let [again, after_line] =
+                            [pause, pause / 4].map(|it| it.max(NOT_TAKEN_AGAIN));
+                        (
+                            format!("; the leading controller refused the request: {text}"),
+                            again,
+                            after_line,
+                        )
+                    }
+                    StartRequestOutcome::Unknown(text) => (
+                        format!("; the leading controller did not answer the request: {text}"),
+                        ASK_AGAIN,
+                        ASK_AGAIN,
+                    ),
+                };
+            asked_at = Some(ctx.now());
+            poller.reset();
+        }
+        still.report_if_due(ctx, missing.iter().map(|node| (node, "it has no process yet")));
+        if poller.pause(ctx).await? {
+            again = after_line;
+        }
+    }
+}
+
+async fn are_all_responsive(
+    host: &HostSteps,
+    ctx: &Context,
+    nodes: &[LocalNode],
+) -> Result<bool, StepError> {
+    let marks = log_marks(ctx)?;
+    for node in nodes {
+        let look = ctx.with_deadline(host.nodes(ctx).probe_node(ctx, node, &marks)).await?;
+        if !look.answered {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+/// Returns the log excerpts of the missing nodes, and whether another process holds the port of any of them.
+async fn describe_missing(
+    host: &HostSteps,
+    ctx: &Context,
+    missing: &[LocalNode],
+) -> Result<(String, bool), StepError> {
+    let (mut said, mut has_port) = (String::new(), false);
+    for node in missing {
+        said.push_str(&log_excerpt(host, ctx, &node.spec).await);
+        if let Some(whose) = find_port_owner(ctx, &node.spec).await? {
+            said.push_str(&format!("; {whose}"));
+            has_port = true;
+        }
+    }
+    Ok((said, has_port))
+}
+
+async fn local_node(
+    host: &HostSteps,
+    ctx: &Context,
+    spec: &NodeSpec,
+) -> Result<LocalNode, StepError> {
+    let here = host.local_nodes(ctx, |_| true).await?;
+    here.into_iter().find(|node| node.spec.alias == spec.alias).ok_or_else(|| {
+            let text = format!(
+                "`{}` is not configured for this host any more: put it back into the configuration of the cluster, and \
+                 retry",
+                spec.alias
+            );
+            StepError::new(Code::NodesDiffer, text)
+        })
+}
+
+async fn find_node_process(
+    host: &HostSteps,
+    ctx: &Context,
+    spec: &NodeSpec,
+) -> Result<Option<ProcessIdentity>, StepError> {
+    live_process(&local_node(host, ctx, spec).await?)
+}
+
+/// After an undo, waits until every node of the host reports its old version and is ready.
+pub(in crate::steps) async fn wait_for_old_version(
+    host: &HostSteps,
+    ctx: &Context,
+) -> Result<StepSummary, StepError> {
+    let mut poller = host.log_poller(ctx).await?;
+    let mut still = StartProgress::new(ctx, ctx.remaining());
+    // With replaced files, the undo has got here only because an operator has brought every node up.
+    let is_started_by_hand = ctx.run_blocking(ensure_unchanged).await.is_err();
+    loop {
+        let mut waiting = Vec::new();
+        let (mut here, skipped) = (host.local_nodes(ctx, |_| true).await?, skipped_by_undo(ctx)?);
+        here.retain(|node| !skipped.contains(&node.spec.alias));
+        if here.iter().any(|node| node.process.is_none() && is_worker_role(node.spec.role)) {
+            // A node may still have been shutting down when it was counted as up.
+            ctx.run_blocking(ensure_unchanged).await?;
+            start_worker_nodes(host, ctx).await?;
+        }
+        for node in here {
+            let look =
+                ctx.with_deadline(host.nodes(ctx).probe_node(ctx, &node, &Value::Null)).await?;
+            let alias = &node.spec.alias;
+            match (&look.version, &look.ready) {
+                (Observed::Known(version), _)
+                    if ctx.host_plan().from.as_ref().is_some_and(|from| {
+                        !is_version_match(version, from) && !is_started_by_hand
+                    }) =>
+                {
+                    let text = format!("`{alias}` answers with {version} after the undo");
+                    return Err(StepError::new(Code::UndoFailed, text));
+                }
+                (Observed::Known(_), Observed::Known(true)) => {}
+                (Observed::Known(_), Observed::Known(false)) => {
+                    waiting.push((node, "it is not ready".to_owned()));
+                }
+                (Observed::Unknown(why), _) | (_, Observed::Unknown(why)) => {
+                    waiting.push((node, why.clone()));
+                }
+            }
+        }
+        if waiting.is_empty() {
+            return Ok(if is_started_by_hand {
+                "every node answers, with the software that it was started with by hand"
+            } else if skipped.is_empty() {
+                "every node of this host answers with its old version"
+            } else {
+                "the nodes that were up answer again"
+            }
+            .into());
+        }
+        still.report_if_due(ctx, waiting.iter().map(|(node, why)| (node, why.as_str())));
+        if ctx.check_cancelled().is_err() {
+            let text = format!("not up again: {}", describe_waiting(host, ctx, &waiting).await);
+            return Err(StepError::new(Code::UndoFailed, text));
+        }
+        if let Err(stop) = poller.pause(ctx).await {
+            let missing = describe_waiting(host, ctx, &waiting).await;
+            let text = format!("{}; not up again: {missing}", stop.message);
+            return Err(StepError::new(stop.code, text));
+        }
+    }
+}
+
+/// The command that starts a controller or a DolphinDB agent.
+pub(in crate::steps) fn start_command(installation: &Installation, role: NodeRole) -> &[String] {
+    match role {
+        NodeRole::Controller => &installation.start_controller,
+        NodeRole::DdbAgent | NodeRole::DataNode | NodeRole::ComputeNode => {
+            &installation.start_ddb_agent
+        }
+    }
+}
+
+/// The node's process, if it is still alive.
+fn live_process(node: &LocalNode) -> Result<Option<ProcessIdentity>, StepError> {
+    let Some(identity) = &node.process else { return Ok(None) };
+    let alive = is_alive(identity).map_err(|e| process_error(&e, "inspect a process"))?;
+    Ok(alive.then(|| identity.clone()))
+}
+
+/// Loads the environment variables that a node ran with; empty if it did not run. The node starts even if they cannot
+/// be read.
+pub(in crate::steps) fn load_environment(
+    ctx: &Context,
+    spec: &LaunchSpec,
+) -> Vec<(String, String)> {
+    if spec.identity.is_none() {
+        return Vec::new();
+    }
+    let alias = &spec.spec.alias;
+    let kept = std::fs::read(environment_file(ctx, alias));
+    kept.and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)).unwrap_or_else(|error| {
+        ctx.report_node(alias, &format!("starts without the variables that it had: {error}"));
+        Vec::new()
+    })
+}
+
+/// Runs a start command. Its process session is recorded before it runs.
+async fn run_command(
+    host: &HostSteps,
+    ctx: &Context,
+    alias: &NodeAlias,
+    program: &Program,
+) -> Result<ProcessSession, crate::process::Error> {
+    let ready = host.launcher.prepare()?;
+    let family = ready.session()?;
+    record_start(ctx, alias, Some(&family));
+    ready.start(program, &output_file(ctx, alias)).await?;
+    Ok(family)
+}
+
+/// Describes what is still running of a node's start; `None` if it can no longer produce a process.
+async fn pending_start(
+    ctx: &Context,
+    spec: &LaunchSpec,
+    command: Option<&ProcessSession>,
+) -> Result<Option<String>, StepError> {
+    if !spec.unit.is_empty() {
+        // Starting a unit is idempotent, so an unknown state is harmless here.
+        let state = ctx.with_deadline(installation_systemctl(ctx).show(&spec.unit)).await?;
+        let goes_on = state.is_ok_and(|state| state.active == "activating");
+        return Ok(goes_on.then(|| format!("`{}` is activating", spec.unit)));
+    }
+    let Some(command) = command else { return Ok(None) };
+    let nodes: Vec<u32> = installation_processes(ctx)?.iter().map(|it| it.identity.pid).collect();
+    let living = command.find_live_process(&nodes);
+    let living = living.map_err(|e| process_error(&e, "inspect a start command"))?;
+    Ok(living.map(|pid| format!("its start command continues, {}", installation::describe(pid))))
+}
+
+// Checks whether a start that failed permanently changed anything (S12).
+//
+// A shell that may not write its log, a port in use, an expired password: often the new version never ran, and the old
+// one could run again. That no process was seen proves nothing, since one may live for milliseconds. The files do prove
+// it: the interlock is engaged again, and every metadata file is compared with the backup. Data are not backed up, so
+// it must also be certain that no start of a data or compute node was requested.
+
+/// Persisted before data and compute nodes are started on the new version.
+pub(in crate::steps) const START_INTENT: Key<bool> = Key::new("told-to-start");
+
+/// Durably records that data and compute nodes may start on the new version from here on.
+async fn record_start_intent(ctx: &Context) -> Result<(), StepError> {
+    if !ctx.has_first_start() || ctx.captured(&START_INTENT)?.is_some() {
+        return Ok(());
+    }
+    ctx.run_blocking(|ctx| ctx.capture(&START_INTENT, &true)).await.map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{collections::BTreeMap, fs, sync::Arc};
+
+    use grayfin_types::step::Step;
+
+    use super::*;
+    use crate::{
+        host::config_files::NodeAddress,
+        process::Owner,
+        step_context::{Canceller, StepInput},
+        testing::{FakeEnvironment, installation, step_input},
+    };
+
+    /// As where its command returns when the node has loaded its metadata.
+    #[tokio::test(start_paused = true)]
+    async fn a_unit_that_starts_for_minutes_has_not_failed() {
+        let dir = tempfile::tempdir().unwrap();
+        // Another process writes it: nobody can start a file that this one has open.
+        let write = "printf '#!/bin/sh\\nexec sleep 60\\n' > systemctl && chmod +x systemctl";
+        let mut writer = std::process::Command::new("sh");
+        let written = writer.args(["-c", write]).current_dir(dir.path()).status().unwrap();
+        assert!(written.success());
+        let mut installation = installation(dir.path());
+        installation.units.systemctl = dir.path().join("systemctl").display().to_string();
+        let work_dir = dir.path().to_path_buf();
+        let work = StepInput { work_dir, installation: Arc::new(installation), ..step_input() };
+        let ctx = Arc::new(FakeEnvironment::default()).context(work, Step::Start);
+        let ctx =
+            ctx.for_step(Step::Start, false, Duration::from_secs(1_000), Canceller::default());
+        let spec = NodeAddress::parse("h:1:ctl43").unwrap().to_spec(NodeRole::Controller);
+        let owner = Owner { uid: 0, gid: 0, groups: Vec::new() };
+        let unit = "ddbcontroller.service".to_owned();
+        let how = LaunchSpec { unit, ..LaunchSpec::for_stopped_node(&spec, owner, "boot") };
+        let steps = HostSteps::new(BTreeMap::new());
+        assert_eq!(launch_node(&steps, &ctx, &how).await, Ok(None));
+    }
+
+    #[tokio::test]
+    async fn a_node_that_starts_without_the_variables_that_it_had_is_named() {
+        let dir = tempfile::tempdir().unwrap();
+        let work = StepInput { work_dir: dir.path().to_path_buf(), ..step_input() };
+        let double = Arc::new(FakeEnvironment::default());
+        let ctx = double.context(work, Step::Start);
+        let spec = NodeAddress::parse("h:1:ctl43").unwrap().to_spec(NodeRole::Controller);
+        let owner = Owner { uid: 0, gid: 0, groups: Vec::new() };
+        let down = LaunchSpec::for_stopped_node(&spec, owner, "boot");
+        assert_eq!(
+            (load_environment(&ctx, &down), double.transient_reports()),
+            (Vec::new(), Vec::new())
+        );
+        let identity = crate::process::identify(std::process::id()).unwrap();
+        let runs = LaunchSpec { identity, ..down };
+        assert!(load_environment(&ctx, &runs).is_empty());
+        assert_eq!(double.transient_reports().len(), 1, "the file is gone");
+        fs::write(environment_file(&ctx, &spec.alias), r#"[["TZ","UTC"]]"#).unwrap();
+        assert_eq!(load_environment(&ctx, &runs), [("TZ".to_owned(), "UTC".to_owned())]);
+        assert_eq!(double.transient_reports().len(), 1);
+    }
+}

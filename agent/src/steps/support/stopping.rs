@@ -1,0 +1,436 @@
+//! Stops nodes: the recorded intent, the signal, and the wait for their exit.
+
+use std::time::Duration;
+
+use grayfin_types::{
+    Code, NodeAlias,
+    host::ProcessIdentity,
+    host_sequence::node_state,
+    ids::NodeRole,
+    rule::mutant_active,
+    step::Step,
+    text::{format_duration, millis},
+};
+
+use crate::{
+    probe::node_control::LocalNode,
+    process,
+    step_context::{Context, Key, StepError, StopPermit, process_error},
+    steps::support::{
+        common::{fail_point, installation_systemctl},
+        host::HostSteps,
+        interlock::{InterlockState, installation_interlock},
+        node_identity::wait_for_volumes,
+        permit::{acquire_permit, ensure_restartable},
+        records::{DOWN, LAUNCH_SPECS, captured_units, is_signalled, process_key, signal_keys},
+        running_software::ensure_safe_undo,
+    },
+};
+
+/// Tells whether there is nothing to start again: nothing was stopped in this lock, and nothing
+/// has gone down for another reason (a reboot, in which masked units did not start).
+pub(in crate::steps) async fn is_untouched(
+    host: &HostSteps,
+    ctx: &Context,
+) -> Result<bool, StepError> {
+    if mutant_active("stopped-is-started-again") {
+        return Ok(true);
+    }
+    if ctx.captured(&DOWN)?.is_some() {
+        return Ok(false);
+    }
+    if ctx.captured(&LAUNCH_SPECS)?.is_none() {
+        return Ok(true);
+    }
+    Ok(host.local_nodes(ctx, |_| true).await?.iter().all(|node| node.process.is_some()))
+}
+
+/// How often processes may reappear during the stop before it fails. A controller's own restart of a data node takes
+/// one round; three mean that something keeps restarting them.
+pub(in crate::steps) const ROUNDS_MAX: u32 = 4;
+
+/// How often a permit may expire before it is used.
+const TOO_OLD_MAX: u32 = 3;
+
+/// Engages the interlock before the backup does: some sites have a supervisor that restarts a node immediately. Running
+/// nodes must be listed again afterwards, because they are also identified by the path of their executable.
+pub(in crate::steps) async fn hold_executable(
+    host: &HostSteps,
+    ctx: &Context,
+) -> Result<(), StepError> {
+    let this = host.clone();
+    ctx.run_blocking(move |ctx| installation_interlock(ctx).turn_on(&*this.disk)).await
+}
+
+/// Turns the interlock off, so that nodes can start.
+pub(in crate::steps) async fn release_executable(
+    host: &HostSteps,
+    ctx: &Context,
+) -> Result<(), StepError> {
+    wait_for_server_volume(ctx).await?;
+    let this = host.clone();
+    ctx.run_blocking(move |ctx| installation_interlock(ctx).turn_off(&*this.disk)).await
+}
+
+/// The same in an undo, which must start no other software than ran before (S12).
+pub(in crate::steps) async fn release_for_undo(
+    host: &HostSteps,
+    ctx: &Context,
+) -> Result<(), StepError> {
+    wait_for_server_volume(ctx).await?;
+    ensure_safe_undo(host, ctx).await?;
+    release_executable(host, ctx).await
+}
+
+/// After a reboot the volume with the server's files may be mounted late.
+pub(in crate::steps) async fn wait_for_server_volume(ctx: &Context) -> Result<(), StepError> {
+    if installation_interlock(ctx).state() == InterlockState::Neither {
+        wait_for_volumes(ctx).await?;
+    }
+    Ok(())
+}
+
+/// One down action: permit, guard, intent, and immediately the signal. Does nothing if `nodes` is empty.
+pub(in crate::steps) async fn stop_nodes(
+    host: &HostSteps,
+    ctx: &Context,
+    nodes: &[LocalNode],
+) -> Result<String, StepError> {
+    if nodes.is_empty() {
+        return Ok(String::new());
+    }
+    // The guard's result may be stale: a host agent that crashed since resumes here.
+    if ctx.captured(&DOWN)?.is_none() {
+        ensure_restartable(host, ctx).await?;
+    }
+    record_stop_intent(host, ctx, nodes).await?;
+    signal_to_stop(ctx, nodes)?;
+    wait_for_exit(ctx, nodes).await
+}
+
+/// Gets a permit, runs the guard and records the intent; retries if the disk was so slow that the permit expired. The
+/// caller must act immediately.
+pub(in crate::steps) async fn record_stop_intent(
+    host: &HostSteps,
+    ctx: &Context,
+    nodes: &[LocalNode],
+) -> Result<(), StepError> {
+    let mut tries = 1;
+    loop {
+        let (permit, _seen) = acquire_permit(host, ctx, &aliases(nodes)).await?;
+        match persist_stop_intent(ctx, permit, nodes)? {
+            Err(_) if tries < TOO_OLD_MAX => tries += 1,
+            fresh => return fresh,
+        }
+    }
+}
+
+/// Waits until the signalled nodes have exited. Sends SIGKILL only if the policy allows it.
+pub(in crate::steps) async fn wait_for_exit(
+    ctx: &Context,
+    nodes: &[LocalNode],
+) -> Result<String, StepError> {
+    let ended = wait_or_kill(ctx, &stop_targets(nodes)).await;
+    if ended.as_ref().is_err_and(|error| error.code == Code::StopFailed) {
+        record_stop_timeout(ctx, nodes)?;
+    }
+    let ended = ended?;
+    fail_point(if ctx.step() == Step::Quiesce {
+        "step.quiesce.stopped"
+    } else {
+        "step.stop.stopped"
+    });
+    nodes.iter().for_each(|node| ctx.report_node(&node.spec.alias, node_state::STOPPED));
+    Ok(ended)
+}
+
+/// Stops the units once their processes are gone; otherwise systemd might still restart them.
+pub(in crate::steps) async fn stop_units(
+    ctx: &Context,
+    wanted: impl Fn(&str) -> bool,
+) -> Result<(), StepError> {
+    for unit in captured_units(ctx)?.into_iter().filter(|unit| wanted(&unit.name)) {
+        let stopped = ctx.with_deadline(installation_systemctl(ctx).stop(&unit.name)).await?;
+        stopped.map_err(|e| process_error(&e, "tell systemd that a unit is down"))?;
+    }
+    Ok(())
+}
+
+/// Sends the stop signal. Follows [`persist_stop_intent`].
+pub(in crate::steps) fn signal_to_stop(
+    ctx: &Context,
+    nodes: &[LocalNode],
+) -> Result<(), StepError> {
+    let is_first = ctx.step() == Step::Quiesce;
+    fail_point(if is_first { "step.quiesce.going_down" } else { "step.stop.going_down" });
+    nodes.iter().for_each(|node| ctx.report_node(&node.spec.alias, node_state::STOPPING));
+    signal_all(&stop_targets(nodes))
+}
+
+fn aliases(nodes: &[LocalNode]) -> Vec<NodeAlias> {
+    nodes.iter().map(|node| node.spec.alias.clone()).collect()
+}
+
+/// Nodes without a process are skipped.
+pub(in crate::steps) fn stop_targets(nodes: &[LocalNode]) -> Vec<StopTarget> {
+    let one = |node: &LocalNode| {
+        let identity = node.process.clone()?;
+        Some(StopTarget { node: node.spec.alias.clone(), identity })
+    };
+    nodes.iter().filter_map(one).collect()
+}
+
+/// Time reserved from the step's timeout for SIGKILL to take effect and for a re-probe.
+const KILL_MARGIN: Duration = Duration::from_secs(30);
+
+/// Interval between progress reports on a process that is still shutting down.
+const STILL: Duration = Duration::from_secs(10);
+
+/// Divides the timeout for a controller that is known not to exit: it has no data to flush.
+const DEAF_SHARE: u32 = 10;
+
+/// A process to signal.
+#[derive(Debug, Clone)]
+pub(in crate::steps) struct StopTarget {
+    /// The node that the process belongs to.
+    pub(in crate::steps) node: NodeAlias,
+    /// Distinguishes this process from a later one that reuses its PID.
+    pub(crate) identity: ProcessIdentity,
+}
+
+/// Sends SIGTERM to each process. The targets are persisted beforehand (`told`), so that an undo waits for them.
+pub(in crate::steps) fn signal_all(processes: &[StopTarget]) -> Result<(), StepError> {
+    for one in processes {
+        process::send_signal(&one.identity, process::StopSignal::Terminate)
+            .map_err(|e| process_error(&e, "end a process"))?;
+    }
+    Ok(())
+}
+
+/// Waits up to `stop_timeout_ms` for the signalled processes to exit. Then sends SIGKILL where the plan allows it, or
+/// fails with the names of those that remain.
+pub(in crate::steps) async fn wait_or_kill(
+    ctx: &Context,
+    processes: &[StopTarget],
+) -> Result<String, StepError> {
+    let begun = ctx.now();
+    let failed = |e: process::Error| process_error(&e, "end a process");
+    let policy = &ctx.plan().policy;
+    // Nodes that are known not to exit, and that an operator allowed by name to be killed.
+    let deaf = |one: &StopTarget| ctx.host_plan().may_kill.contains(&one.node);
+    let limit = Duration::from_millis(policy.stop_timeout_ms);
+    let limit = if processes.iter().all(deaf) { limit / DEAF_SHARE } else { limit };
+    let patience = limit.min(ctx.remaining().saturating_sub(KILL_MARGIN).max(ctx.remaining() / 2));
+    let left = wait_for_targets(ctx, processes, patience).await?;
+    if left.is_empty() {
+        let took = format_duration(millis(ctx.now().duration_since(begun)));
+        return Ok(format!("{} ended after {took}", target_names(processes)));
+    }
+    let outlived: Vec<StopTarget> =
+        left.iter().filter(|one| !policy.allow_kill && !deaf(one)).cloned().collect();
+    if !outlived.is_empty() {
+        let text = format!(
+            "{} did not end within {} after SIGTERM; SIGKILL is not allowed by the policy \
+             (`--allow-kill`): wait for it, or end it by hand, and retry",
+            target_names(&outlived),
+            format_duration(millis(patience))
+        );
+        return Err(StepError::new(Code::StopFailed, text));
+    }
+    for one in &left {
+        process::send_signal(&one.identity, process::StopSignal::Kill).map_err(failed)?;
+    }
+    let shown = target_names(&left);
+    let still = wait_for_targets(ctx, &left, KILL_MARGIN).await?;
+    if still.is_empty() {
+        return Ok(format!("{shown} ended with SIGKILL, as the plan allows"));
+    }
+    let text = format!(
+        "{shown} do not even end with SIGKILL: they wait for a disk or a network volume that does not answer. See to \
+         that, or restart the machine, and retry"
+    );
+    Err(StepError::new(Code::StopFailed, text))
+}
+
+/// Waits for each process to exit, periodically reporting which still run. Returns those that remain.
+async fn wait_for_targets(
+    ctx: &Context,
+    processes: &[StopTarget],
+    limit: Duration,
+) -> Result<Vec<StopTarget>, StepError> {
+    let begun = ctx.now();
+    let deadline = begun + limit;
+    let mut left = processes.to_vec();
+    loop {
+        let until = deadline.min(ctx.now() + STILL);
+        let mut remain = Vec::new();
+        for one in left {
+            let waiting = tokio::time::timeout_at(until, process::wait_until_gone(&one.identity));
+            match ctx.with_deadline(waiting).await? {
+                Ok(gone) => gone.map_err(|e| process_error(&e, "wait for a process's end"))?,
+                Err(_) => remain.push(one),
+            }
+        }
+        left = remain;
+        if left.is_empty() || ctx.now() >= deadline {
+            return Ok(left);
+        }
+        let passed = format_duration(millis(ctx.now().duration_since(begun)));
+        for one in &left {
+            let text = format!("is still stopping: {passed} of {}", format_duration(millis(limit)));
+            ctx.report_node(&one.node, &text);
+        }
+    }
+}
+
+fn target_names(processes: &[StopTarget]) -> String {
+    let names: Vec<&str> = processes.iter().map(|one| one.node.as_str()).collect();
+    names.join(", ")
+}
+
+/// The process was signalled, but did not exit within the policy's timeout.
+const TIMED_OUT: Key<bool> = Key::new("outlived-its-end");
+
+/// The nodes that a rollback waits for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::steps) enum UndoWait {
+    /// Only nodes whose stop has not already timed out. While other nodes of the host are still down, no time is spent
+    /// on one that ignores signals.
+    Unwatched,
+    /// Every signalled node.
+    All,
+}
+
+/// Persists, in one entry, that these nodes are about to be signalled. The inner error means that the permit has
+/// expired: then they are not signalled.
+pub(in crate::steps) fn persist_stop_intent(
+    ctx: &Context,
+    permit: StopPermit,
+    nodes: &[LocalNode],
+) -> Result<Result<(), StepError>, StepError> {
+    let mut untold = Vec::new();
+    for process in nodes.iter().filter_map(|node| node.process.as_ref()) {
+        let (told, spared) = signal_keys(ctx, process)?;
+        if ctx.captured(&told)?.is_none() {
+            untold.push((told, spared));
+        }
+    }
+    let marks =
+        untold.iter().map(|(told, _)| told.name().to_owned()).chain([DOWN.name().to_owned()]);
+    match ctx.record_going_down(permit, marks.collect()) {
+        Err(too_old) if too_old.code == Code::NoPermit => {
+            for (_, spared) in &untold {
+                ctx.capture(spared, &true)?;
+            }
+            Ok(Err(too_old))
+        }
+        written => written.map(Ok),
+    }
+}
+
+/// Persists that some of these nodes did not exit within the policy's timeout.
+fn record_stop_timeout(ctx: &Context, nodes: &[LocalNode]) -> Result<(), StepError> {
+    for process in nodes.iter().filter_map(|node| node.process.as_ref()) {
+        ctx.capture(&process_key(&TIMED_OUT, process), &true)?;
+    }
+    Ok(())
+}
+
+/// Waits up to the stop timeout for signalled nodes to exit. Returns whether any did, and so must be restarted. A node
+/// that still runs then ignores signals, and counts as up.
+pub(in crate::steps) async fn wait_for_signalled(
+    host: &HostSteps,
+    ctx: &Context,
+    wanted: impl Fn(NodeRole) -> bool,
+    whom: UndoWait,
+) -> Result<bool, StepError> {
+    let mut told = Vec::new();
+    for node in host.local_nodes(ctx, wanted).await? {
+        let Some(identity) = node.process else { continue };
+        let is = |key: &Key<bool>| ctx.captured(key).map(|found| found.is_some());
+        let is_told = is_signalled(ctx, &identity)?;
+        if is_told && (whom == UndoWait::All || !is(&process_key(&TIMED_OUT, &identity))?) {
+            ctx.report_node(&node.spec.alias, "watched: it was told to end");
+            told.push(StopTarget { node: node.spec.alias.clone(), identity });
+        }
+    }
+    if told.is_empty() {
+        return Ok(false);
+    }
+    let limit = Duration::from_millis(ctx.plan().policy.stop_timeout_ms);
+    let left = wait_for_targets(ctx, &told, limit.min(ctx.remaining() / 2)).await?;
+    Ok(left.len() < told.len())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{
+        io::Read,
+        process::{Command, Stdio},
+        sync::Arc,
+    };
+
+    use grayfin_types::host_sequence::ReportKind;
+
+    use super::*;
+    use crate::{process::identify, step_context::Canceller, testing};
+
+    /// The clock runs ahead as soon as everybody waits.
+    #[tokio::test(start_paused = true)]
+    async fn who_takes_long_to_stop_is_named_with_the_time_that_is_left() {
+        let mut child = process::spawn_waiting(&mut Command::new("cat"));
+        let identity = identify(child.id()).unwrap().unwrap();
+        let double = Arc::new(testing::FakeEnvironment::default());
+        let ctx = double.context(testing::step_input(), Step::Quiesce);
+        let one = StopTarget { node: "node43".parse().unwrap(), identity };
+        let left = wait_for_targets(&ctx, &[one], Duration::from_secs(25)).await.unwrap();
+        child.kill().unwrap();
+        child.wait().unwrap();
+        assert_eq!(left.len(), 1);
+        let said: Vec<String> = double
+            .transient_reports()
+            .into_iter()
+            .filter_map(|(_, _, happened)| match happened {
+                ReportKind::Node { alias, state } => Some(format!("{alias} {state}")),
+                ReportKind::Started
+                | ReportKind::Progress { .. }
+                | ReportKind::Finished { .. }
+                | ReportKind::Failed { .. }
+                | ReportKind::LeftDown { .. }
+                | ReportKind::State { .. } => None,
+            })
+            .collect();
+        assert_eq!(
+            said,
+            ["node43 is still stopping: 10 s of 25 s", "node43 is still stopping: 20 s of 25 s"]
+        );
+    }
+
+    /// Under load it first writes out what it holds.
+    #[tokio::test(start_paused = true)]
+    async fn a_node_that_needs_minutes_to_stop_gets_them() {
+        let mut child = Command::new("sh")
+            .args(["-c", "trap '' TERM; echo; read -r x"])
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .unwrap();
+        // Once it has said something, it does not end on the signal.
+        child.stdout.take().unwrap().read_exact(&mut [0]).unwrap();
+        let identity = identify(child.id()).unwrap().unwrap();
+        let nodes = [StopTarget { node: "node43".parse().unwrap(), identity }];
+        let ctx = Arc::new(testing::FakeEnvironment::default())
+            .context(testing::step_input(), Step::Quiesce);
+        let limit = Duration::from_secs(1_200);
+        let ctx = ctx.for_step(Step::Quiesce, false, limit, Canceller::default());
+        let writes_out = async {
+            tokio::time::sleep(Duration::from_secs(300)).await;
+            child.kill().unwrap();
+            child.wait().unwrap();
+        };
+        signal_all(&nodes).unwrap();
+        let (ended, ()) = tokio::join!(wait_or_kill(&ctx, &nodes), writes_out);
+        let ended = ended.unwrap();
+        assert!(ended.starts_with("node43 ended after 5m"), "{ended}");
+    }
+}

@@ -1,0 +1,516 @@
+//! Applies operators' commands to a rollout.
+
+use grayfin_types::{
+    Code, HostId, RolloutId, Token,
+    events::EventBody,
+    host_sequence::SequenceState,
+    rollout::{HostPhase, RolloutState},
+    step::Step,
+    vouch::Vouch,
+    ways_out::repair_command,
+};
+
+use crate::{
+    apply::{Applier, data_loss, locks::is_untrusted, operator_actions},
+    state::{
+        CloseAs, HostRun, LockStage, OrderBody, OrderKind, StagingProgress,
+        commands::{Control, ControlAction, Response, wrong_state},
+    },
+};
+
+impl Applier<'_> {
+    pub(crate) fn apply_control(&mut self, control: &Control) -> Response {
+        if let ControlAction::AttestPoweredOff { host, token, nodes } = &control.action {
+            return self.declare_dead(control, host, *token, nodes);
+        }
+        if let ControlAction::AcknowledgeHost { host, cluster, clears_version } = &control.action {
+            return self.acknowledge_host(control, host, cluster.as_ref(), *clears_version);
+        }
+        if let ControlAction::Readmit { host, ledger, floor, closes } = &control.action {
+            return self.readmit(control, host, ledger, *floor, *closes);
+        }
+        let id = &control.rollout;
+        if control.action == ControlAction::AcknowledgeLoss && self.state.rollouts.contains_key(id)
+        {
+            return self.acknowledge_loss(control);
+        }
+        if matches!(control.action, ControlAction::LeaveDown | ControlAction::LeaveDownAtRisk)
+            && let Some(response) = self.leave_down(control)
+        {
+            return response;
+        }
+        let Some(entry) = self.state.rollouts.get(id) else { return no_such_rollout(id) };
+        let is_turn = entry.plan.kind().is_turn();
+        let ends_turn =
+            matches!(control.action, ControlAction::GiveBack | ControlAction::AwaitReboot { .. });
+        if entry.state.is_final() && !ends_turn {
+            let ended = entry.state;
+            let next_rollout_remedy = operator_actions::fix_remedy(self.state, entry)
+                .unwrap_or_else(|| {
+                    format!(
+                        "`{}` begins another one and skips the hosts that are done",
+                        operator_actions::next_request(self.state, entry).start_command()
+                    )
+                });
+            let next_rollout_remedy =
+                if self.state.has_failed_hosts(&entry.cluster) && self.knows_causes() {
+                    format!("`{}`", repair_command(&entry.cluster))
+                } else {
+                    next_rollout_remedy
+                };
+            let acknowledge = data_loss::unacknowledged(entry).map(|why| why.remedy);
+            if matches!(control.action, ControlAction::Abort | ControlAction::Retry)
+                && let Some(response) = self.bring_up_broken(id, &control.action)
+            {
+                return response;
+            }
+            let next = if self.state.broken.iter().any(|broken| &broken.rollout == id) {
+                "Grayfin closes its broken lock automatically when the host and its agent are back"
+            } else if let Some(acknowledge) = &acknowledge {
+                acknowledge
+            } else if is_turn {
+                "`grayfin turn` takes another one"
+            } else {
+                &next_rollout_remedy
+            };
+            return wrong_state(format!("rollout `{id}` has ended ({ended}): {next}"));
+        }
+        let response = match &control.action {
+            ControlAction::Pause => self.pause(id),
+            ControlAction::Resume => self.resume(id),
+            ControlAction::Abort | ControlAction::LeaveDown | ControlAction::LeaveDownAtRisk => {
+                self.refuse_abort(id).unwrap_or_else(|| self.abort(id))
+            }
+            ControlAction::Retry => self.retry(id),
+            ControlAction::GiveBack => self.give_back(id),
+            ControlAction::AwaitReboot { boot_id } => {
+                self.await_reboot(id, boot_id, &control.reason)
+            }
+            ControlAction::Skip { .. } | ControlAction::RollbackHost if is_turn => wrong_state(
+                format!("a turn upgrades nothing: `grayfin explain {id}` names the commands"),
+            ),
+            ControlAction::Skip { host } => self.skip(id, host.as_ref(), control),
+            ControlAction::RollbackHost => self.rollback_host(id),
+            ControlAction::AcceptFailures { reason } => {
+                return self.accept_failures(control, reason);
+            }
+            ControlAction::BreakLock { token } => return self.break_lock(id, *token, control),
+            ControlAction::Vouch { host, vouches, resume } => {
+                return self.vouch_and_continue(control, host, vouches, *resume);
+            }
+            ControlAction::AttestPoweredOff { .. }
+            | ControlAction::Readmit { .. }
+            | ControlAction::AcknowledgeHost { .. }
+            | ControlAction::AcknowledgeLoss => Response::Done,
+        };
+        if response == Response::Done {
+            self.emit_control_event(control);
+        }
+        response
+    }
+
+    pub(crate) fn emit_control_event(&mut self, control: &Control) {
+        let action = control.action.label().to_owned();
+        let body = EventBody::Operator { action, reason: control.reason.clone() };
+        self.emit_action(&control.rollout, &control.by, body);
+    }
+
+    /// The vouches are ordered first, so that the host agent has them before it retries.
+    fn vouch_and_continue(
+        &mut self,
+        control: &Control,
+        host: &HostId,
+        vouches: &[Vouch],
+        resume: bool,
+    ) -> Response {
+        let id = &control.rollout;
+        let Some(entry) = self.state.rollouts.get(id).filter(|it| it.host(host).is_some()) else {
+            let why = format!("`{host}` is not part of rollout `{id}`");
+            return Response::refused(Code::NoSuchObject, why);
+        };
+        let state = entry.state;
+        let busy = entry.current_host().filter(|run| operator_actions::is_busy(run));
+        if let Some(run) = busy.filter(|_| state == RolloutState::Halted) {
+            return refuse_busy(&run.host);
+        }
+        for vouch in vouches {
+            self.record_vouch(id, host, vouch);
+        }
+        let action = if resume { ControlAction::Resume } else { ControlAction::Retry };
+        let response = match state {
+            RolloutState::Halted => self.retry(id),
+            RolloutState::Paused if resume => self.resume(id),
+            RolloutState::Paused
+            | RolloutState::Staging
+            | RolloutState::Running
+            | RolloutState::Aborting
+            | RolloutState::Verifying
+            | RolloutState::Succeeded
+            | RolloutState::Incomplete
+            | RolloutState::Aborted
+            | RolloutState::Failed => return Response::Done,
+        };
+        self.emit_control_event(&Control { action, ..control.clone() });
+        response
+    }
+
+    fn pause(&mut self, id: &RolloutId) -> Response {
+        match self.state_of(id) {
+            Some(RolloutState::Staging | RolloutState::Running | RolloutState::Paused) => {
+                self.set_state(id, RolloutState::Paused);
+                Response::Done
+            }
+            other => wrong_state(format!(
+                "only a running rollout can be paused; this one is {}",
+                state_label(other)
+            )),
+        }
+    }
+
+    fn resume(&mut self, id: &RolloutId) -> Response {
+        match self.state_of(id) {
+            Some(RolloutState::Paused) => {
+                self.continue_rollout(id);
+                Response::Done
+            }
+            Some(RolloutState::Halted) => match self.locked_host_sequence(id) {
+                Some(Some(SequenceState::Up)) | None => self.retry(id),
+                Some(_) => wrong_state(format!(
+                    "say first what becomes of the host that failed: `grayfin explain {id}` names the commands"
+                )),
+            },
+            other => wrong_state(format!("the rollout is not paused but {}", state_label(other))),
+        }
+    }
+
+    /// Continues after a pause or a halt.
+    pub(crate) fn continue_rollout(&mut self, id: &RolloutId) {
+        let Some(entry) = self.state.rollouts.get_mut(id) else { return };
+        if entry.halted.as_ref().is_some_and(|why| why.code == Code::NodeExited) {
+            entry.exits.clear();
+        }
+        if entry.halted.as_ref().is_some_and(|why| why.code == Code::OldNodeFails) {
+            let old = entry.probes_after.iter().flat_map(|probes| &probes.old);
+            let failing = old.filter(|(_, probes)| probes.failing().is_some());
+            entry.accepted_old_nodes.extend(failing.map(|(alias, _)| alias.clone()));
+        }
+        // An earlier release recorded a loss only in the checks, which are cleared below.
+        entry.loss = entry.data_loss();
+        entry.canary.refused.clear();
+        entry.canary.checks.clear();
+        entry.canary.purpose.clear();
+        for run in &mut entry.hosts {
+            if run.is_current() {
+                run.attempt = run.attempt.saturating_add(1);
+            }
+        }
+        let next_state =
+            if entry.all_staged() { RolloutState::Running } else { RolloutState::Staging };
+        self.set_waiting(id, Vec::new());
+        self.set_state(id, next_state);
+    }
+
+    fn retry(&mut self, id: &RolloutId) -> Response {
+        let Some(entry) = self.state.rollouts.get_mut(id) else {
+            return no_such_rollout(id);
+        };
+        if entry.state != RolloutState::Halted {
+            return wrong_state(format!("nothing failed: the rollout is {}", entry.state));
+        }
+        if let Some(run) =
+            entry.hosts.iter().find(|h| h.is_current() && operator_actions::is_busy(h))
+        {
+            return refuse_busy(&run.host);
+        }
+        let cluster = entry.cluster.clone();
+        let lock = self.state.locks.get(&cluster).filter(|it| it.stage == LockStage::Held);
+        if lock.is_some_and(|lock| lock.restored_since) {
+            // The restore aborted the rollout, so the retry only brings this host up.
+            return self.begin_abort(id, &ControlAction::Retry);
+        }
+        let lock = lock.map(|it| (it.host.clone(), it.token));
+        for run in &mut entry.hosts {
+            if matches!(run.staging, StagingProgress::Failed { .. }) && !run.has_ended() {
+                run.staging = StagingProgress::Ordered;
+                if let Some(enrolment) = self.state.hosts.get_mut(&run.host) {
+                    enrolment.push_order(&cluster, Token(0), OrderKind::Stage, id, OrderBody::Plan);
+                }
+            }
+        }
+        if let Some((host, token)) = lock
+            && let Some(run) = entry.host_mut(&host)
+            && run.phase() == HostPhase::Failed
+        {
+            run.on_retried(failed_step(run.sequence()), operator_actions::is_on_old_version(run));
+            if let Some(enrolment) = self.state.hosts.get_mut(&host) {
+                enrolment.push_order(&cluster, token, OrderKind::Retry, id, OrderBody::Plan);
+            }
+        }
+        self.continue_rollout(id);
+        Response::Done
+    }
+
+    /// An abort would leave a host without an undo down. After a halt it is accepted: the nodes may run again.
+    fn refuse_abort(&self, id: &RolloutId) -> Option<Response> {
+        let rollout = self.state.rollouts.get(id).filter(|_| self.is_after_format_14())?;
+        let run = operator_actions::host_without_undo(rollout)?;
+        let host = &run.host;
+        matches!(rollout.state, RolloutState::Running | RolloutState::Paused).then(|| {
+            let why = format!(
+                "`{host}` is stopped and has no undo, so it is finished first: `grayfin rollout pause {id}`, and abort when it is up"
+            );
+            Response::refused(Code::WrongState, why)
+        })
+    }
+
+    pub(crate) fn abort(&mut self, id: &RolloutId) -> Response {
+        self.begin_abort(id, &ControlAction::Abort)
+    }
+
+    /// Starts aborting a rollout. It ends once its locked host is up.
+    fn begin_abort(&mut self, id: &RolloutId, action: &ControlAction) -> Response {
+        if self.state_of(id) == Some(RolloutState::Aborting) {
+            return Response::Done;
+        }
+        self.drop_pending(id);
+        self.set_state(id, RolloutState::Aborting);
+        self.set_waiting(id, Vec::new());
+        let lock = self.state.lock_of(id).filter(|it| it.stage == LockStage::Held);
+        let Some((host, token)) = lock.map(|it| (it.host.clone(), it.token)) else {
+            return Response::Done;
+        };
+        let untrusted = is_untrusted(self.state, &host);
+        let Some(entry) = self.state.rollouts.get_mut(id) else { return Response::Done };
+        let cluster = entry.cluster.clone();
+        let Some(run) = entry.host_mut(&host) else { return Response::Done };
+        match run.sequence() {
+            Some(SequenceState::Up) if run.must_soak() && !untrusted => {}
+            Some(
+                SequenceState::Up
+                | SequenceState::Refused { .. }
+                | SequenceState::Undone { .. }
+                | SequenceState::Closed,
+            ) if !untrusted => self.order_close(id, &host, CloseAs::Aborted),
+            // An untrusted host agent's last report does not count. The order waits until it may receive orders again,
+            // and its response gives its state then.
+            None | Some(_) => {
+                let (kind, body) = bring_up_order(run, action);
+                run.on_ordered(failed_step(run.sequence()));
+                if let Some(enrolment) = self.state.hosts.get_mut(&host) {
+                    enrolment.push_order(&cluster, token, kind, id, body);
+                }
+            }
+        }
+        Response::Done
+    }
+
+    fn skip(
+        &mut self,
+        id: &RolloutId,
+        requested_host: Option<&HostId>,
+        control: &Control,
+    ) -> Response {
+        let Some(entry) = self.state.rollouts.get_mut(id) else {
+            return no_such_rollout(id);
+        };
+        if entry.state == RolloutState::Aborting || entry.state == RolloutState::Verifying {
+            return wrong_state(format!(
+                "the rollout is {}: there is no host to leave out",
+                entry.state
+            ));
+        }
+        let chosen = requested_host.cloned().or_else(|| {
+            let failed = |h: &&HostRun| matches!(h.staging, StagingProgress::Failed { .. });
+            let in_turn = entry.current_host();
+            in_turn.or_else(|| entry.hosts.iter().find(failed)).map(|h| h.host.clone())
+        });
+        let Some(host) = chosen else {
+            return wrong_state(
+                "no host failed: name the one to leave out with `--host`".to_owned(),
+            );
+        };
+        let is_alive = self.state.hosts.get(&host).is_some_and(|it| it.gone.is_none());
+        if is_alive && entry.unsoaked_hosts().any(|run| run.host == host) {
+            return refuse_up(id, &host);
+        }
+        let reason = format!("{} (`{}`)", control.reason, control.by);
+        let cluster = entry.cluster.clone();
+        let read_only = is_untrusted(self.state, &host)
+            .then(|| operator_actions::read_only_reason(self.state, &cluster, &host, true))
+            .flatten();
+        let entry = self.state.rollouts.get_mut(id);
+        let Some(run) = entry.and_then(|entry| entry.host_mut(&host)) else {
+            return Response::refused(
+                Code::NoSuchObject,
+                format!("`{host}` is not part of rollout `{id}`"),
+            );
+        };
+        match (run.phase(), run.sequence()) {
+            (HostPhase::Waiting | HostPhase::Staged, _) => self.mark_skipped(id, &host, reason),
+            (HostPhase::Granting, _) => {
+                self.drop_pending(id);
+                self.mark_skipped(id, &host, reason);
+            }
+            (HostPhase::Failed, _) if read_only.is_some() => {
+                let why = read_only.map(|why| format!("{}: {}", why.evidence, why.remedy));
+                return Response::refused(Code::StaleLedger, why.unwrap_or_default());
+            }
+            (
+                HostPhase::Failed,
+                Some(SequenceState::Refused { .. } | SequenceState::Undone { .. }),
+            ) => {
+                self.order_close(id, &host, CloseAs::Skipped { reason });
+                self.continue_rollout(id);
+            }
+            (HostPhase::Recovering | HostPhase::Closing, _) => {
+                return refuse_up(id, &host);
+            }
+            (HostPhase::Failed | HostPhase::Working { .. }, _) => {
+                return wrong_state(self.former_skip_refusal(id, &host).unwrap_or_else(|| format!(
+                    "nodes of `{host}` may be down, so it cannot be left out: `grayfin explain {id}` says how it comes up"
+                )));
+            }
+            (HostPhase::Done | HostPhase::Skipped, _) => {
+                return wrong_state(format!("`{host}` is done or left out already"));
+            }
+        }
+        Response::Done
+    }
+
+    fn mark_skipped(&mut self, id: &RolloutId, host: &HostId, reason: String) {
+        let Some(entry) = self.state.rollouts.get_mut(id) else { return };
+        let cluster = entry.cluster.clone();
+        let failed = |run: &HostRun| matches!(run.staging, StagingProgress::Failed { .. });
+        let mut caused_halt = false;
+        if let Some(run) = entry.host_mut(host) {
+            run.on_left_out();
+            caused_halt = failed(run);
+        }
+        let others_failed = entry.hosts.iter().any(|run| !run.has_ended() && failed(run));
+        let halted = entry.state == RolloutState::Halted;
+        if let Some(enrolment) = self.state.hosts.get_mut(host) {
+            enrolment.drop_orders(&cluster, |o| &o.rollout == id && o.kind == OrderKind::Stage);
+        }
+        self.emit(id, "coordinator", EventBody::Skipped { host: host.clone(), reason });
+        // Skipping a host does not clear a halt with another cause.
+        if halted && caused_halt && !others_failed && self.state.lock_of(id).is_none() {
+            self.continue_rollout(id);
+        }
+        self.finish_staging_if_done(id);
+    }
+
+    fn rollback_host(&mut self, id: &RolloutId) -> Response {
+        if self.state_of(id) != Some(RolloutState::Halted) {
+            return wrong_state(
+                "no host failed: only one that did can roll back to the old version".to_owned(),
+            );
+        }
+        let lock = self.state.lock_of(id).filter(|it| it.stage == LockStage::Held);
+        let Some((host, token)) = lock.map(|it| (it.host.clone(), it.token)) else {
+            return wrong_state("no host is locked, so none can roll back".to_owned());
+        };
+        let Some(entry) = self.state.rollouts.get_mut(id) else {
+            return no_such_rollout(id);
+        };
+        let cluster = entry.cluster.clone();
+        let remains = entry
+            .host(&host)
+            .map(|run| operator_actions::fix_forward_advice(entry, run).join("; "))
+            .unwrap_or_default();
+        let (is_restart, is_rollback) =
+            (entry.plan.kind().is_restart(), entry.plan.kind().is_rollback());
+        let Some(run) = entry.host_mut(&host) else { return no_such_rollout(id) };
+        if operator_actions::is_busy(run) {
+            return refuse_busy(&host);
+        }
+        let step = match run.sequence() {
+            Some(SequenceState::Failed { step, first_start: false, .. }) => *step,
+            Some(_) if is_rollback => {
+                return wrong_state(format!(
+                    "no step on `{host}` can be undone now: `grayfin explain {id}` names the commands"
+                ));
+            }
+            Some(_) if is_restart => {
+                return wrong_state(format!(
+                    "a restart replaces nothing that could roll back: `grayfin explain {id}` names the commands"
+                ));
+            }
+            Some(SequenceState::Failed { .. } | SequenceState::Up) => {
+                let why = self.former_undo_refusal(id, &host, &remains).unwrap_or_else(|| {
+                    let command = repair_command(&cluster);
+                    format!(
+                        "the upgrade of `{host}` cannot be undone: the new version may have started there, and it rewrites the metadata. `{command}` offers the ways out, for a patch also a rollback; {remains}"
+                    )
+                });
+                return Response::refused(Code::UndoImpossible, why);
+            }
+            Some(SequenceState::Refused { .. } | SequenceState::Undone { .. }) => {
+                return wrong_state(format!("`{host}` runs the old version already"));
+            }
+            Some(SequenceState::Running { .. } | SequenceState::Lent | SequenceState::Closed)
+            | None => {
+                return refuse_busy(&host);
+            }
+        };
+        run.on_ordered(step);
+        if let Some(enrolment) = self.state.hosts.get_mut(&host) {
+            enrolment.push_order(&cluster, token, OrderKind::Undo, id, OrderBody::Nothing);
+        }
+        Response::Done
+    }
+
+    pub(crate) fn state_of(&self, id: &RolloutId) -> Option<RolloutState> {
+        self.state.rollouts.get(id).map(|r| r.state)
+    }
+
+    /// The held host's sequence state; `None` if no lock is in force.
+    fn locked_host_sequence(&self, id: &RolloutId) -> Option<Option<SequenceState>> {
+        let lock = self.state.lock_of(id).filter(|it| it.stage != LockStage::Asking)?;
+        let run = self.state.rollouts.get(id)?.host(&lock.host)?;
+        Some(run.sequence().cloned())
+    }
+}
+
+fn no_such_rollout(id: &RolloutId) -> Response {
+    Response::refused(Code::NoSuchObject, format!("there is no rollout `{id}`"))
+}
+
+fn refuse_up(id: &RolloutId, host: &HostId) -> Response {
+    wrong_state(format!(
+        "`{host}` is up, so there is nothing to leave out: `grayfin explain {id}` says what it waits for"
+    ))
+}
+
+pub(crate) fn refuse_busy(host: &HostId) -> Response {
+    wrong_state(format!(
+        "the host agent still works on `{host}`: wait until it has finished or failed"
+    ))
+}
+
+fn state_label(state: Option<RolloutState>) -> String {
+    state.map_or_else(|| "gone".to_owned(), |s| s.to_string())
+}
+
+/// The order that brings up a host whose rollout is ending or has ended. An abort rolls back if the new version was not
+/// started, even after an operator has made rollback possible again. Only a retry continues without a rollback.
+pub(crate) fn bring_up_order(run: &HostRun, action: &ControlAction) -> (OrderKind, OrderBody) {
+    if matches!(action, ControlAction::Retry) && operator_actions::has_failed_before_start(run) {
+        (OrderKind::Retry, OrderBody::Plan)
+    } else {
+        (OrderKind::Abort, OrderBody::Nothing)
+    }
+}
+
+/// Returns the step at which a sequence stands or failed.
+fn failed_step(sequence: Option<&SequenceState>) -> Step {
+    match sequence {
+        Some(
+            SequenceState::Running { step }
+            | SequenceState::Refused { step, .. }
+            | SequenceState::Undone { step, .. }
+            | SequenceState::Failed { step, .. },
+        ) => *step,
+        Some(SequenceState::Lent) => Step::Stop,
+        Some(SequenceState::Up | SequenceState::Closed) | None => Step::Guard,
+    }
+}

@@ -1,0 +1,97 @@
+//! Stores the causes of a halt. Each stands until its own check passes, and an abort records those that do (S7).
+
+use grayfin_types::{Code, RolloutId, Seq, reason::Reason, rollout::RolloutState};
+
+use crate::{
+    apply::Applier,
+    state::{
+        Rollout,
+        commands::Response,
+        verdicts::{Cause, Recording, verdict},
+    },
+};
+
+/// Adds a cause, unless it is known. Chunks come and go, so the first stands for all.
+pub(crate) fn add_cause(causes: &mut Vec<Reason>, why: Reason) {
+    let is_per_node = verdict(why.code).cause == Cause::Node || why.code == Code::NodeDown;
+    let is_same = |it: &Reason| {
+        it.code == why.code && (!is_per_node || it.subject_key() == why.subject_key())
+    };
+    if !causes.iter().any(is_same) {
+        causes.push(why);
+    }
+}
+
+/// Whether a running node shows it, so that it counts without a halt of its own.
+pub(crate) fn is_node_symptom(rollout: &Rollout, why: &Reason) -> bool {
+    let verdict = verdict(why.code);
+    !follows_from_exit(rollout, why)
+        && (verdict.fails_clients() || verdict.is_recorded(Recording::AtAbort))
+}
+
+/// A node stops answering while it exits, and the exit is recorded by itself.
+pub(crate) fn follows_from_exit(rollout: &Rollout, why: &Reason) -> bool {
+    let is_silence = verdict(why.code).fails_clients()
+        || matches!(why.code, Code::NodeHung | Code::VersionNotReached);
+    is_silence && rollout.exits.keys().any(|node| why.is_about(node))
+}
+
+impl Applier<'_> {
+    /// Called when a rollout has halted, with its causes and its waits from before.
+    pub(crate) fn collect_halt_causes(
+        &mut self,
+        id: &RolloutId,
+        mut causes: Vec<Reason>,
+        waits: Vec<Reason>,
+    ) {
+        let is_stored = self.is_after_format_14();
+        let rollout = self.state.rollouts.get_mut(id).filter(|it| is_stored && it.keeps_verdicts());
+        let Some(rollout) = rollout else { return };
+        let by_probes = rollout.halted.as_ref().filter(|_| rollout.is_halted_by_probes());
+        let first = rollout.pending_failure().or(by_probes).cloned();
+        // The waits of a host at work are about its steps.
+        let is_judged = |why: &Reason| rollout.upgraded_nodes().any(|it| why.is_about(&it.alias));
+        let symptoms =
+            waits.into_iter().filter(|why| is_node_symptom(rollout, why) && is_judged(why));
+        first.into_iter().chain(symptoms).for_each(|why| add_cause(&mut causes, why));
+        rollout.halt_causes = Some(causes);
+    }
+
+    pub(crate) fn record_halt_causes(
+        &mut self,
+        id: &RolloutId,
+        seq: Seq,
+        causes: &[Reason],
+    ) -> Response {
+        let is_unchanged = |it: &&mut Rollout| it.last_seq == seq && !it.state.is_final();
+        let Some(rollout) = self.state.rollouts.get_mut(id).filter(is_unchanged) else {
+            return Response::ignored("the rollout is not in that halt any more");
+        };
+        rollout.halt_causes = Some(causes.to_vec());
+        Response::Done
+    }
+
+    /// Called before a rollout changes its state.
+    pub(super) fn update_halt_causes(&mut self, id: &RolloutId, to: RolloutState) {
+        let Some(rollout) = self.state.rollouts.get_mut(id) else { return };
+        let mut causes = rollout.standing_causes();
+        let is_halted = rollout.state == RolloutState::Halted;
+        let is_given_up = matches!(to, RolloutState::Aborting | RolloutState::Failed);
+        if is_given_up && !is_halted {
+            let symptoms = rollout.waiting.iter().filter(|why| is_node_symptom(rollout, why));
+            let is_of_node = |why: &&Reason| {
+                rollout.plan.hosts.iter().flat_map(|it| &it.nodes).any(|it| why.is_about(&it.alias))
+            };
+            symptoms.filter(is_of_node).for_each(|why| add_cause(&mut causes, why.clone()));
+        } else if !is_given_up && is_halted && rollout.has_failed_start() {
+            // The step is its own check, and runs again.
+            causes.clear();
+        }
+        (rollout.halt_cause, rollout.waits_at_halt) = (None, Vec::new());
+        rollout.halt_causes = (!causes.is_empty()).then(|| causes.clone());
+        if is_given_up {
+            causes.iter().for_each(|why| self.record_standing(id, why));
+            self.record_waits(id, |code| verdict(code).fails_clients());
+        }
+    }
+}

@@ -1,0 +1,176 @@
+//! Failed hosts and failed versions (S7). [`crate::state::verdicts`] says what fails them.
+//!
+//! A failure is recorded with its verdict, and no command on the rollout erases it. It ends only when its own check
+//! passes in a soak, or when an operator clears it.
+
+mod clearing;
+mod consent;
+pub(crate) mod halt_causes;
+mod recording;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use grayfin_types::{
+    ClusterId, Code, DdbVersion, HostId,
+    plan::{PlanRequest, undo_loss_name},
+    reason::Reason,
+    rollout::RolloutState,
+    ways_out::repair_command,
+};
+
+pub(crate) use self::recording::{is_failed_start, spares_version};
+use crate::{
+    apply::{
+        operator_actions::{describe_fix, upgrade_request},
+        rollback,
+    },
+    state::{Failure, HostRun, Rollout, State},
+    view::View,
+};
+
+/// Describes a failed host, and the ways to clear it.
+pub fn host_reason(state: &State, cluster: &ClusterId, failure: &Failure) -> Reason {
+    let (host, id) = (&failure.host, &failure.rollout);
+    let remedy = match state.rollouts.get(id) {
+        Some(rollout) if !rollout.state.is_final() => {
+            format!("`grayfin explain {id}` says what it waits for")
+        }
+        _ if state.is_left_down(cluster, host) => return left_down_reason(state, cluster, failure),
+        _ => repair_remedy(state, cluster, host),
+    };
+    Reason::new(Code::HostFailed, host.as_str(), failure.describe(), remedy)
+}
+
+pub(crate) fn repair_remedy(state: &State, cluster: &ClusterId, host: &HostId) -> String {
+    let (repair, place) = (repair_command(cluster), acknowledge_target(state, cluster, host));
+    format!("`{repair}`. Only if it is healthy: `grayfin host acknowledge {place} --reason REASON`")
+}
+
+pub(crate) fn left_down_reason(state: &State, cluster: &ClusterId, failure: &Failure) -> Reason {
+    let host = &failure.host;
+    let evidence = format!("it is left down, so no other host is stopped; {}", failure.describe());
+    let (repair, place) = (repair_command(cluster), acknowledge_target(state, cluster, host));
+    let remedy = format!(
+        "`{repair}`. Only if another host must go first: `grayfin host acknowledge {place} --reason REASON`"
+    );
+    Reason::new(Code::HostLeftDown, host.as_str(), evidence, remedy)
+}
+
+/// How `host acknowledge` names a host, so that it clears nothing in the other clusters of its machine.
+pub(crate) fn acknowledge_target(state: &State, cluster: &ClusterId, host: &HostId) -> String {
+    if shares_machine(state, host) { format!("{cluster}/{host}") } else { host.to_string() }
+}
+
+pub(crate) fn shares_machine(state: &State, host: &HostId) -> bool {
+    state.hosts.get(host).is_some_and(|it| it.clusters.len() > 1)
+}
+
+/// The hosts that have failed in a rollout, and are not cleared yet.
+pub fn open_failures(state: &State, rollout: &Rollout) -> Vec<Reason> {
+    let failures = state.failed_hosts(&rollout.cluster).map(|it| &it.failure);
+    let own = failures.filter(|failure| failure.rollout == rollout.id);
+    own.map(|failure| host_reason(state, &rollout.cluster, failure)).collect()
+}
+
+/// Describes a cluster whose hosts have different versions while no upgrade is under way.
+pub fn mixed_versions(state: &State, view: &View, cluster: &ClusterId) -> Option<Reason> {
+    let mut hosts: BTreeMap<&DdbVersion, BTreeSet<&str>> = BTreeMap::new();
+    for host in state.hosts_of(cluster).map(|it| &it.host) {
+        let Some(facts) = view.facts(host, cluster).map(|it| &it.value) else { continue };
+        for node in &facts.nodes {
+            let Some(version) = node.version.known().or_else(|| facts.installed.known()) else {
+                continue;
+            };
+            let same = hosts.keys().copied().find(|it| it.has_same_numbers(version));
+            hosts.entry(same.unwrap_or(version)).or_default().insert(host.as_str());
+        }
+    }
+    if hosts.len() < 2
+        || state.active_rollout(cluster).is_some_and(|it| it.plan.kind().replaces_software())
+    {
+        return None;
+    }
+    let remedy = finish_upgrade_remedy(state, view, cluster, hosts.last_key_value()?.0);
+    let each = hosts
+        .into_iter()
+        .map(|(version, hosts)| format!("{version} ({})", Vec::from_iter(hosts).join(", ")));
+    let evidence =
+        format!("its hosts run different versions: {}", each.collect::<Vec<_>>().join("; "));
+    Some(Reason::new(Code::UpgradeUnfinished, cluster.as_str(), evidence, remedy))
+}
+
+/// Says how a cluster comes to one version, of which `newest` is on some hosts.
+pub(crate) fn finish_upgrade_remedy(
+    state: &State,
+    view: &View,
+    cluster: &ClusterId,
+    newest: &DdbVersion,
+) -> String {
+    if state.has_failed_hosts(cluster) {
+        return format!("repair the failed host first: `{}`", repair_command(cluster));
+    }
+    let last = state
+        .rollouts
+        .values()
+        .filter(|it| it.cluster == *cluster && it.plan.kind().replaces_software() && it.has_begun())
+        .max_by_key(|it| it.started_ms);
+    if let Some(rollout) = last.filter(|it| {
+        it.plan.kind().is_rollback()
+            && it.state != RolloutState::Succeeded
+            && !rollback::has_failed(state, it)
+    }) {
+        let command = accept_lost_undos(state, view, rollout.repeat_request()).start_command();
+        return format!("finish the rollback first: `{command}`");
+    }
+    let request = upgrade_request(state, cluster, newest);
+    if state.failed_version(cluster, newest).is_some() {
+        return describe_fix(request);
+    }
+    format!(
+        "finish the upgrade first: `{}`",
+        accept_lost_undos(state, view, request).start_command()
+    )
+}
+
+/// Adds the consent for each host of the request whose files were replaced.
+pub(crate) fn accept_lost_undos(
+    state: &State,
+    view: &View,
+    mut request: PlanRequest,
+) -> PlanRequest {
+    for host in state.hosts_of(&request.cluster).map(|it| &it.host) {
+        let name = undo_loss_name(host);
+        if (request.repair.is_empty() || request.repair.contains(host))
+            && view.facts(host, &request.cluster).is_some_and(|it| it.value.has_software_drift())
+            && !request.accept_losses.contains(&name)
+        {
+            request.accept_losses.push(name);
+        }
+    }
+    request
+}
+
+/// Whether a host has passed a soak since its last start in these upgrades, which are sorted newest first.
+pub(crate) fn has_soaked(upgrades: &[&Rollout], host: &HostId) -> bool {
+    let mut runs = upgrades.iter().filter_map(|rollout| rollout.host(host));
+    runs.find(|run| run.soaked || run.started_ms.is_some()).is_some_and(|run| run.soaked)
+}
+
+/// The rollout that started a host last, if it ended before the host had passed its soak.
+pub(crate) fn unfinished_soak<'a>(
+    state: &'a State,
+    cluster: &ClusterId,
+    host: &HostId,
+) -> Option<&'a Rollout> {
+    let has_judged = |run: &HostRun| run.soaked || run.has_started_target();
+    let own = state.rollouts.values().filter(|it| it.cluster == *cluster && it.keeps_verdicts());
+    let last =
+        own.filter(|it| it.host(host).is_some_and(has_judged)).max_by_key(|it| it.started_ms);
+    last.filter(|it| it.host(host).is_some_and(|run| !run.soaked))
+}
+
+/// Whether the soak after a host's upgrade was cut short, and no operator has cleared the host.
+pub(crate) fn owes_soak(state: &State, cluster: &ClusterId, host: &HostId) -> bool {
+    let upgrade = unfinished_soak(state, cluster, host).filter(|it| it.plan.kind().is_upgrade());
+    upgrade.and_then(|it| it.host(host)).is_some_and(|run| run.acknowledged.is_none())
+}

@@ -1,0 +1,308 @@
+//! Records failures at the moments that [`crate::state::verdicts`] names.
+
+use std::collections::BTreeSet;
+
+use grayfin_types::{
+    ClusterId, Code, HostId, NodeAlias, RolloutId, host_sequence::SequenceState, plan::Plan,
+    reason::Reason, rollout::RolloutState, step::Step, text::truncate_foreign,
+};
+
+use crate::{
+    apply::{Applier, data_loss},
+    state::{
+        FailedHost, Failure, FailureCause, HostRun, Rollout, State,
+        gate::Gate,
+        verdicts::{Cause, Recording, verdict},
+    },
+};
+
+/// Far more than a cluster ever sees; it bounds what a host agent's reports can add.
+const VERSIONS_MAX: usize = 100;
+
+/// What is known of a failure beyond its code.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Circumstance {
+    Ordinary,
+    FailedStart,
+    CleanExit,
+}
+
+pub(crate) fn is_failed_start(step: Step, code: Code) -> bool {
+    step.is_past_first_start() && verdict(code).is_recorded(Recording::AtFailedStart)
+}
+
+/// Finds the host and node that a verdict is about. The site check names neither, so it counts against the host that
+/// came up last.
+fn find_subject<'a>(
+    rollout: &'a Rollout,
+    why: &Reason,
+) -> Option<(&'a HostId, Option<&'a NodeAlias>)> {
+    if why.code == Code::SiteCheckFailed {
+        let started = rollout.upgraded_hosts().filter(|run| run.started_ms.is_some());
+        let last: Option<&HostRun> = started.max_by_key(|run| run.token);
+        return Some((
+            last.map(|run| &run.host).or_else(|| rollout.plan.soak_first.first())?,
+            None,
+        ));
+    }
+    rollout.plan.hosts.iter().find_map(|host| {
+        let node = host.nodes.iter().find(|node| why.is_about(&node.alias))?;
+        Some((&host.host, Some(&node.alias)))
+    })
+}
+
+/// Whether a verdict is known to have another cause than the new version.
+pub(crate) fn spares_version(rollout: &Rollout, why: &Reason) -> bool {
+    let is_spared = match find_subject(rollout, why) {
+        None => why.code == Code::SiteCheckFailed,
+        Some((_, node)) => {
+            why.code == Code::NotServing && node.is_some_and(|node| rollout.failed_before(node))
+        }
+    };
+    is_spared && rollout.keeps_verdicts()
+}
+
+/// Whether a plan only soaks failed hosts, in the version that they ran before they failed.
+fn only_checks_undo(state: &State, plan: &Plan) -> bool {
+    let previous = |host: &HostId| {
+        let failed_in = &state.failed_host(&plan.cluster, host)?.failure.rollout;
+        state.rollouts.get(failed_in)?.plan.host(host)?.from.as_ref()
+    };
+    plan.is_repair()
+        && plan.hosts.iter().all(|host| host.already_done)
+        && plan
+            .repair
+            .iter()
+            .all(|host| previous(host).is_some_and(|it| it.has_same_numbers(&plan.target)))
+        && state.failed_version(&plan.cluster, &plan.target).is_none()
+}
+
+impl Applier<'_> {
+    /// Records what has halted a rollout. Other nodes that fail their probes are among its waits.
+    pub(crate) fn record_halt_failures(&mut self, id: &RolloutId, why: &Reason) {
+        self.keep_waits_at_halt(id);
+        if verdict(why.code).is_recorded(Recording::AtHalt) {
+            self.record_verdict(id, why);
+            self.record_waits(id, |code| verdict(code).fails_clients());
+        }
+    }
+
+    /// Called before a rollout changes its state.
+    pub(crate) fn update_failures(&mut self, id: &RolloutId, to: RolloutState) {
+        if self.is_after_format_14() {
+            self.update_halt_causes(id, to);
+        } else {
+            self.update_former_halt_cause(id, to);
+        }
+        if to.is_final() {
+            self.record_lost_rows(id);
+        }
+        if to == RolloutState::Succeeded {
+            self.clear_proven_version(id);
+        }
+    }
+
+    pub(crate) fn record_waits(&mut self, id: &RolloutId, counts: impl Fn(Code) -> bool) {
+        let waits = self.state.rollouts.get(id).map(|it| it.waiting.clone()).unwrap_or_default();
+        for why in waits.iter().filter(|why| counts(why.code)) {
+            self.record_verdict(id, why);
+        }
+    }
+
+    /// Called when a rollout ends, and when a later read-back finds that it has lost rows.
+    pub(crate) fn record_lost_rows(&mut self, id: &RolloutId) {
+        let Some(rollout) = self.state.rollouts.get(id) else { return };
+        if let Some(why) =
+            data_loss::vanished_table(rollout).or_else(|| data_loss::lost_rows(rollout))
+        {
+            self.record_standing(id, &why);
+        }
+    }
+
+    /// Records a reason that may name no node: then it counts against the host that was started last.
+    pub(crate) fn record_standing(&mut self, id: &RolloutId, why: &Reason) {
+        let rollout = self.state.rollouts.get(id).filter(|_| self.knows_causes());
+        let Some((rollout, last)) = rollout.and_then(|it| Some((it, it.last_started_host()?)))
+        else {
+            return;
+        };
+        if find_subject(rollout, why).is_some() {
+            self.record_verdict(id, why);
+            return;
+        }
+        let (host, has_failed_start) = (last.clone(), rollout.has_failed_start());
+        // The subject of a failed step is its host.
+        let evidence = if has_failed_start {
+            why.evidence.clone()
+        } else {
+            format!("{}: {}", why.subject, why.evidence)
+        };
+        let why = Reason::new(why.code, "", evidence, "");
+        let circumstance =
+            if has_failed_start { Circumstance::FailedStart } else { Circumstance::Ordinary };
+        self.record_failure(id, &host, None, &why, circumstance);
+    }
+
+    pub(crate) fn record_verdict(&mut self, id: &RolloutId, why: &Reason) {
+        let Some(rollout) = self.state.rollouts.get(id) else { return };
+        let Some((host, node)) = find_subject(rollout, why) else { return };
+        // An old node shows only what the upgrade of another host may have caused.
+        let is_old = self.knows_causes() && rollout.upgraded_hosts().all(|run| run.host != *host);
+        let host = rollout.last_started_host().filter(|_| is_old).unwrap_or(host).clone();
+        self.record_failure(id, &host, node.cloned(), why, Circumstance::Ordinary);
+    }
+
+    pub(crate) fn record_clean_exit(
+        &mut self,
+        id: &RolloutId,
+        host: &HostId,
+        node: &NodeAlias,
+        why: &Reason,
+    ) {
+        self.record_failure(id, host, Some(node.clone()), why, Circumstance::CleanExit);
+    }
+
+    /// A start counts even if it was undone.
+    pub(crate) fn record_failed_start(
+        &mut self,
+        id: &RolloutId,
+        host: &HostId,
+        sequence: &SequenceState,
+    ) {
+        if let SequenceState::Failed { step, code, message, .. }
+        | SequenceState::Undone { step, code, message, .. } = sequence
+            && is_failed_start(*step, *code)
+        {
+            if self.is_after_format_14()
+                && self.state.rollouts.get(id).is_some_and(|it| it.plan.kind().is_rollback())
+                && let Some(run) = self.run_mut(id, host)
+            {
+                run.rollback_start_failed = true;
+            }
+            self.record_failure(
+                id,
+                host,
+                None,
+                &Reason::new(*code, "", message, ""),
+                Circumstance::FailedStart,
+            );
+        }
+    }
+
+    pub(crate) const fn failure_cause(&self, code: Code) -> FailureCause {
+        match verdict(code).cause {
+            _ if !self.knows_causes() => FailureCause::Unrecorded,
+            Cause::Node => FailureCause::Node,
+            Cause::Unknown | Cause::Site | Cause::Own | Cause::Wait => FailureCause::Unknown,
+        }
+    }
+
+    fn record_failure(
+        &mut self,
+        id: &RolloutId,
+        host: &HostId,
+        node: Option<NodeAlias>,
+        why: &Reason,
+        circumstance: Circumstance,
+    ) {
+        let Some(rollout) = self.state.rollouts.get(id).filter(|it| it.keeps_verdicts()) else {
+            return;
+        };
+        if self.state.hosts.get(host).is_none_or(|it| it.gone.is_some()) {
+            return;
+        }
+        let planned = rollout.plan.host(host);
+        let is_foreign =
+            |node: &NodeAlias| planned.iter().flat_map(|it| &it.nodes).all(|it| it.alias != *node);
+        // Somebody may have dropped the canary's table.
+        let is_doubtful = node.as_ref().is_some_and(is_foreign)
+            || circumstance == Circumstance::CleanExit
+            || why.code == Code::CanaryLoss && rollout.canary.table_vanished;
+        let failure = Failure {
+            rollout: id.clone(),
+            host: host.clone(),
+            version: rollout.plan.target_of(host).clone(),
+            at_ms: self.at_ms,
+            code: why.code,
+            node: node.clone(),
+            evidence: truncate_foreign(&why.evidence).into_owned(),
+            cause: if is_doubtful { FailureCause::Unknown } else { self.failure_cause(why.code) },
+            other_codes: BTreeSet::new(),
+            spares_host: self.is_after_format_14() && rollout.is_old_node_down(why),
+        };
+        let is_blamed = rollout.plan.kind().is_upgrade()
+            && !spares_version(rollout, why)
+            && !(self.is_after_format_14() && only_checks_undo(self.state, &rollout.plan));
+        if failure.spares_host {
+            if is_blamed {
+                self.insert_version_failure(&rollout.cluster.clone(), &failure);
+            }
+            return;
+        }
+        // The nodes that come after the one that did not start were never tried.
+        let unstarted = planned
+            .filter(|_| circumstance == Circumstance::FailedStart)
+            .into_iter()
+            .flat_map(|it| &it.nodes);
+        let nodes: Vec<NodeAlias> = unstarted.map(|it| it.alias.clone()).chain(node).collect();
+        let lacks_memory = verdict(why.code).failure.is_some_and(|it| it.check == Gate::MemoryLoss);
+        let mut memory =
+            planned.filter(|_| lacks_memory).map(|it| it.memory.clone()).unwrap_or_default();
+        memory.retain(|it| {
+            it.provided_for && !rollout.plan.accepted_losses.contains(&it.loss_name())
+        });
+        let record = self.insert_failure(&rollout.cluster.clone(), failure, is_blamed);
+        record.nodes.extend(nodes);
+        memory.retain(|it| !record.memory.contains(it));
+        record.memory.extend(memory);
+    }
+
+    fn insert_version_failure(&mut self, cluster: &ClusterId, failure: &Failure) {
+        let keeps_codes = self.is_after_format_14();
+        let versions = &mut self.state.failures.entry(cluster.clone()).or_default().versions;
+        let earlier = versions.iter().find(|known| known.is_of(&failure.version)).cloned();
+        let is_known = |known: &Failure| {
+            known.rollout == failure.rollout
+                && known.cause >= failure.cause
+                && known.spares_host <= failure.spares_host
+        };
+        // Weaker evidence does not excuse a version, nor hide what a host has shown.
+        let would_hide = failure.spares_host && earlier.as_ref().is_some_and(|it| !it.spares_host);
+        if !would_hide && !versions.iter().any(is_known) {
+            let cause = earlier.iter().map(|it| it.cause).fold(failure.cause, Ord::max);
+            versions.retain(|known| !known.is_of(&failure.version));
+            versions.push(Failure { cause, ..failure.clone() });
+            versions.drain(..versions.len().saturating_sub(VERSIONS_MAX));
+        }
+        if let Some(known) =
+            versions.iter_mut().find(|it| keeps_codes && it.is_of(&failure.version))
+        {
+            known.other_codes.extend(earlier.iter().chain([failure]).flat_map(Failure::codes));
+            known.other_codes.remove(&known.code);
+        }
+    }
+
+    pub(crate) fn insert_failure(
+        &mut self,
+        cluster: &ClusterId,
+        failure: Failure,
+        blames_version: bool,
+    ) -> &mut FailedHost {
+        if blames_version {
+            self.insert_version_failure(cluster, &failure);
+        }
+        let hosts = &mut self.state.failures.entry(cluster.clone()).or_default().hosts;
+        let record = hosts.entry(failure.host.clone()).or_insert_with(|| FailedHost {
+            failure: failure.clone(),
+            nodes: BTreeSet::new(),
+            codes: BTreeSet::new(),
+            memory: Vec::new(),
+            left_down: None,
+        });
+        record.codes.insert(failure.code);
+        if record.failure.rollout != failure.rollout {
+            record.failure = failure;
+        }
+        record
+    }
+}

@@ -1,0 +1,287 @@
+//! Closes the lock of a host that does not come up, so that another rollout can repair it (S3).
+//!
+//! The host stays disturbed (S1). Its agent has a mark of that, and promises nothing; the record here follows that mark.
+
+use std::collections::BTreeSet;
+
+use grayfin_types::{
+    ClusterId, Code, HostId, RolloutId, Token,
+    host_sequence::{LeaveDownStatus, LeftDown, SequenceState},
+    reason::{Observed, Reason},
+    rollout::{HostPhase, LossAcknowledgement, RolloutState},
+    text::truncate_foreign,
+    ways_out::repair_command,
+};
+
+use crate::{
+    apply::{
+        Applier,
+        control::refuse_busy,
+        failures::is_failed_start,
+        lost_state::refuse_without_reason,
+        operator_actions::{
+            RolloutAction, is_busy, locked_host, read_only_reason, start_agent_remedy,
+        },
+        temporary_settings::{is_up, would_fill_others},
+    },
+    state::{
+        Failure, OrderBody, OrderEntry, OrderKind, Rollout, State,
+        commands::{Control, ControlAction, Enrol, OrderAnswered, Response},
+    },
+    view::View,
+};
+
+/// Checks a request against the current facts. Recovery resumes when the lock is closed, whatever room there is.
+pub fn review(
+    state: &State,
+    view: &View,
+    rollout: &Rollout,
+    accepts_disk_risk: bool,
+    now_ms: u64,
+) -> Result<ControlAction, Response> {
+    let failed = locked_host(state, rollout)
+        .filter(|run| matches!(run.sequence(), Some(SequenceState::Failed { .. })));
+    let (Some(host), cluster) = (failed.map(|run| &run.host), &rollout.cluster) else {
+        return Ok(ControlAction::LeaveDown);
+    };
+    if !view.is_connected(host) || view.facts(host, cluster).is_none() {
+        return Err(refuse_without_agent(host));
+    }
+    match disk_risk(state, view, cluster, host, now_ms) {
+        None => Ok(ControlAction::LeaveDown),
+        Some(_) if accepts_disk_risk => Ok(ControlAction::LeaveDownAtRisk),
+        Some(risk) => {
+            let command =
+                format!("{} --accept-disk-risk", RolloutAction::LeaveDown.command(&rollout.id));
+            let repair = repair_command(cluster);
+            let why = format!("{risk}. `{repair}` starts the repair at once. By hand: `{command}`");
+            Err(Response::refused(Code::LeaveDownRefused, why))
+        }
+    }
+}
+
+/// Says why leaving a host down needs consent, if it does.
+pub(crate) fn disk_risk(
+    state: &State,
+    view: &View,
+    cluster: &ClusterId,
+    host: &HostId,
+    now_ms: u64,
+) -> Option<String> {
+    let facts = view.clusters.get(cluster).and_then(|it| it.facts.as_ref());
+    let may_copy = facts.is_none_or(|it| it.value.recovery_wait_ms != Observed::Known(0))
+        && !is_up(view, cluster, host, now_ms);
+    (may_copy && would_fill_others(state, view, cluster, host)).then(|| {
+        format!("recovery resumes until the repair begins, and the other hosts may lack the disk space for the chunks of `{host}`")
+    })
+}
+
+/// The agent of a left-down host must take part.
+pub fn review_acknowledgement(
+    state: &State,
+    view: &View,
+    host: &HostId,
+    only: Option<&ClusterId>,
+) -> Option<Response> {
+    let mut named = state.failures.keys().filter(|cluster| only.is_none_or(|it| it == *cluster));
+    let cluster = named.find(|cluster| state.is_left_down(cluster, host))?;
+    let why = acknowledgement_blocker(state, view, cluster, host)?;
+    Some(Response::refused(why.code, format!("{}: {}", why.evidence, why.remedy)))
+}
+
+pub(crate) fn acknowledgement_blocker(
+    state: &State,
+    view: &View,
+    cluster: &ClusterId,
+    host: &HostId,
+) -> Option<Reason> {
+    if !state.is_left_down(cluster, host) {
+        return None;
+    }
+    if view.is_connected(host) {
+        return read_only_reason(state, cluster, host, true);
+    }
+    let evidence = "its host agent is not connected";
+    Some(Reason::new(Code::AgentMissing, host.as_str(), evidence, start_agent_remedy(host)))
+}
+
+fn refuse_without_agent(host: &HostId) -> Response {
+    let why =
+        format!("there is no news from the host agent of `{host}`: {}", start_agent_remedy(host));
+    Response::refused(Code::AgentMissing, why)
+}
+
+fn refuse_read_only(state: &State, cluster: &ClusterId, host: &HostId) -> Option<Response> {
+    let why = read_only_reason(state, cluster, host, true)?;
+    Some(Response::refused(why.code, format!("{}: {}", why.evidence, why.remedy)))
+}
+
+impl Applier<'_> {
+    /// Returns `None` if no host is down: then it is a plain abort.
+    pub(crate) fn leave_down(&mut self, control: &Control) -> Option<Response> {
+        if let Some(refusal) = refuse_without_reason(control) {
+            return Some(refusal);
+        }
+        let (id, rollout) = (&control.rollout, self.state.rollouts.get(&control.rollout)?);
+        if rollout.plan.kind().is_turn() {
+            return Some(Response::refused(
+                Code::LeaveDownRefused,
+                "a turn ends only when its nodes are up",
+            ));
+        }
+        let run =
+            locked_host(self.state, rollout).filter(|run| run.phase() != HostPhase::Granting)?;
+        let (cluster, host, token) = (rollout.cluster.clone(), run.host.clone(), run.token?);
+        if let Some(refusal) = refuse_read_only(self.state, &cluster, &host) {
+            return Some(refusal);
+        }
+        let is_ordered =
+            self.state.hosts.get(&host)?.is_order_pending(&cluster, id, OrderKind::LeaveDown);
+        if is_ordered
+            || is_busy(run)
+            || matches!(run.sequence(), Some(SequenceState::Running { .. }))
+        {
+            return Some(refuse_busy(&host));
+        }
+        let SequenceState::Failed { step, .. } = *run.sequence()? else { return None };
+        let is_broken = rollout.state.is_final();
+        let (by, reason, at_ms) = (control.by.clone(), control.reason.clone(), self.at_ms);
+        let run = self.run_mut(id, &host)?;
+        run.leave_down = Some(LeaveDownStatus::Ordered);
+        if control.action == ControlAction::LeaveDownAtRisk {
+            run.disk_risk = Some(LossAcknowledgement { by, reason, at_ms });
+        }
+        if !is_broken {
+            run.on_ordered(step);
+            self.set_state(id, RolloutState::Aborting);
+            self.set_waiting(id, Vec::new());
+        }
+        self.state.hosts.get_mut(&host)?.push_order(
+            &cluster,
+            token,
+            OrderKind::LeaveDown,
+            id,
+            OrderBody::Nothing,
+        );
+        self.emit_control_event(control);
+        Some(Response::Done)
+    }
+
+    pub(crate) fn leave_down_answered(&mut self, order: &OrderEntry, answer: &OrderAnswered) {
+        if let Some(run) = self.run_mut(&order.rollout, &answer.host).filter(|_| !answer.accepted) {
+            run.on_leave_down_refused(&answer.why);
+        }
+        self.work_answered(order, answer);
+    }
+
+    /// Called before a sequence's state is applied.
+    pub(crate) fn update_left_down(
+        &mut self,
+        id: &RolloutId,
+        host: &HostId,
+        token: Token,
+        sequence: &SequenceState,
+    ) {
+        let Some(rollout) =
+            self.state.rollouts.get_mut(id).filter(|it| it.plan.kind().controls_nodes())
+        else {
+            return;
+        };
+        let record =
+            self.state.failures.get_mut(&rollout.cluster).and_then(|it| it.hosts.get_mut(host));
+        let Some(run) = rollout.host_mut(host).filter(|run| run.token == Some(token)) else {
+            return;
+        };
+        if let SequenceState::Failed { message, .. } = sequence {
+            run.on_leave_down_refused(message);
+        }
+        let closes_up =
+            *sequence == SequenceState::Closed && run.sequence() == Some(&SequenceState::Up);
+        if let Some(record) = record.filter(|_| closes_up) {
+            record.left_down.take_if(|earlier| *earlier < token);
+        }
+    }
+
+    /// Restored coordinators learn of a left-down host from its hello.
+    pub(crate) fn adopt_left_down(&mut self, hello: &Enrol) {
+        if self.state.hosts.get(&hello.host).is_some_and(|it| it.stale_ledger.is_none()) {
+            for mark in hello.ledger.iter().flat_map(|claims| &claims.left_down) {
+                self.record_left_down(&hello.host, mark);
+            }
+        }
+    }
+
+    /// Needs nothing of the rollout: it may be unknown, or that of an older coordinator, which recorded no failure.
+    pub(crate) fn record_left_down(&mut self, host: &HostId, mark: &LeftDown) {
+        let SequenceState::Failed { step, code, message, .. } = &mark.failure else { return };
+        let is_known = self
+            .state
+            .failed_host(&mark.cluster, host)
+            .is_some_and(|it| it.left_down >= Some(mark.token));
+        // The record ends with the soak, and the mark a moment later, with the close.
+        let is_repaired = self
+            .state
+            .active_rollout(&mark.cluster)
+            .and_then(|it| it.host(host))
+            .is_some_and(|run| run.soaked && run.token > Some(mark.token));
+        let serves = self
+            .state
+            .hosts
+            .get(host)
+            .is_some_and(|it| it.gone.is_none() && it.clusters.contains(&mark.cluster));
+        if is_known || is_repaired || !serves {
+            return;
+        }
+        let failure = Failure {
+            rollout: mark.rollout.clone(),
+            host: host.clone(),
+            version: mark.target.clone(),
+            at_ms: self.at_ms,
+            code: *code,
+            node: None,
+            evidence: truncate_foreign(message).into_owned(),
+            cause: self.failure_cause(*code),
+            other_codes: BTreeSet::new(),
+            spares_host: false,
+        };
+        let record = self.insert_failure(
+            &mark.cluster,
+            failure,
+            mark.is_upgrade && is_failed_start(*step, *code),
+        );
+        record.nodes = mark.nodes.iter().cloned().collect();
+        record.left_down = Some(mark.token);
+    }
+
+    pub(crate) fn release_left_down(
+        &mut self,
+        id: &RolloutId,
+        host: &HostId,
+        token: Token,
+        mark: &LeftDown,
+    ) {
+        let (is_in_force, at_ms) = (self.is_lock_in_force(id, host, token), self.at_ms);
+        let is_open =
+            is_in_force || self.state.broken.iter().any(|it| it.token == token && it.host == *host);
+        if !is_open || !matches!(mark.failure, SequenceState::Failed { .. }) {
+            return;
+        }
+        self.release_lock(id, host, token);
+        if let Some(run) = self.run_mut(id, host) {
+            run.token = Some(token);
+            run.on_left_down(&mark.failure, at_ms);
+        }
+        if is_in_force {
+            // Coordinators whose state is older than the request do not abort yet.
+            self.abort(id);
+        }
+    }
+
+    /// A host that is left down stays failed until its agent has dropped the mark.
+    pub(crate) fn acknowledgement_answered(&mut self, answer: &OrderAnswered) {
+        let record = self.state.failed_host(&answer.cluster, &answer.host);
+        if answer.accepted && record.is_some_and(|it| it.left_down == Some(answer.token)) {
+            self.remove_failed_host(&answer.cluster, &answer.host);
+        }
+    }
+}

@@ -1,0 +1,503 @@
+//! The lock (S1, S2): what it covers, who must promise, and how it is granted and released.
+
+use std::collections::BTreeSet;
+
+use grayfin_types::{
+    ClusterId, Code, HostId, NodeAlias, RolloutId, Token,
+    events::EventBody,
+    host_sequence::SequenceState,
+    plan::PauseAfter,
+    reason::{Finding, Reason},
+    rollout::{HostPhase, RolloutState},
+    rule::{check_rule, mutant_active},
+    temporary_settings::TemporarySetting,
+};
+
+use crate::{
+    apply::{Applier, windows},
+    state::{
+        CloseAs, HostLock, Hosts, LockStage, OrderBody, OrderKind, PermitRecord, Promise,
+        StagingProgress, State,
+        commands::{PermitDecision, PromiseAnswered, Response},
+        verdicts::verdict,
+    },
+};
+
+/// Returns every cluster that would be disturbed with a host: a machine that serves two clusters
+/// has one lock over both.
+pub fn covered_clusters(state: &State, host: &HostId, cluster: &ClusterId) -> BTreeSet<ClusterId> {
+    let mut covers: BTreeSet<ClusterId> =
+        state.hosts.get(host).map(|e| e.clusters.clone()).unwrap_or_default();
+    if mutant_active("one-lock-over-both-clusters") {
+        covers.clear();
+    }
+    covers.insert(cluster.clone());
+    covers
+}
+
+/// Returns who must promise before a lock over `covers` takes effect on `host`: every other enrolled host of each of
+/// those clusters, once per cluster. Hosts that were declared dead do not count; they must enrol again.
+pub fn required_promises(
+    state: &State,
+    host: &HostId,
+    covers: &BTreeSet<ClusterId>,
+) -> Vec<(HostId, ClusterId)> {
+    let mut required: Vec<(HostId, ClusterId)> = covers
+        .iter()
+        .flat_map(|cluster| state.hosts_of(cluster).map(move |e| (e.host.clone(), cluster.clone())))
+        .filter(|(other, _)| other != host)
+        .collect();
+    required.sort();
+    required
+}
+
+/// Finds a lock that conflicts with one over `covers` for a rollout of `cluster`.
+pub fn conflicting_lock<'a>(
+    state: &'a State,
+    cluster: &ClusterId,
+    covers: &BTreeSet<ClusterId>,
+) -> Option<&'a HostLock> {
+    state
+        .locks
+        .iter()
+        .filter(|(lock_cluster, _)| *lock_cluster != cluster)
+        .map(|(_, lock)| lock)
+        .find(|lock| !lock.covers.is_disjoint(covers))
+}
+
+/// Its agent refuses to promise too, unless its ledger was lost.
+fn is_other_left_down(state: &State, host: &HostId, covers: &BTreeSet<ClusterId>) -> bool {
+    !mutant_active("left-down-host-first")
+        && state.left_down_hosts(covers).any(|(_, it)| it.failure.host != *host)
+}
+
+/// Returns the hosts whose promises are missing, including hosts that enrolled after the promises were requested.
+pub fn missing_promises(state: &State, lock: &HostLock) -> Vec<(HostId, ClusterId)> {
+    if mutant_active("every-promise-needed") {
+        return Vec::new();
+    }
+    let promised: BTreeSet<(&HostId, &ClusterId)> =
+        lock.promises.iter().filter(|p| p.promised).map(|p| (&p.host, &p.cluster)).collect();
+    required_promises(state, &lock.host, &lock.covers)
+        .into_iter()
+        .filter(|(host, cluster)| !promised.contains(&(host, cluster)))
+        .filter(|(host, _)| {
+            let was_broken = state.broken.iter().any(|b| &b.host == host);
+            !(was_broken && mutant_active("break-closes-nothing"))
+        })
+        .collect()
+}
+
+/// Returns why nothing may be stopped under a lock that this state holds to be in force. The lock may have been closed
+/// since, if the coordinators' state was restored or copied after the grant.
+pub fn outdated_reason(state: &State, lock: &HostLock) -> Option<String> {
+    if lock.restored_since {
+        return Some("the coordinators' state was restored after this lock was granted: it may have been closed since".to_owned());
+    }
+    // Nobody promises a later token before the earlier one is closed, so a later promise proves the close.
+    let is_unknown = |host: &HostId, token: Token| {
+        let enrolled_token = state.hosts.get(host).map(|it| it.allotted);
+        // Another cluster's host may have been locked meanwhile, and have left since.
+        let departed_token = || state.joining.hosts.get(host).map(|it| it.allotted);
+        token > lock.token && token > enrolled_token.or_else(departed_token).unwrap_or_default()
+    };
+    let (host, later) =
+        state.witnessed.iter().find(|(host, promise)| is_unknown(host, promise.token))?;
+    Some(format!(
+        "`{}` promised fencing token {} so that `{of}` could be locked, which these coordinators did not allot: their state was restored or copied, and this lock may have been closed since",
+        later.by,
+        later.token,
+        of = host
+    ))
+}
+
+/// Syncs the list of promises with the enrolled hosts.
+pub(crate) fn sync_promises(lock: &mut HostLock, required: Vec<(HostId, ClusterId)>) {
+    if lock.stage != LockStage::Asking {
+        return;
+    }
+    let mut unlisted: BTreeSet<(HostId, ClusterId)> = required.into_iter().collect();
+    lock.promises.retain(|p| unlisted.remove(&(p.host.clone(), p.cluster.clone())));
+    lock.promises.extend(unlisted.into_iter().map(|(host, cluster)| Promise {
+        host,
+        cluster,
+        promised: false,
+        refusal: None,
+    }));
+}
+
+impl Applier<'_> {
+    pub(crate) fn allocate_token(&mut self, rollout: &RolloutId, host: &HostId) -> Response {
+        let Some(entry) = self.state.rollouts.get(rollout) else {
+            return Response::ignored("no such rollout");
+        };
+        let ready = entry.host(host).is_some_and(|run| {
+            matches!(run.phase(), HostPhase::Waiting | HostPhase::Staged)
+                && check_rule("prepared-before-lock", matches!(run.staging, StagingProgress::Done))
+        });
+        let paused = entry.state == RolloutState::Paused && mutant_active("pause-between-hosts");
+        if entry.state != RolloutState::Running && !paused || !ready {
+            return Response::ignored("the rollout or the host is not ready for a lock");
+        }
+        let cluster = entry.cluster.clone();
+        if self.state.locks.contains_key(&cluster) {
+            return Response::ignored("the cluster has a lock");
+        }
+        let covers = covered_clusters(self.state, host, &cluster);
+        if let Some(other) = conflicting_lock(self.state, &cluster, &covers) {
+            return Response::ignored(format!("a lock on `{}` covers the machine", other.host));
+        }
+        if is_other_left_down(self.state, host, &covers) {
+            return Response::ignored(Code::HostLeftDown.title());
+        }
+        let token = self.state.last_token.next();
+        self.state.last_token = token;
+        let required = required_promises(self.state, host, &covers);
+        let mut lock = HostLock {
+            token,
+            host: host.clone(),
+            rollout: rollout.clone(),
+            covers,
+            stage: LockStage::Asking,
+            promises: Vec::new(),
+            allotted_ms: self.at_ms,
+            granted_ms: None,
+            restored_since: false,
+            forgotten: false,
+        };
+        sync_promises(&mut lock, required);
+        self.state.locks.insert(cluster, lock);
+        if let Some(enrolment) = self.state.hosts.get_mut(host) {
+            enrolment.allotted = token;
+        }
+        if let Some(run) = self.run_mut(rollout, host) {
+            run.on_lock_asked(token);
+        }
+        self.emit(rollout, "coordinator", EventBody::TokenAllotted { host: host.clone(), token });
+        Response::Allotted { token }
+    }
+
+    pub(crate) fn abandon_token(&mut self, rollout: &RolloutId, token: Token) -> Response {
+        let lock_matches = self
+            .state
+            .lock_of(rollout)
+            .is_some_and(|it| it.token == token && it.stage == LockStage::Asking);
+        if !lock_matches {
+            return Response::ignored("there is no such fencing token to abandon");
+        }
+        self.drop_pending(rollout);
+        Response::Done
+    }
+
+    /// Abandons a fencing token that no order ever carried. It is never reused.
+    pub(crate) fn drop_pending(&mut self, rollout: &RolloutId) {
+        let Some(entry) = self.state.rollouts.get_mut(rollout) else { return };
+        let cluster_lock = self.state.locks.get(&entry.cluster);
+        let Some(lock) = cluster_lock.filter(|it| it.stage == LockStage::Asking) else { return };
+        let host = lock.host.clone();
+        self.state.locks.remove(&entry.cluster);
+        if let Some(run) = entry.host_mut(&host) {
+            run.on_lock_given_up();
+        }
+    }
+
+    /// Abandons every pending fencing token that was requested to take this host down.
+    pub(crate) fn drop_all_pending(&mut self, host: &HostId) {
+        let host_locks = self.state.locks.values().filter(|lock| &lock.host == host);
+        let rollouts: Vec<RolloutId> = host_locks.map(|lock| lock.rollout.clone()).collect();
+        rollouts.iter().for_each(|rollout| self.drop_pending(rollout));
+    }
+
+    pub(crate) fn record_promise(&mut self, response: &PromiseAnswered) -> Response {
+        let Some(enrolment) = self.state.hosts.get_mut(&response.host) else {
+            return Response::ignored("the host is not enrolled");
+        };
+        if enrolment.stale_ledger.is_some() {
+            return Response::ignored("the host agent is read-only");
+        }
+        enrolment.record_ledger_position(response.ledger_position, &response.chain);
+        if response.promised {
+            enrolment.floor = enrolment.floor.max(response.token);
+        }
+        let Some(lock) = self.state.locks.values_mut().find(|it| it.token == response.token) else {
+            return Response::ignored("no lock has this fencing token");
+        };
+        let rollout = lock.rollout.clone();
+        let requested = lock
+            .promises
+            .iter_mut()
+            .find(|p| p.host == response.host && p.cluster == response.cluster);
+        let Some(promise) = requested else {
+            return Response::ignored("this promise was not asked for");
+        };
+        if promise.promised {
+            return Response::Done;
+        }
+        promise.promised = check_rule("refusal-is-no-promise", response.promised);
+        promise.refusal = (!response.promised)
+            .then(|| (response.code.unwrap_or(Code::PromiseMissing), response.why.clone()));
+        if response.promised {
+            let (host, token) = (response.host.clone(), response.token);
+            let by = format!("host {host}");
+            self.emit(&rollout, &by, EventBody::Promised { host, token });
+        }
+        Response::Done
+    }
+
+    pub(crate) fn grant_lock(
+        &mut self,
+        rollout: &RolloutId,
+        host: &HostId,
+        token: Token,
+        reason: &str,
+        findings: &[Finding],
+        skipped: &[(NodeAlias, TemporarySetting)],
+    ) -> Response {
+        let Some(entry) = self.state.rollouts.get(rollout) else {
+            return Response::ignored("no such rollout");
+        };
+        let cluster = entry.cluster.clone();
+        let is_running = entry.state == RolloutState::Running
+            || entry.state == RolloutState::Paused && mutant_active("pause-between-hosts");
+        if !is_running {
+            return Response::ignored("the rollout does not run");
+        }
+        // A problem may have been observed in another cluster since this was decided.
+        if windows::hold_reason(self.state, entry).is_some() {
+            return Response::ignored("its fleet rollout is held");
+        }
+        let Some(lock) = self.state.locks.get(&cluster) else {
+            return Response::ignored("there is no lock to grant");
+        };
+        let lock_matches = &lock.rollout == rollout
+            && &lock.host == host
+            && lock.token == token
+            && lock.stage == LockStage::Asking;
+        if !lock_matches || !missing_promises(self.state, lock).is_empty() {
+            return Response::ignored("the lock changed, or promises are missing");
+        }
+        if conflicting_lock(self.state, &cluster, &lock.covers).is_some()
+            || is_other_left_down(self.state, host, &lock.covers)
+        {
+            return Response::ignored("another lock covers the machine");
+        }
+        let Some(enrolment) = self.state.hosts.get_mut(host).filter(|e| e.stale_ledger.is_none())
+        else {
+            return Response::ignored("the host agent may not work");
+        };
+        enrolment.push_order(&cluster, token, OrderKind::Run, rollout, OrderBody::Plan);
+        if let Some(lock) = self.state.locks.get_mut(&cluster) {
+            lock.stage = LockStage::Held;
+            lock.granted_ms = Some(self.at_ms);
+        }
+        if let Some(run) = self.state.rollouts.get_mut(rollout).and_then(|r| r.host_mut(host)) {
+            run.on_granted(self.at_ms);
+        }
+        self.record_rollback(rollout, host);
+        self.order_vouches(rollout, host);
+        let findings = findings.to_vec();
+        self.emit(rollout, "coordinator", EventBody::Gates { host: Some(host.clone()), findings });
+        self.emit_applied(rollout, &cluster, skipped);
+        let (host, reason) = (host.clone(), reason.to_owned());
+        self.emit(rollout, "coordinator", EventBody::Granted { host, token, reason });
+        self.set_waiting(rollout, Vec::new());
+        Response::Done
+    }
+
+    pub(crate) fn record_permit(&mut self, decision: &PermitDecision) -> Response {
+        let denied = |why: &str| Response::Permit {
+            allowed: false,
+            reasons: vec![Reason::new(
+                Code::NoPermit,
+                decision.host.to_string(),
+                why,
+                "the host agent brings back what it stopped",
+            )],
+        };
+        let lock = self.state.lock_of(&decision.rollout);
+        let lock_matches = lock.is_some_and(|it| {
+            it.token == decision.token && it.host == decision.host && it.stage == LockStage::Held
+        });
+        let Some(entry) = self.state.rollouts.get_mut(&decision.rollout) else {
+            return denied("there is no such rollout");
+        };
+        let is_active = check_rule(
+            "abort-stops-nothing-more",
+            matches!(entry.state, RolloutState::Running | RolloutState::Paused),
+        );
+        if !lock_matches || !is_active {
+            return denied("the lock or the rollout's state changed meanwhile");
+        }
+        let record = PermitRecord { request: decision.request, allowed: decision.allowed };
+        let Some(run) = entry.host_mut(&decision.host) else {
+            return denied("the host is not part of the rollout");
+        };
+        let is_duplicate = run.last_go.as_ref() == Some(&record);
+        let can_wait = |code: Code| windows::is_postponement(code) || verdict(code).is_probe_result;
+        run.on_permit_answered(record, decision.reasons.iter().any(|why| can_wait(why.code)));
+        if !is_duplicate {
+            let body = EventBody::Permit {
+                host: decision.host.clone(),
+                token: decision.token,
+                action: decision.action.clone(),
+                allowed: decision.allowed,
+                reasons: decision.reasons.clone(),
+            };
+            self.emit(&decision.rollout, "coordinator", body);
+        }
+        Response::Permit { allowed: decision.allowed, reasons: decision.reasons.clone() }
+    }
+
+    pub(crate) fn close_lock(
+        &mut self,
+        rollout: &RolloutId,
+        host: &HostId,
+        token: Token,
+        soaked_ms: u64,
+    ) -> Response {
+        let lock = self.state.lock_of(rollout);
+        let lock_matches = lock
+            .is_some_and(|it| it.token == token && &it.host == host && it.stage == LockStage::Held);
+        let aborting = self.state_of(rollout) == Some(RolloutState::Aborting);
+        let up = self.state.rollouts.get(rollout).is_some_and(|r| {
+            let is_active = matches!(r.state, RolloutState::Running | RolloutState::Paused);
+            r.host(host).is_some_and(|run| {
+                (is_active || aborting && run.must_soak())
+                    && run.sequence() == Some(&SequenceState::Up)
+            })
+        });
+        if !lock_matches || !up {
+            return Response::ignored("the host is not up under this lock");
+        }
+        if is_untrusted(self.state, host) {
+            return Response::ignored("the host agent is read-only, or does not know the lock");
+        }
+        self.emit(
+            rollout,
+            "coordinator",
+            EventBody::HostVerified { host: host.clone(), soaked_ms },
+        );
+        let entry = self.state.rollouts.get_mut(rollout).filter(|it| it.keeps_verdicts());
+        if let Some(run) = entry.and_then(|it| it.host_mut(host)) {
+            run.soaked = true;
+        }
+        self.order_close(rollout, host, CloseAs::Done);
+        self.set_waiting(rollout, Vec::new());
+        Response::Done
+    }
+
+    /// Orders the host's agent to close the token durably. `close_as` gives the outcome; without one the host is queued
+    /// again.
+    pub(crate) fn order_close(
+        &mut self,
+        rollout: &RolloutId,
+        host: &HostId,
+        close_as: impl Into<Option<CloseAs>>,
+    ) {
+        let Some(entry) = self.state.rollouts.get_mut(rollout) else { return };
+        let cluster = entry.cluster.clone();
+        let Some(lock) = self.state.locks.get_mut(&cluster) else { return };
+        lock.stage = LockStage::Closing;
+        let token = lock.token;
+        if let Some(run) = entry.host_mut(host) {
+            run.on_close_ordered(close_as.into());
+        }
+        if let Some(enrolment) = self.state.hosts.get_mut(host) {
+            enrolment.push_order(&cluster, token, OrderKind::Close, rollout, OrderBody::Nothing);
+        }
+    }
+
+    pub(crate) fn close_broken(&mut self, token: Token) -> Response {
+        let Some(broken) = self.state.broken.iter_mut().find(|b| b.token == token) else {
+            return Response::ignored("no broken lock has this fencing token");
+        };
+        if !broken.settled || is_read_only(&self.state.hosts, &broken.host) {
+            return Response::ignored("the broken lock's host is not settled");
+        }
+        // One order per settlement: the next report of the host settles it again.
+        broken.settled = false;
+        let (host, cluster, rollout) =
+            (broken.host.clone(), broken.cluster.clone(), broken.rollout.clone());
+        if let Some(enrolment) = self.state.hosts.get_mut(&host) {
+            enrolment.push_order(&cluster, token, OrderKind::Close, &rollout, OrderBody::Nothing);
+        }
+        Response::Done
+    }
+
+    /// Removes a broken lock whose token is closed, along with any abort still to be sent under it.
+    pub(crate) fn remove_broken(&mut self, token: Token) {
+        let hosts = &mut self.state.hosts;
+        self.state.broken.retain(|broken| {
+            if broken.token == token
+                && let Some(enrolment) = hosts.get_mut(&broken.host)
+            {
+                enrolment.drop_orders(&broken.cluster, |order| order.token == token);
+            }
+            broken.token != token
+        });
+    }
+
+    /// Releases the lock once the host's agent has durably closed the token (S3).
+    pub(crate) fn release_lock(&mut self, rollout: &RolloutId, host: &HostId, token: Token) {
+        self.remove_broken(token);
+        if !self.is_lock_in_force(rollout, host, token) {
+            return;
+        }
+        let Some(entry) = self.state.rollouts.get_mut(rollout) else { return };
+        let cluster = entry.cluster.clone();
+        self.state.locks.remove(&cluster);
+        if mutant_active("close-ends-one-lock") {
+            self.state.locks.clear();
+        }
+        if let Some(enrolment) = self.state.hosts.get_mut(host) {
+            // Whatever was still to be sent under this token would be refused.
+            enrolment.drop_orders(&cluster, |order| order.token == token);
+        }
+        let skipped = entry.host_mut(host).and_then(|run| run.on_released(self.at_ms));
+        self.emit(rollout, "coordinator", EventBody::Released { host: host.clone(), token });
+        if let Some(reason) = skipped {
+            self.emit(rollout, "coordinator", EventBody::Skipped { host: host.clone(), reason });
+        }
+        self.record_rollback_soak(rollout, host);
+        self.pause_after(rollout, host);
+    }
+
+    /// What S3 forbids: releasing a lock on a timeout.
+    pub(crate) fn release_overdue(&mut self, rollout: &RolloutId) {
+        let Some(lock) = self.state.lock_of(rollout) else { return };
+        let (host, token) = (lock.host.clone(), lock.token);
+        if lock.granted_ms.is_some_and(|at_ms| self.at_ms > at_ms.saturating_add(500)) {
+            self.release_lock(rollout, &host, token);
+        }
+    }
+
+    /// Pauses as planned after a host is done. A host that was skipped or is queued again does not count.
+    fn pause_after(&mut self, rollout: &RolloutId, host: &HostId) {
+        let Some(entry) = self.state.rollouts.get(rollout) else { return };
+        if entry.host(host).is_none_or(|run| run.phase() != HostPhase::Done) {
+            return;
+        }
+        let done = entry.hosts.iter().filter(|h| h.phase() == HostPhase::Done).count();
+        let pause = match entry.plan.pause_after {
+            PauseAfter::Never => false,
+            PauseAfter::First => done == 1,
+            PauseAfter::Each => done > 0,
+        };
+        if pause && entry.state == RolloutState::Running && !entry.all_ended() {
+            self.set_state(rollout, RolloutState::Paused);
+        }
+    }
+}
+
+/// Returns whether a host's ledger is stale: then it gets no orders, and no decision rests on its earlier reports (S8).
+fn is_read_only(hosts: &Hosts, host: &HostId) -> bool {
+    hosts.get(host).is_some_and(|e| e.stale_ledger.is_some())
+        && !mutant_active("old-ledger-decides-nothing")
+}
+
+/// Returns whether an agent's reports about a lock in force on its host must be ignored (S8): it is read-only, or has
+/// re-enrolled since.
+pub(crate) fn is_untrusted(state: &State, host: &HostId) -> bool {
+    is_read_only(&state.hosts, host)
+        || state.locks.values().any(|lock| &lock.host == host && lock.forgotten)
+}

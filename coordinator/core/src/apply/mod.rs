@@ -1,0 +1,435 @@
+//! The one place where the state changes: deterministic and total.
+//!
+//! No command is assumed to be applicable: it may have been decided on an older state, or be a duplicate. A command
+//! that no longer applies gets [`Response::Ignored`] and changes nothing.
+
+pub mod clocks;
+pub(crate) mod control;
+pub mod data_loss;
+pub mod dead_hosts;
+pub mod failures;
+pub(crate) mod host_agents;
+mod invariants;
+pub(crate) mod joining;
+pub mod left_down;
+pub mod locks;
+pub mod lost_state;
+pub mod notices;
+pub mod operator_actions;
+pub mod requests;
+pub(crate) mod rollback;
+pub(crate) mod rollout;
+pub(crate) mod temporary_settings;
+pub mod turns;
+pub mod windows;
+pub(crate) mod workload;
+
+use grayfin_types::{
+    HostId, Incarnation, RolloutId, Token,
+    events::{Event, EventBody},
+    reason::{HasReasons, Reason},
+    rollout::{HostPhase, RolloutState},
+    rule::mutant_active,
+};
+
+pub use self::invariants::{ALL, Violation, check_invariants, check_transition};
+use crate::{
+    FORM, Hasher,
+    state::{
+        CanaryPhase, HostRun, LockStage, OrderKind, State,
+        commands::{Cmd, Response, StampedCmd},
+    },
+};
+
+/// The result of applying a command.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Applied {
+    pub response: Response,
+    /// Events to append to the logs of their rollouts, in the same transaction as the state.
+    pub events: Vec<Event>,
+    /// Rollouts that were evicted: their events may be deleted.
+    pub forgotten: Vec<RolloutId>,
+    /// Invariants that no longer hold, which is a bug. The driver reports them and stops.
+    pub violations: Vec<Violation>,
+}
+
+/// Applies a command.
+pub fn apply(state: &mut State, command: &StampedCmd, hasher: Hasher<'_>) -> Applied {
+    run_applier(state, command.at_ms, hasher, |applier| {
+        applier.signed_with.clone_from(&command.signed_with);
+        applier.request_digest.clone_from(&command.request_digest);
+        applier.form = command.form;
+        applier.dispatch(&command.cmd)
+    })
+}
+
+/// Changes the state, numbers and hash-chains the emitted events, and checks the invariants afterwards.
+fn run_applier(
+    state: &mut State,
+    at_ms: u64,
+    hasher: Hasher<'_>,
+    work: impl FnOnce(&mut Applier<'_>) -> Response,
+) -> Applied {
+    let last_token = state.last_token;
+    let mut applier = Applier::new(state, at_ms, hasher);
+    let response = work(&mut applier);
+    let (events, forgotten) = (applier.events, applier.forgotten);
+    let mut violations = check_invariants(state);
+    violations.extend(check_transition(last_token, state));
+    Applied { response, events, forgotten, violations }
+}
+
+/// Returns the state that a change would leave. Its events are dropped, and nothing of it may be stored.
+pub(crate) fn assume(state: &State, at_ms: u64, change: impl FnOnce(&mut Applier<'_>)) -> State {
+    let mut state = state.clone();
+    change(&mut Applier::new(&mut state, at_ms, &|_| String::new()));
+    state
+}
+
+/// The context in which one command is applied to the state.
+pub(crate) struct Applier<'a> {
+    pub(crate) state: &'a mut State,
+    pub(crate) at_ms: u64,
+    /// Serial number of the requester's certificate.
+    pub(crate) signed_with: String,
+    /// See [`StampedCmd::request_digest`].
+    pub(crate) request_digest: String,
+    /// See [`StampedCmd::form`].
+    pub(crate) form: u8,
+    hasher: Hasher<'a>,
+    events: Vec<Event>,
+    pub(crate) forgotten: Vec<RolloutId>,
+}
+
+impl<'a> Applier<'a> {
+    const fn new(state: &'a mut State, at_ms: u64, hasher: Hasher<'a>) -> Self {
+        Self {
+            state,
+            at_ms,
+            signed_with: String::new(),
+            request_digest: String::new(),
+            form: FORM,
+            hasher,
+            events: Vec::new(),
+            forgotten: Vec::new(),
+        }
+    }
+
+    fn dispatch(&mut self, cmd: &Cmd) -> Response {
+        match cmd {
+            Cmd::Found { group, incarnation } => self.found_group(group, *incarnation),
+            Cmd::Lease { coordinator, term } => self.record_lease(*coordinator, *term),
+            Cmd::ClockChanged { jump_ms } => self.follow_clock(*jump_ms),
+            Cmd::Coordinators(request) => self
+                .run_idempotent(&request.request_id, |applier| applier.apply_group_change(request)),
+            Cmd::Admission(request) => self.apply_admission(request),
+            Cmd::Package(request) => {
+                self.run_idempotent(&request.request_id, |applier| applier.apply_package(request))
+            }
+            Cmd::Notice(act) => self.apply_notice(act),
+            Cmd::Fleet(cmd) => self.apply_fleet_cmd(cmd),
+            Cmd::Enrol(enrol) => self.enrol(enrol),
+            Cmd::Start(start) => {
+                self.run_idempotent(&start.request_id, |applier| applier.start_rollout(start))
+            }
+            Cmd::Control(control) => {
+                self.run_idempotent(&control.request_id, |applier| applier.apply_control(control))
+            }
+            Cmd::Trial(seen) => self.record_trial_observation(seen),
+            Cmd::Turn { rollout, change } => self.change_turn(rollout, *change),
+            Cmd::Stage { rollout, hosts, watched } => {
+                self.order_staging(rollout, hosts, watched.as_ref())
+            }
+            Cmd::StagingDisturbed { rollout, watched, reason } => {
+                self.halt_disturbed_staging(rollout, watched, reason)
+            }
+            Cmd::WatchProcesses { rollout, host, watched, exits, clean_exits } => {
+                self.watch_processes(rollout, host, watched, exits, clean_exits)
+            }
+            Cmd::RecordProbes { rollout, before, after } => {
+                self.record_probes(rollout, before, after.as_ref())
+            }
+            Cmd::RecordWorkload { rollout, host, baseline } => {
+                self.record_workload(rollout, host, baseline)
+            }
+            Cmd::RecordPipelines { rollout, healthy, unjudged } => {
+                self.record_pipelines(rollout, healthy, unjudged)
+            }
+            Cmd::AllotToken { rollout, host } => self.allocate_token(rollout, host),
+            Cmd::AbandonToken { rollout, token } => self.abandon_token(rollout, *token),
+            Cmd::RecordPromise(answer) => self.record_promise(answer),
+            Cmd::Grant { rollout, host, token, reason, findings, skipped } => {
+                self.grant_lock(rollout, host, *token, reason, findings, skipped)
+            }
+            Cmd::OrderAnswered(answer) => self.order_answered(answer),
+            Cmd::Reported { report } => self.commit_report(report),
+            Cmd::Permit(decided) => self.record_permit(decided),
+            Cmd::Close { rollout, host, token, soaked_ms } => {
+                self.close_lock(rollout, host, *token, *soaked_ms)
+            }
+            Cmd::CloseBroken { token } => self.close_broken(*token),
+            Cmd::SkipDone { rollout, host, reason } => self.skip_done(rollout, host, reason),
+            Cmd::SetBaseline { rollout, chunks, lists, lists_of } => {
+                self.set_baseline(rollout, chunks, lists, lists_of.as_ref())
+            }
+            Cmd::CanaryStart { rollout, host, idle } => self.canary_start(rollout, host, *idle),
+            Cmd::CanaryStop { rollout, end } => self.canary_stop(rollout, *end),
+            Cmd::CanaryGiveUp { rollout } => self.canary_give_up(rollout),
+            Cmd::CanaryCheck { rollout, purpose } => self.canary_check(rollout, purpose),
+            Cmd::CanaryReported(report) => self.canary_reported(report),
+            Cmd::Temporary { cluster, asked, copies } => {
+                self.set_temporary(cluster, asked, *copies)
+            }
+            Cmd::Former {} => Response::ignored("debts are not made any more"),
+            Cmd::SiteChecked { rollout, result, findings } => {
+                self.apply_site_check(rollout, result, findings)
+            }
+            Cmd::HostRecovered { rollout, host } => self.clear_recovered_host(rollout, host),
+            Cmd::VersionProven { rollout } => self.record_proven_version(rollout),
+            Cmd::RecordHaltCauses { rollout, seq, causes } => {
+                self.record_halt_causes(rollout, *seq, causes)
+            }
+            Cmd::RecordHaltCause { rollout, seq, cause } => {
+                self.record_halt_cause(rollout, *seq, cause)
+            }
+            Cmd::LeaderSeen { rollout, leader } => self.record_leader(rollout, leader),
+            Cmd::Waiting { rollout, reasons } => {
+                if mutant_active("no-release-by-time") {
+                    self.release_overdue(rollout);
+                }
+                self.apply_waiting(rollout, reasons)
+            }
+            Cmd::Halt { rollout, reason } => self.halt_by_decision(rollout, reason),
+            Cmd::Verify { rollout } => self.begin_verification(rollout),
+            Cmd::Finish { rollout, versions, ok, unapplied_settings } => {
+                self.finish(rollout, versions, *ok, unapplied_settings)
+            }
+            Cmd::FinishAbort { rollout } => self.finish_abort(rollout),
+        }
+    }
+
+    /// Appends an operator's action to the log of every unfinished rollout.
+    pub(crate) fn broadcast_action(&mut self, by: &str, body: &EventBody) {
+        for rollout in self.unfinished_ids() {
+            self.emit_action(&rollout, by, body.clone());
+        }
+    }
+
+    pub(crate) fn unfinished_ids(&self) -> Vec<RolloutId> {
+        self.state.unfinished_rollouts().map(|rollout| rollout.id.clone()).collect()
+    }
+
+    /// Appends the requester's action to a rollout's log, with the certificate that was used.
+    pub(crate) fn emit_action(&mut self, rollout: &RolloutId, by: &str, body: EventBody) {
+        self.append(rollout, by, self.signed_with.clone(), body);
+    }
+
+    /// Appends an event to a rollout's log.
+    pub(crate) fn emit(&mut self, rollout: &RolloutId, by: &str, body: EventBody) {
+        self.append(rollout, by, String::new(), body);
+    }
+
+    /// No event is appended after the final state.
+    fn append(&mut self, rollout: &RolloutId, by: &str, signed_with: String, body: EventBody) {
+        let Some(entry) = self.state.rollouts.get_mut(rollout) else { return };
+        if entry.ended_ms.is_some() {
+            return;
+        }
+        let mut next = Event {
+            rollout: rollout.clone(),
+            seq: entry.last_seq.next(),
+            at_ms: self.at_ms,
+            by: by.to_owned(),
+            signed_with,
+            body,
+            previous: entry.last_hash.clone(),
+            hash: String::new(),
+        };
+        next.hash = event_hash(&next, self.hasher);
+        entry.last_seq = next.seq;
+        entry.last_hash.clone_from(&next.hash);
+        self.events.push(next);
+    }
+
+    /// Changes a rollout's state, emits an event, and cleans up if the state is final.
+    pub(crate) fn set_state(&mut self, rollout: &RolloutId, to: RolloutState) {
+        if self.state_of(rollout).is_none_or(|from| from == to || from.is_final()) {
+            return;
+        }
+        self.update_failures(rollout, to);
+        let Some(entry) = self.state.rollouts.get_mut(rollout) else { return };
+        entry.state = to;
+        // A failed or incomplete rollout retains its reason.
+        if !matches!(to, RolloutState::Halted | RolloutState::Failed | RolloutState::Incomplete) {
+            entry.halted = None;
+        }
+        if to.is_final() {
+            self.clean_up(rollout);
+            self.record_unverified_rows(rollout);
+        }
+        self.emit(rollout, "coordinator", EventBody::State { state: to });
+        if to.is_final()
+            && let Some(entry) = self.state.rollouts.get_mut(rollout)
+        {
+            entry.ended_ms = Some(self.at_ms);
+        }
+        self.notify_state_change(rollout, to);
+        self.advance_trial(rollout, to);
+        self.update_fleet_rollout_member(rollout, to);
+    }
+
+    /// Halts the rollout: the lock stays and an operator decides.
+    pub(crate) fn halt(&mut self, rollout: &RolloutId, reason: Reason) {
+        let halted_ms = self.is_after_format_14().then_some(self.at_ms);
+        let Some(entry) = self.state.rollouts.get_mut(rollout) else { return };
+        if entry.state.is_final() {
+            return;
+        }
+        let (earlier_causes, waits) = (entry.standing_causes(), entry.waiting.clone());
+        entry.halted = Some(reason.clone());
+        (entry.halt_cause, entry.halted_ms) = (None, halted_ms);
+        entry.hosts.iter_mut().for_each(HostRun::on_check_failed);
+        if entry.keeps_verdicts() {
+            entry.hosts.iter_mut().for_each(HostRun::discard_timing);
+        }
+        self.set_waiting(rollout, vec![reason]);
+        self.set_state(rollout, RolloutState::Halted);
+        self.collect_halt_causes(rollout, earlier_causes, waits);
+    }
+
+    /// Records what a rollout waits for, and emits an event if that changed.
+    pub(crate) fn set_waiting(&mut self, rollout: &RolloutId, reasons: Vec<Reason>) {
+        let Some(entry) = self.state.rollouts.get_mut(rollout) else { return };
+        if entry.waiting == reasons {
+            return;
+        }
+        entry.waiting.clone_from(&reasons);
+        entry.waiting_since_ms = (!reasons.is_empty()).then_some(self.at_ms);
+        self.emit(rollout, "coordinator", EventBody::Waiting { reasons });
+    }
+
+    /// Drops obsolete orders once a rollout is final, and stops a canary that still runs.
+    fn clean_up(&mut self, rollout: &RolloutId) {
+        let Some(entry) = self.state.rollouts.get_mut(rollout) else { return };
+        entry.waiting.clear();
+        entry.waiting_since_ms = None;
+        let cluster = entry.cluster.clone();
+        let stop = entry.canary_order();
+        let writer = match &entry.canary.phase {
+            CanaryPhase::Starting { host } | CanaryPhase::Writing { host } => Some(host.clone()),
+            CanaryPhase::Off
+            | CanaryPhase::Idle
+            | CanaryPhase::Stopping { .. }
+            | CanaryPhase::Ended => None,
+        };
+        if entry.canary.phase != CanaryPhase::Off {
+            entry.canary.phase = CanaryPhase::Ended;
+        }
+        for run in &mut entry.hosts {
+            run.watched = None;
+            if run.phase() == HostPhase::Granting {
+                run.on_lock_given_up();
+            }
+        }
+        let waiting = self.state.hosts.with_orders().map(|e| e.host.clone());
+        for host in waiting.collect::<Vec<HostId>>() {
+            let Some(enrolment) = self.state.hosts.get_mut(&host) else { continue };
+            enrolment.drop_orders(&cluster, |order| {
+                &order.rollout == rollout
+                    && !matches!(order.kind, OrderKind::Close | OrderKind::CanaryStop)
+            });
+        }
+        if let Some(host) = writer.and_then(|host| self.state.hosts.get_mut(&host)) {
+            host.push_order(&cluster, Token(0), OrderKind::CanaryStop, rollout, stop);
+        }
+    }
+}
+
+/// Computes an event's hash, excluding its own `hash` field and the facts of its reasons.
+pub fn event_hash(event: &Event, hasher: Hasher<'_>) -> String {
+    let mut bare = Event { hash: String::new(), ..event.clone() };
+    bare.reasons_mut().into_iter().for_each(|reason| reason.facts = None);
+    hasher(&serde_json::to_vec(&bare).expect("plain data types always serialise"))
+}
+
+/// Why a sequence of events is not a valid log.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    #[error("event {found} follows event {before}: the log has a gap or a repeat")]
+    Gap {
+        /// The event before.
+        before: u64,
+        /// The event found.
+        found: u64,
+    },
+    #[error("event {seq} does not fit the one before: the log was changed")]
+    Chain {
+        /// The first event that breaks the hash chain.
+        seq: u64,
+    },
+}
+
+/// Verifies a run of events that follows the event with number `before` and hash `previous` (0 and the empty string at
+/// the start of the log).
+pub fn verify(
+    mut before: u64,
+    mut previous: String,
+    events: &[Event],
+    hasher: Hasher<'_>,
+) -> Result<(), Error> {
+    for event in events {
+        let found = event.seq.0;
+        if found.checked_sub(1) != Some(before) {
+            return Err(Error::Gap { before, found });
+        }
+        if event.previous != previous || event.hash != event_hash(event, hasher) {
+            return Err(Error::Chain { seq: found });
+        }
+        before = found;
+        previous.clone_from(&event.hash);
+    }
+    Ok(())
+}
+
+// Recovery from a stale state: one restored from a backup, or the copy of a group's one surviving coordinator.
+
+/// More fencing tokens than a group allocates in its lifetime, at one per host of a rollout.
+pub const TOKEN_LEAP: u64 = 1_000_000;
+
+/// Makes a stale state safe to resume from. Not a command: it is applied to the files of a stopped coordinator, under
+/// an incarnation that an operator raised (S2).
+///
+/// - Fencing tokens skip every one that may have been allocated since.
+/// - Rollouts in progress are aborted: hosts may be further along than recorded here, and a lock may have been closed
+///   since, and another host held. Nothing more goes down under a lock that was in force; its host comes up (S2, S3).
+///   The next rollout skips hosts that are done.
+/// - The settings on DolphinDB's controllers may be newer than these: host agents report that (S10).
+pub fn restore(
+    state: &mut State,
+    incarnation: Incarnation,
+    why: &str,
+    at_ms: u64,
+    hasher: Hasher<'_>,
+) -> Applied {
+    run_applier(state, at_ms, hasher, |applier| applier.apply_restore(incarnation, why))
+}
+
+impl Applier<'_> {
+    fn apply_restore(&mut self, incarnation: Incarnation, why: &str) -> Response {
+        self.state.incarnation = incarnation;
+        self.state.lease = None;
+        self.state.last_token = Token(self.state.last_token.0.saturating_add(TOKEN_LEAP));
+        if mutant_active("lock-ends-with-restore") {
+            return Response::Done;
+        }
+        for held in self.state.locks.values_mut() {
+            held.restored_since |= held.stage != LockStage::Asking;
+        }
+        for id in self.unfinished_ids() {
+            let body = EventBody::Operator { action: "abort".to_owned(), reason: why.to_owned() };
+            self.emit(&id, "coordinator", body);
+            self.abort(&id);
+        }
+        Response::Done
+    }
+}

@@ -1,0 +1,398 @@
+//! Notification texts, and when a wait warrants a notification.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use grayfin_types::{
+    Code, HostId, RolloutId, RolloutKind,
+    fleet::{ClusterState, FleetRolloutState},
+    host::{PendingSetting, describe_unapplied},
+    notices::{NOTICE_FORM, Notice, NoticeKind},
+    pipelines::describe_unjudged,
+    reason::{Reason, Responsible},
+    rollout::RolloutState,
+    scheduled_jobs::{MissedRuns, describe_missed},
+};
+
+use crate::{
+    apply::Applier,
+    state::{
+        FleetRollout, FleetRolloutMember, Rollout, State, WAITING_MAX,
+        commands::{NoticeAction, Response},
+    },
+};
+
+/// Returns whether a wait with this code resolves automatically, however long it takes.
+const fn is_self_resolving(code: Code) -> bool {
+    matches!(
+        code,
+        Code::Soaking
+            | Code::WindowClosed
+            | Code::PartnerBusy
+            | Code::ChunksRecovering
+            | Code::ReplicasMissing
+            | Code::RecoveryRunning
+            | Code::StagingWatched
+    )
+}
+
+/// Returns whether a notification only says that a rollout has succeeded.
+pub fn is_success(notice: &Notice) -> bool {
+    notice.state == Some(RolloutState::Succeeded) && notice.code.is_none()
+}
+
+/// Returns whether a notification only says that a rollout is paused, as somebody asked.
+pub fn is_pause(notice: &Notice) -> bool {
+    is_paused(notice.state, notice.code)
+}
+
+fn is_paused(state: Option<RolloutState>, code: Option<Code>) -> bool {
+    state == Some(RolloutState::Paused) && code == Some(Code::WrongState)
+}
+
+/// Returns whether the reason persists until an operator acts.
+fn needs_operator(reason: &Reason) -> bool {
+    reason.code.responsible() != Responsible::Automatic
+}
+
+/// Tracks since when each rollout has needed an operator, as observed by the leader.
+///
+/// The state only records since when a rollout has waited for exactly the current reasons. Some reasons flap, such as
+/// briefly stale facts, while a host that somebody has to start stays down.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct WaitTracker {
+    since_ms: BTreeMap<RolloutId, u64>,
+    /// The id of the notification that the fleet rollout needs an operator, and since when it has needed one.
+    fleet_rollout: Option<(String, u64)>,
+}
+
+impl WaitTracker {
+    /// Returns the waits that have lasted for `after_ms` and were not yet notified. A later wait of the same rollout is
+    /// notified once it has lasted as long. Call it periodically while this coordinator is the leader; `now_ms` is
+    /// wall-clock time, as in the state.
+    pub fn overdue_waits(
+        &mut self,
+        state: &State,
+        now_ms: u64,
+        after_ms: u64,
+    ) -> Vec<NoticeAction> {
+        let mut needed = BTreeMap::new();
+        let mut late = Vec::new();
+        for rollout in state.rollouts.values() {
+            let Some(since_ms) = blocked_since(rollout) else { continue };
+            let mut first_ms = since_ms;
+            if rollout.waiting.iter().any(needs_operator) {
+                let known = self.since_ms.get(&rollout.id).copied();
+                first_ms = known.unwrap_or(since_ms).min(since_ms);
+                needed.insert(rollout.id.clone(), first_ms);
+            }
+            let counts_from_ms = match state.notices.waits.get(&rollout.id).copied() {
+                Some(told_ms) if told_ms == since_ms => continue,
+                Some(told_ms) if told_ms >= first_ms => since_ms,
+                Some(_) | None => first_ms,
+            };
+            if now_ms.saturating_sub(counts_from_ms) >= after_ms || rollout.emergency().is_some() {
+                late.push(NoticeAction::Overdue { rollout: rollout.id.clone(), since_ms });
+            }
+        }
+        self.since_ms = needed;
+        late
+    }
+
+    /// Returns the notification for a fleet rollout that has needed an operator for `after_ms`, for as long as it does.
+    /// It is not persisted: the next leader sends it again, with the same id.
+    pub fn overdue_fleet_notice(
+        &mut self,
+        state: &State,
+        now_ms: u64,
+        after_ms: u64,
+    ) -> Option<Notice> {
+        let known = self.fleet_rollout.take();
+        let notice = state.fleet.active().and_then(fleet_notice)?;
+        let known = known.filter(|(id, _)| *id == notice.id);
+        let since_ms = known.map_or(now_ms, |(_, since_ms)| since_ms);
+        self.fleet_rollout = Some((notice.id.clone(), since_ms));
+        let late = now_ms.saturating_sub(since_ms) >= after_ms;
+        late.then_some(Notice { at_ms: since_ms, ..notice })
+    }
+}
+
+/// Builds the notification of why a fleet rollout needs an operator. Its id changes with each operator action.
+fn fleet_notice(fleet_rollout: &FleetRollout) -> Option<Notice> {
+    let lacks_package = |it: &FleetRolloutMember| {
+        it.state == ClusterState::Waiting && it.found.blocked && !it.found.supplied
+    };
+    let stands = match fleet_rollout.state() {
+        FleetRolloutState::Halted => true,
+        FleetRolloutState::Checking => fleet_rollout.members.values().any(lacks_package),
+        FleetRolloutState::Running => false,
+        FleetRolloutState::Paused
+        | FleetRolloutState::Succeeded
+        | FleetRolloutState::Incomplete
+        | FleetRolloutState::Stopped
+        | FleetRolloutState::Other => return None,
+    };
+    let (code, why, remedy) = if stands {
+        let seen = fleet_rollout.against.as_ref().map_or_else(String::new, |against| {
+            format!(
+                ": {}: {}",
+                against.cluster,
+                grayfin_types::text::truncate_foreign(&against.reason.evidence)
+            )
+        });
+        let remedy = "`grayfin fleet status` says why, and which command helps";
+        (Code::FleetRolloutHeld, format!("does not continue and needs you{seen}"), remedy)
+    } else {
+        let wave = &fleet_rollout.planned_wave(fleet_rollout.wave_awaiting_approval()?)?.name;
+        let why = format!("waits for your approval of wave `{wave}`");
+        (Code::ApprovalMissing, why, "`grayfin fleet approve`")
+    };
+    let last_ms = fleet_rollout.acts.last().map_or(fleet_rollout.started_ms, |act| act.at_ms);
+    Some(Notice {
+        form: NOTICE_FORM,
+        id: format!("{}-{last_ms}-{code}", fleet_rollout.id),
+        event: NoticeKind::Waiting,
+        text: format!("The fleet rollout to {} {why}", fleet_rollout.target),
+        remedy: remedy.to_owned(),
+        cluster: None,
+        rollout: None,
+        state: None,
+        target: Some(fleet_rollout.target.clone()),
+        change: None,
+        host: None,
+        code: Some(code),
+        at_ms: 0,
+    })
+}
+
+/// Returns since when a rollout has waited for the same reasons; `None` if it is progressing or will resume
+/// automatically.
+fn blocked_since(rollout: &Rollout) -> Option<u64> {
+    // A halt was notified when it happened.
+    let is_news = rollout.state != RolloutState::Halted || rollout.emergency().is_some();
+    let counts = !rollout.state.is_final() && is_news;
+    let stands = rollout.waiting.iter().any(|reason| !is_self_resolving(reason.code));
+    rollout.waiting_since_ms.filter(|_| counts && stands)
+}
+
+/// Builds the notification for what has just happened to a rollout.
+fn rollout_notice(rollout: &Rollout, event: NoticeKind, at_ms: u64) -> Notice {
+    let loss = crate::apply::data_loss::unacknowledged(rollout);
+    let reason = loss.as_ref().or_else(|| blocking_reason(rollout, event));
+    let host = rollout.current_host().map(|run| run.host.clone());
+    Notice {
+        form: NOTICE_FORM,
+        // The event log's sequence number is unique and increasing; a wait is notified between two events.
+        id: match event {
+            NoticeKind::Waiting => format!("{}-{}-waiting", rollout.id, rollout.last_seq),
+            NoticeKind::Halted | NoticeKind::Ended | NoticeKind::Test => {
+                format!("{}-{}", rollout.id, rollout.last_seq)
+            }
+        },
+        event,
+        text: notice_text(rollout, event, reason),
+        remedy: reason.map(|reason| reason.remedy.clone()).unwrap_or_default(),
+        cluster: Some(rollout.cluster.clone()),
+        rollout: Some(rollout.id.clone()),
+        state: Some(rollout.state),
+        target: Some(rollout.plan.target.clone()),
+        change: rollout.plan.schedule.change.clone(),
+        host,
+        code: reason.map(|reason| reason.code),
+        at_ms,
+    }
+}
+
+/// Returns what blocks the rollout. For a wait, that is the first reason that needs an operator, if any.
+fn blocking_reason(rollout: &Rollout, event: NoticeKind) -> Option<&Reason> {
+    match event {
+        NoticeKind::Halted | NoticeKind::Ended => rollout.halted.as_ref(),
+        NoticeKind::Waiting => {
+            let all = &rollout.waiting;
+            let stays = || all.iter().find(|reason| !is_self_resolving(reason.code));
+            let for_operator = || all.iter().find(|reason| needs_operator(reason));
+            let urgent = rollout.emergency().filter(|_| rollout.state == RolloutState::Halted);
+            urgent.or_else(for_operator).or_else(stays).or_else(|| all.first())
+        }
+        NoticeKind::Test => None,
+    }
+}
+
+/// Names the units that went down with nodes and did not restart, as a sentence suffix.
+pub(crate) fn units_down_suffix<'a>(
+    hosts: impl Iterator<Item = (&'a HostId, &'a [String])>,
+) -> String {
+    let hosts = hosts.filter(|(_, units)| !units.is_empty());
+    let down: Vec<String> =
+        hosts.map(|(host, units)| format!("{} on {host}", units.join(", "))).collect();
+    if down.is_empty() {
+        String::new()
+    } else {
+        format!("; did not start again: {}", down.join("; "))
+    }
+}
+
+/// Names the hosts on which an operator vouched for what Grayfin could not verify, as a sentence suffix.
+pub(crate) fn vouched_suffix<'a>(hosts: impl Iterator<Item = &'a HostId>) -> String {
+    let hosts: Vec<&str> = hosts.map(HostId::as_str).collect();
+    if hosts.is_empty() {
+        return String::new();
+    }
+    format!("; an operator vouched for {}", hosts.join(", "))
+}
+
+pub(crate) fn unapplied_suffix(settings: &[PendingSetting]) -> String {
+    describe_unapplied(settings).map(|text| format!("; {text}")).unwrap_or_default()
+}
+
+pub(crate) fn missed_suffix(missed: &[MissedRuns]) -> String {
+    describe_missed(missed).map(|text| format!("; {text}")).unwrap_or_default()
+}
+
+pub(crate) fn unjudged_suffix(checks: &BTreeSet<String>) -> String {
+    describe_unjudged(checks).map(|text| format!("; {text}")).unwrap_or_default()
+}
+
+fn notice_text(rollout: &Rollout, event: NoticeKind, reason: Option<&Reason>) -> String {
+    let what = match (&rollout.plan.turn, rollout.plan.kind()) {
+        (Some(turn), _) => format!("In {}, the {turn}", rollout.cluster),
+        (None, RolloutKind::Restart) => format!("The restart of {}", rollout.cluster),
+        (None, RolloutKind::Rollback) => format!(
+            "The rollback of {cluster} to {version}",
+            cluster = rollout.cluster,
+            version = rollout.plan.target
+        ),
+        (None, RolloutKind::Upgrade | RolloutKind::Turn) => {
+            format!("The upgrade of {} to {}", rollout.cluster, rollout.plan.target)
+        }
+    };
+    let what = grayfin_types::plan::with_change(what, rollout.plan.schedule.change.as_deref());
+    let units =
+        units_down_suffix(rollout.hosts.iter().map(|run| (&run.host, run.units_down.as_slice())));
+    let with_vouches = rollout.hosts.iter().filter(|run| !run.vouches.is_empty());
+    let missed = missed_suffix(&rollout.missed_jobs());
+    let units = units
+        + &vouched_suffix(with_vouches.map(|run| &run.host))
+        + &unapplied_suffix(&rollout.unapplied_settings)
+        + &missed
+        + &unjudged_suffix(&rollout.unjudged_checks)
+        + crate::apply::data_loss::unverified_suffix(rollout.unverified.as_ref());
+    let because = reason.map_or_else(String::new, |reason| {
+        let evidence = grayfin_types::text::truncate_foreign(&reason.evidence);
+        if reason.subject.is_empty() {
+            format!(": {evidence}")
+        } else {
+            format!(": {}: {evidence}", reason.subject)
+        }
+    });
+    match event {
+        NoticeKind::Halted => format!("{what} has halted and needs you{because}"),
+        NoticeKind::Waiting if rollout.emergency().is_some() => {
+            format!("{what} needs you now{because}")
+        }
+        NoticeKind::Waiting if is_paused(Some(rollout.state), reason.map(|it| it.code)) => {
+            let runs = || {
+                rollout
+                    .hosts
+                    .iter()
+                    .filter(|run| rollout.plan.untouched_hosts().all(|host| *host != run.host))
+            };
+            let done = runs().filter(|run| run.has_ended()).count();
+            format!("{what} is paused as requested, after {done} of {} hosts", runs().count())
+        }
+        NoticeKind::Waiting => format!("{what} does not continue{because}"),
+        NoticeKind::Ended | NoticeKind::Test => match rollout.state {
+            RolloutState::Succeeded if rollout.plan.kind().is_turn() => {
+                format!("{what} is over: every node is up")
+            }
+            RolloutState::Succeeded
+                if rollout.plan.kind().is_restart()
+                    && let Some(host) =
+                        rollout.plan.failed_hosts.iter().find(|host| {
+                            rollout.upgraded_hosts().all(|run| run.host != **host)
+                        }) =>
+            {
+                format!("{what} is done, but the failed host {host} is not repaired yet{units}")
+            }
+            RolloutState::Succeeded if rollout.plan.is_repair() => {
+                let hosts = grayfin_types::text::join_names(&rollout.plan.repair);
+                format!("{what} is done for `{hosts}`; the other hosts keep their version{units}")
+            }
+            RolloutState::Succeeded if !rollout.plan.kind().is_upgrade() => {
+                format!("{what} is done: every node is up{units}")
+            }
+            RolloutState::Succeeded => {
+                format!("{what} is done: every node runs the new version{units}")
+            }
+            RolloutState::Incomplete => {
+                format!("{what} has ended, but some hosts were left out{because}{units}")
+            }
+            RolloutState::Aborted if reason.is_some() => {
+                format!("{what} was aborted after rows were lost{because}{units}")
+            }
+            RolloutState::Aborted
+                if let Some(run) = rollout.hosts.iter().find(|run| run.is_left_down()) =>
+            {
+                format!(
+                    "{what} was aborted, and {} is left down until a rollout repairs it (GF0610){units}",
+                    run.host
+                )
+            }
+            RolloutState::Aborted => format!("{what} was aborted; no host is locked{units}"),
+            RolloutState::Failed
+            | RolloutState::Staging
+            | RolloutState::Running
+            | RolloutState::Paused
+            | RolloutState::Halted
+            | RolloutState::Aborting
+            | RolloutState::Verifying => format!("{what} has failed{because}") + &missed,
+        },
+    }
+}
+
+impl Applier<'_> {
+    pub(crate) fn apply_notice(&mut self, act: &NoticeAction) -> Response {
+        match act {
+            NoticeAction::Overdue { rollout, since_ms } => self.notify_overdue(rollout, *since_ms),
+            NoticeAction::Delivered { ids } => {
+                self.state.notices.pending.retain(|notice| !ids.contains(&notice.id));
+                Response::Done
+            }
+        }
+    }
+
+    /// Queues a notification if the state that a rollout has just entered warrants one.
+    pub(crate) fn notify_state_change(&mut self, rollout: &RolloutId, to: RolloutState) {
+        if to == RolloutState::Halted {
+            self.queue_notice(rollout, NoticeKind::Halted);
+        } else if to.is_final() {
+            self.queue_notice(rollout, NoticeKind::Ended);
+            self.state.notices.waits.remove(rollout);
+        }
+    }
+
+    fn notify_overdue(&mut self, id: &RolloutId, since_ms: u64) -> Response {
+        let waits = self.state.rollouts.get(id).is_some_and(|rollout| {
+            !rollout.state.is_final() && rollout.waiting_since_ms == Some(since_ms)
+        });
+        if !waits || self.state.notices.waits.get(id) == Some(&since_ms) {
+            return Response::ignored("it does not wait any more, or that was told");
+        }
+        self.state.notices.waits.insert(id.clone(), since_ms);
+        self.queue_notice(id, NoticeKind::Waiting);
+        Response::Done
+    }
+
+    fn queue_notice(&mut self, id: &RolloutId, event: NoticeKind) {
+        let Some(rollout) = self.state.rollouts.get(id) else { return };
+        let notice: Notice = rollout_notice(rollout, event, self.at_ms);
+        enqueue(&mut self.state.notices.pending, notice);
+    }
+}
+
+/// A full queue drops its oldest success, or else its oldest notification.
+fn enqueue(pending: &mut VecDeque<Notice>, notice: Notice) {
+    if pending.len() >= WAITING_MAX {
+        pending.remove(pending.iter().position(is_success).unwrap_or(0));
+    }
+    pending.push_back(notice);
+}

@@ -1,0 +1,153 @@
+//! Records the previous version and the hosts that went back to it, and says when a rollback can be offered (S12).
+
+use grayfin_types::{
+    ClusterId, Code, DdbVersion, HostId, RolloutId,
+    events::EventBody,
+    host_sequence::SequenceState,
+    plan::{Plan, PlanRequest},
+};
+
+use crate::{
+    apply::{Applier, data_loss},
+    state::{Failure, Rollout, State, UpgradeRecord, commands::Response, rollout::RolloutStart},
+};
+
+/// Whether two versions differ in nothing but the fourth number.
+pub(crate) fn is_same_release(one: &DdbVersion, other: &DdbVersion) -> bool {
+    one.release() == other.release() && one.has_same_variant(other)
+}
+
+/// A rollback that the versions allow. Its plan checks the cluster.
+pub(crate) struct RollbackOffer {
+    pub(crate) previous: DdbVersion,
+    pub(crate) request: PlanRequest,
+}
+
+/// The last rollout that has replaced software in the cluster since this one.
+pub(crate) fn successor<'a>(state: &'a State, rollout: &Rollout) -> Option<&'a Rollout> {
+    let is_later = |it: &&Rollout| {
+        it.cluster == rollout.cluster
+            && it.started_ms > rollout.started_ms
+            && it.plan.kind().replaces_software()
+            && it.has_begun()
+    };
+    state.rollouts.values().filter(is_later).max_by_key(|it| it.started_ms)
+}
+
+/// The rollback that could follow an upgrade, unless a later rollout has replaced software.
+pub(crate) fn offer(state: &State, rollout: &Rollout) -> Option<RollbackOffer> {
+    let (cluster, plan) = (&rollout.cluster, &rollout.plan);
+    if !plan.kind().is_upgrade()
+        || successor(state, rollout).is_some()
+        || rollout.has_open_loss()
+        || data_loss::blocking_losses(state, cluster).next().is_some()
+    {
+        return None;
+    }
+    let record = state.upgrade_record(cluster)?;
+    let mut hosts = Vec::new();
+    let dead = state.dead_hosts(cluster);
+    for host in plan.hosts.iter().filter(|it| !dead.contains(&it.host)) {
+        let version = rollout
+            .installed_version(&host.host)
+            .or(host.from.as_ref())
+            .filter(|it| is_same_release(it, &record.previous))?;
+        hosts.extend((version.numbers() > record.previous.numbers()).then(|| host.host.clone()));
+    }
+    let whole = PlanRequest { repair: Vec::new(), ..rollout.repeat_request() };
+    let request = whole.for_rollback(record.needs_vendor(&hosts));
+    (!hosts.is_empty()).then_some(RollbackOffer { previous: record.previous, request })
+}
+
+/// Whether it is a rollback in which the older version has failed on a host.
+pub(crate) fn has_failed(state: &State, rollout: &Rollout) -> bool {
+    let is_own =
+        |failure: &Failure| failure.rollout == rollout.id || failure.is_of(&rollout.plan.target);
+    rollout.plan.kind().is_rollback()
+        && (state.failed_hosts(&rollout.cluster).any(|it| is_own(&it.failure))
+            || rollout.hosts.iter().any(|run| run.is_left_down()))
+}
+
+/// Whether a rollback to this version has failed a host. Its start may have been undone since.
+pub(crate) fn has_ever_failed(state: &State, cluster: &ClusterId, previous: &DdbVersion) -> bool {
+    let has_failed = |it: &Rollout| {
+        it.hosts.iter().any(|run| {
+            run.is_left_down()
+                || run.exits > 0
+                || run.rollback_start_failed
+                || data_loss::has_failed_check(it, run)
+        })
+    };
+    state.rollouts.values().any(|it| {
+        it.cluster == *cluster
+            && it.plan.kind().is_rollback()
+            && it.plan.target == *previous
+            && has_failed(it)
+    })
+}
+
+pub(crate) fn refuse_without_consent(plan: &Plan) -> Option<Response> {
+    let why = "a rollback needs a reason for accepting its risk, and the cluster's name as confirmation: `grayfin help rollback`";
+    (!plan.rollback.as_ref()?.is_given_for(&plan.cluster))
+        .then(|| Response::refused(Code::RollbackRefused, why))
+}
+
+impl Applier<'_> {
+    /// The plan in the first event lacks the consent, so that older clients can check its hash.
+    pub(crate) fn emit_rollback_consent(&mut self, start: &RolloutStart) {
+        let Some(consent) = &start.plan.rollback else { return };
+        let vendor = consent.vendor_confirmation().map(|reference| ("vendor-confirmed", reference));
+        for (action, reason) in
+            [("accept-rollback-risk", consent.reason.as_str())].into_iter().chain(vendor)
+        {
+            let body = EventBody::Operator { action: action.to_owned(), reason: reason.to_owned() };
+            self.emit_action(&start.rollout, &start.by, body);
+        }
+    }
+
+    /// An upgrade that has started nothing leaves the record of the one before it.
+    pub(crate) fn record_upgrade(&mut self, id: &RolloutId, sequence: &SequenceState) {
+        if matches!(sequence, SequenceState::Up | SequenceState::Failed { first_start: true, .. })
+            && let Some(rollout) = self
+                .state
+                .rollouts
+                .get(id)
+                .filter(|it| it.plan.kind().is_upgrade() && it.keeps_verdicts())
+            && let Some(record) = UpgradeRecord::after(
+                self.state,
+                self.state.upgrade_record(&rollout.cluster),
+                &rollout.plan,
+            )
+        {
+            self.state.upgrades.insert(rollout.cluster.clone(), record);
+        }
+    }
+
+    /// Called when a lock is released. Its soak has judged the chunks of the hosts that soaked first too.
+    pub(crate) fn record_rollback_soak(&mut self, id: &RolloutId, host: &HostId) {
+        let has_soaked = |it: &&Rollout| {
+            it.plan.kind().controls_nodes() && it.host(host).is_some_and(|run| run.soaked)
+        };
+        if let Some(rollout) = self.state.rollouts.get(id).filter(has_soaked)
+            && let Some(record) = self.state.upgrades.get_mut(&rollout.cluster)
+        {
+            record.unsoaked.retain(|it| it != host && !rollout.plan.soak_first.contains(it));
+        }
+    }
+
+    /// A host counts from its lock on: the report of its start may never arrive.
+    pub(crate) fn record_rollback(&mut self, id: &RolloutId, host: &HostId) {
+        if let Some(rollout) = self.state.rollouts.get(id).filter(|it| it.plan.kind().is_rollback())
+            && let Some(mut record) = self.state.upgrade_record(&rollout.cluster)
+        {
+            let from = rollout.plan.host(host).and_then(|it| it.from.as_ref());
+            let newest = from.max(record.rolled_back.get(host)).unwrap_or(&record.newest).clone();
+            // A host that has never had the newer version keeps no file of it.
+            if newest.numbers() > record.previous.numbers() || !self.knows_causes() {
+                record.rolled_back.insert(host.clone(), newest);
+            }
+            record.unsoaked.insert(host.clone());
+            self.state.upgrades.insert(rollout.cluster.clone(), record);
+        }
+    }
+}

@@ -1,0 +1,614 @@
+//! A rollout's start, waits and end, and its hosts' reports.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use grayfin_types::{
+    ClusterId, Code, HostId, NodeAlias, RolloutId, Seq, Token,
+    cluster::{BaselineRef, UnsettledChunk},
+    events::EventBody,
+    host::PendingSetting,
+    host_sequence::{Report, ReportKind, SequenceState},
+    plan::{CanarySpec, HostPlan, Plan},
+    reason::Reason,
+    rollout::{HostPhase, RolloutState},
+    rule::mutant_active,
+    serving::{ProbeResults, ProbeSnapshot},
+    step::Step,
+};
+
+use crate::{
+    apply::{
+        Applier,
+        failures::unfinished_soak,
+        operator_actions::{fix_remedy, next_request},
+        rollback,
+        windows::partner_busy_reason,
+    },
+    legacy,
+    state::{
+        CanaryRun, CloseAs, FINISHED_KEPT, HostRun, LockStage, PendingHostAction, Rollout,
+        StagingProgress, TURNS_KEPT, WatchedProcesses, commands::Response, rollout::RolloutStart,
+    },
+};
+
+impl Applier<'_> {
+    pub(crate) fn start_rollout(&mut self, start: &RolloutStart) -> Response {
+        let cluster = &start.plan.cluster;
+        if let Some(active) = self.state.active_rollout(cluster) {
+            return Response::refused(
+                Code::ClusterBusy,
+                format!(
+                    "rollout `{}` of `{cluster}` is {}: wait for its end, or `grayfin rollout abort {}`",
+                    active.id, active.state, active.id
+                ),
+            );
+        }
+        let busy = |partner: &&ClusterId| {
+            self.state.active_rollout(partner).is_some()
+                || self.state.is_partner_down(cluster, partner)
+        };
+        let partner = self.state.fleet.partners(cluster).find(busy);
+        if let Some(partner) = partner {
+            let why = partner_busy_reason(self.state, cluster, partner);
+            return Response::refused(why.code, format!("{}: {}", why.evidence, why.remedy));
+        }
+        if self.state.rollouts.contains_key(&start.rollout) {
+            return Response::refused(Code::BadRequest, "there is a rollout with this id");
+        }
+        let named: BTreeSet<&HostId> = start.plan.hosts.iter().map(|h| &h.host).collect();
+        let enrolled: BTreeSet<&HostId> = self.state.hosts_of(cluster).map(|e| &e.host).collect();
+        if named.len() != start.plan.hosts.len() || named != enrolled || named.is_empty() {
+            return Response::refused(
+                Code::BadRequest,
+                "the cluster's hosts have changed since the plan was made: start the rollout again",
+            );
+        }
+        if let Some(refusal) = rollback::refuse_without_consent(&start.plan) {
+            return refusal;
+        }
+        self.insert_rollout(start);
+        if start.plan.kind().replaces_software() {
+            self.begin_trial(&start.plan, &start.rollout);
+        }
+        let plan = Box::new(start.plan.for_event());
+        self.emit_action(&start.rollout, &start.by, EventBody::Started { plan });
+        self.emit_rollback_consent(start);
+        let findings = start.findings.clone();
+        self.emit(&start.rollout, "coordinator", EventBody::Gates { host: None, findings });
+        let state = RolloutState::Staging;
+        self.emit(&start.rollout, "coordinator", EventBody::State { state });
+        for host in self.state.dead_hosts(cluster) {
+            self.emit_host_gone(&start.rollout, &host);
+        }
+        self.finish_staging_if_done(&start.rollout);
+        self.evict_old_rollouts();
+        Response::Started { rollout: start.rollout.clone() }
+    }
+
+    fn insert_rollout(&mut self, start: &RolloutStart) {
+        let run = |planned: &HostPlan| {
+            let staging = if planned.already_done {
+                StagingProgress::NotNeeded
+            } else {
+                StagingProgress::Waiting
+            };
+            HostRun::new(planned.host.clone(), staging)
+        };
+        let mut hosts: Vec<HostRun> = start.plan.hosts.iter().map(run).collect();
+        if let Some(turn) = &start.plan.turn {
+            hosts.retain(|run| run.host == turn.host);
+            hosts.iter_mut().for_each(HostRun::on_prepared);
+        }
+        let rollout = Rollout {
+            id: start.rollout.clone(),
+            cluster: start.plan.cluster.clone(),
+            plan: start.plan.clone(),
+            state: RolloutState::Staging,
+            by: start.by.clone(),
+            started_ms: self.at_ms,
+            jumped_ms: 0,
+            ended_ms: None,
+            hosts,
+            baseline: None,
+            lists: BTreeMap::new(),
+            lists_of: None,
+            watched: None,
+            canary: CanaryRun::new(start.plan.canary == CanarySpec::Off),
+            loss: None,
+            unverified: None,
+            exits: BTreeMap::new(),
+            waits_at_halt: Vec::new(),
+            halt_cause: None,
+            halt_causes: None,
+            has_proven_version: false,
+            unapplied_settings: Vec::new(),
+            accepted_old_nodes: BTreeSet::new(),
+            accepted_failures: self.failures_accepted_by(&start.plan),
+            probes_before: self.inherited_probes(&start.plan),
+            probes_after: None,
+            healthy_pipelines: BTreeSet::new(),
+            unjudged_checks: BTreeSet::new(),
+            baseline_ms: None,
+            workloads: crate::apply::workload::inherited(self.state, &start.plan),
+            site_check: None,
+            waiting: Vec::new(),
+            waiting_since_ms: None,
+            halted: None,
+            halted_ms: None,
+            leader: None,
+            leader_changes: 0,
+            last_seq: Seq(0),
+            last_hash: String::new(),
+        };
+        self.state.rollouts.insert(start.rollout.clone(), rollout);
+    }
+
+    /// Hosts that soak first are compared with the baseline of the rollout that upgraded them.
+    fn inherited_probes(&self, plan: &Plan) -> BTreeMap<NodeAlias, ProbeResults> {
+        let nodes =
+            || plan.soak_first.iter().filter_map(|host| plan.host(host)).flat_map(|it| &it.nodes);
+        let upgrades = self
+            .state
+            .upgrades_to(&plan.cluster, &plan.target)
+            .into_iter()
+            .filter(|_| plan.kind().is_upgrade());
+        let restarted = plan.soak_first.iter().filter(|_| plan.kind().is_restart());
+        let cut_short =
+            restarted.filter_map(|host| unfinished_soak(self.state, &plan.cluster, host));
+        let mut baselines = upgrades.chain(cut_short).map(|rollout| &rollout.probes_before);
+        let baseline = baselines.find(|it| nodes().any(|node| it.contains_key(&node.alias)));
+        baseline.cloned().unwrap_or_default()
+    }
+
+    /// Evicts the oldest finished rollouts beyond the limits, so that the state stays bounded. Turns have their own
+    /// limit: there may be several each night. Turns of older builds share the limit of upgrades, and are evicted
+    /// first.
+    fn evict_old_rollouts(&mut self) {
+        let mut pinned: BTreeSet<RolloutId> =
+            self.state.broken.iter().map(|b| b.rollout.clone()).collect();
+        let failed_hosts = self.state.failures.values().flat_map(|it| it.hosts.values());
+        pinned.extend(failed_hosts.map(|it| it.failure.rollout.clone()));
+        for (tracked, kept) in [(false, FINISHED_KEPT), (true, TURNS_KEPT)] {
+            let mut finished: Vec<(bool, u64, RolloutId)> = self
+                .state
+                .rollouts
+                .values()
+                .filter(|r| r.state.is_final() && !pinned.contains(&r.id) && !r.has_open_loss())
+                .filter(|r| !r.has_unverified_rows())
+                .filter(|r| r.hosts.iter().any(|run| run.handover().is_some()) == tracked)
+                .map(|r| (r.plan.kind().controls_nodes(), r.started_ms, r.id.clone()))
+                .collect();
+            finished.sort();
+            let surplus = finished.len().saturating_sub(kept);
+            for (.., id) in finished.into_iter().take(surplus) {
+                self.state.rollouts.remove(&id);
+                self.forgotten.push(id);
+            }
+        }
+    }
+
+    pub(crate) fn skip_done(&mut self, id: &RolloutId, host: &HostId, why: &str) -> Response {
+        let Some(entry) = self.state.rollouts.get_mut(id) else {
+            return Response::ignored("there is no such rollout");
+        };
+        let running = entry.state == RolloutState::Running;
+        let has_soaked = entry.plan.soak_first.contains(host);
+        let fits = entry
+            .host_mut(host)
+            .filter(|run| running && matches!(run.phase(), HostPhase::Waiting | HostPhase::Staged));
+        let Some(run) = fits else {
+            return Response::ignored("the host's turn is not now");
+        };
+        run.on_left_out();
+        run.soaked = has_soaked;
+        if has_soaked && entry.unsoaked_hosts().next().is_none() {
+            // The old nodes get a new baseline, under another load: an inherited one is no longer comparable.
+            entry.probes_before.clear();
+        }
+        let body = EventBody::Skipped { host: host.clone(), reason: why.to_owned() };
+        self.emit(id, "coordinator", body);
+        Response::Done
+    }
+
+    pub(crate) fn set_baseline(
+        &mut self,
+        id: &RolloutId,
+        chunks: &[UnsettledChunk],
+        lists: &BTreeMap<HostId, BaselineRef>,
+        lists_of: Option<&RolloutId>,
+    ) -> Response {
+        let baseline_ms = self.is_after_format_14().then_some(self.at_ms);
+        let Some(entry) = self.state.rollouts.get_mut(id).filter(|r| !r.state.is_final()) else {
+            return Response::ignored("there is no such unfinished rollout");
+        };
+        let begun = entry.hosts.iter().any(|h| h.started_ms.is_some());
+        if entry.baseline.is_some() || begun {
+            return Response::ignored("the baseline is taken once, before the first host");
+        }
+        entry.baseline = Some(chunks.to_vec());
+        entry.lists.clone_from(lists);
+        entry.lists_of = lists_of.cloned();
+        entry.baseline_ms = baseline_ms;
+        let kept = lists.values().map(|list| list.chunks).max().unwrap_or_default();
+        self.emit(id, "coordinator", EventBody::Baseline { chunks: chunks.to_vec(), kept });
+        Response::Done
+    }
+
+    pub(crate) fn watch_processes(
+        &mut self,
+        id: &RolloutId,
+        host: &HostId,
+        watched: &WatchedProcesses,
+        exits: &BTreeMap<NodeAlias, Reason>,
+        clean_exits: &BTreeSet<NodeAlias>,
+    ) -> Response {
+        let Some(entry) = self.state.rollouts.get_mut(id).filter(|r| !r.state.is_final()) else {
+            return Response::ignored("there is no such unfinished rollout");
+        };
+        let is_news =
+            |run: &&mut HostRun| run.is_upgraded() && run.watched.as_ref() != Some(watched);
+        let Some(run) = entry.host_mut(host).filter(is_news) else {
+            return Response::ignored(
+                "the host is not up on the new version, or nothing has changed",
+            );
+        };
+        run.watched = Some(watched.clone());
+        run.exits = run.exits.saturating_add(exits.len() as u64);
+        entry.exits.extend(exits.clone());
+        for (node, exit) in exits {
+            if clean_exits.contains(node) {
+                self.record_clean_exit(id, host, node, exit);
+            } else {
+                self.record_verdict(id, exit);
+            }
+        }
+        Response::Done
+    }
+
+    pub(crate) fn record_probes(
+        &mut self,
+        id: &RolloutId,
+        before: &BTreeMap<NodeAlias, ProbeResults>,
+        after: Option<&ProbeSnapshot>,
+    ) -> Response {
+        let Some(entry) = self.state.rollouts.get_mut(id).filter(|r| !r.state.is_final()) else {
+            return Response::ignored("there is no such unfinished rollout");
+        };
+        entry.probes_before.extend(before.clone());
+        entry.probes_after = after.cloned().or_else(|| entry.probes_after.take());
+        Response::Done
+    }
+
+    pub(crate) fn record_leader(&mut self, id: &RolloutId, leader: &NodeAlias) -> Response {
+        let Some(entry) = self.state.rollouts.get_mut(id).filter(|r| !r.state.is_final()) else {
+            return Response::ignored("there is no such unfinished rollout");
+        };
+        if entry.leader.as_ref() == Some(leader) {
+            return Response::ignored("it leads already");
+        }
+        let from = entry.leader.replace(leader.clone()).map(|alias| alias.to_string());
+        if from.is_some() {
+            entry.leader_changes = entry.leader_changes.saturating_add(1);
+        }
+        self.emit(id, "coordinator", EventBody::LeaderChanged { from, to: leader.to_string() });
+        Response::Done
+    }
+
+    pub(crate) fn apply_waiting(&mut self, id: &RolloutId, reasons: &[Reason]) -> Response {
+        self.set_waiting(id, reasons.to_vec());
+        Response::Done
+    }
+
+    pub(crate) fn halt_by_decision(&mut self, id: &RolloutId, why: &Reason) -> Response {
+        match self.state_of(id) {
+            Some(
+                RolloutState::Staging
+                | RolloutState::Running
+                | RolloutState::Paused
+                | RolloutState::Verifying,
+            ) => {
+                self.record_halt_failures(id, why);
+                self.halt(id, why.clone());
+                Response::Done
+            }
+            Some(
+                RolloutState::Halted
+                | RolloutState::Aborting
+                | RolloutState::Succeeded
+                | RolloutState::Incomplete
+                | RolloutState::Aborted
+                | RolloutState::Failed,
+            )
+            | None => Response::ignored("the rollout does not run"),
+        }
+    }
+
+    pub(crate) fn begin_verification(&mut self, id: &RolloutId) -> Response {
+        let ready = self
+            .state
+            .rollouts
+            .get(id)
+            .is_some_and(|r| r.state == RolloutState::Running && r.all_ended());
+        if !ready || self.state.lock_of(id).is_some() {
+            return Response::ignored("not every host is done");
+        }
+        self.set_waiting(id, Vec::new());
+        self.set_state(id, RolloutState::Verifying);
+        Response::Done
+    }
+
+    pub(crate) fn finish(
+        &mut self,
+        id: &RolloutId,
+        versions: &[(String, String, String)],
+        ok: bool,
+        unapplied_settings: &[PendingSetting],
+    ) -> Response {
+        if self.state_of(id) != Some(RolloutState::Verifying) {
+            return Response::ignored("the rollout is not at its final check");
+        }
+        if let Some(rollout) = self.state.rollouts.get_mut(id) {
+            rollout.unapplied_settings = unapplied_settings.to_vec();
+        }
+        let left_out = self.state.rollouts.get(id).map(Rollout::skipped_hosts).unwrap_or_default();
+        let complete = ok && left_out.is_empty();
+        let versions = versions.to_vec();
+        let controls_nodes =
+            self.state.rollouts.get(id).is_some_and(|r| r.plan.kind().controls_nodes());
+        if controls_nodes {
+            self.emit(id, "coordinator", EventBody::FinalVerification { versions, ok: complete });
+        }
+        let remedy = self.state.rollouts.get(id).map(|rollout| {
+            fix_remedy(self.state, rollout).unwrap_or_else(|| {
+                let command = next_request(self.state, rollout).start_command();
+                format!("start a rollout again: hosts that are done are skipped (`{command}`)")
+            })
+        });
+        if !complete
+            && controls_nodes
+            && let Some(entry) = self.state.rollouts.get_mut(id)
+        {
+            let names: Vec<String> = left_out.iter().map(|h| format!("`{h}`")).collect();
+            let evidence = if ok && (entry.plan.kind().is_restart() || entry.plan.is_repair()) {
+                format!("an operator left out {}: the other hosts are done", names.join(", "))
+            } else if ok {
+                format!(
+                    "an operator left out {}: every other node runs {}",
+                    names.join(", "),
+                    entry.plan.target
+                )
+            } else {
+                "not every node runs the target version".to_owned()
+            };
+            entry.halted = Some(Reason::new(
+                Code::VersionNotReached,
+                entry.cluster.to_string(),
+                evidence,
+                remedy.unwrap_or_default(),
+            ));
+        }
+        let to = match (ok, complete) {
+            (true, true) => RolloutState::Succeeded,
+            (true, false) => RolloutState::Incomplete,
+            (false, _) => RolloutState::Failed,
+        };
+        self.set_state(id, to);
+        Response::Done
+    }
+
+    pub(crate) fn finish_abort(&mut self, id: &RolloutId) -> Response {
+        let aborting = self.state_of(id) == Some(RolloutState::Aborting);
+        if !aborting || self.state.lock_of(id).is_some() {
+            return Response::ignored("the rollout is not aborting, or a host is still held");
+        }
+        self.set_state(id, RolloutState::Aborted);
+        Response::Done
+    }
+}
+
+/// The maximum number of unit names stored per host for units that did not restart.
+const UNITS_MAX: usize = 16;
+
+impl Applier<'_> {
+    pub(crate) fn commit_report(&mut self, report: &Report) -> Response {
+        let Some(enrolment) = self.state.hosts.get_mut(&report.host) else {
+            return Response::ignored("the host is not enrolled");
+        };
+        if enrolment.stale_ledger.is_some() {
+            return Response::ignored("the host agent is read-only");
+        }
+        let durable = report.position > 0;
+        if durable && report.position <= enrolment.committed_position {
+            return Response::Committed { position: enrolment.committed_position };
+        }
+        if durable {
+            enrolment.committed_position = report.position;
+            enrolment.record_ledger_position(report.position, &report.chain);
+        }
+        let position = enrolment.committed_position;
+        if let ReportKind::LeftDown { mark } = &report.happened
+            && mark.token == report.token
+            && mark.token <= self.state.last_token
+        {
+            self.record_left_down(&report.host, mark);
+        }
+        if let Some(rollout) = self.rollout_for_report(report) {
+            let by = format!("host {}", report.host);
+            let mut kept = legacy::peers::report_for_event(report);
+            if self.run_mut(&rollout, &report.host).is_some_and(|run| run.charge_report(&mut kept))
+            {
+                self.emit(&rollout, &by, EventBody::Reported { report: kept });
+            }
+            self.apply_report(&rollout, report);
+        }
+        Response::Committed { position }
+    }
+
+    /// Finds the rollout that a report is about. A fencing token identifies one; staging has no token, and belongs to
+    /// the rollout of its cluster that ordered it.
+    fn rollout_for_report(&self, report: &Report) -> Option<RolloutId> {
+        let about = |r: &&Rollout| {
+            r.host(&report.host).is_some_and(|run| {
+                if report.token == Token(0) {
+                    let here = report.cluster.as_ref().is_none_or(|of| of == &r.cluster);
+                    here && !r.state.is_final() && run.staging == StagingProgress::Ordered
+                } else {
+                    run.token == Some(report.token)
+                }
+            })
+        };
+        self.state
+            .rollouts
+            .values()
+            .filter(about)
+            .min_by_key(|r| (r.state.is_final(), r.started_ms))
+            .map(|r| r.id.clone())
+    }
+
+    fn apply_report(&mut self, rollout: &RolloutId, report: &Report) {
+        let (host, token) = (&report.host, report.token);
+        if token == Token(0) {
+            self.apply_staging_report(rollout, report);
+            return;
+        }
+        if let Some(Rollout { workloads, plan, .. }) = self.state.rollouts.get_mut(rollout)
+            && let Some(workload) = workloads.get_mut(host)
+            && let Some(host_plan) = plan.host(host)
+        {
+            workload.record_report(report, &host_plan.nodes);
+        }
+        match &report.happened {
+            ReportKind::State { state } => self.apply_sequence_state(rollout, host, token, state),
+            ReportKind::LeftDown { mark } => self.release_left_down(rollout, host, token, mark),
+            ReportKind::Started if self.is_lock_in_force(rollout, host, token) => {
+                if let Some(run) = self.run_mut(rollout, host) {
+                    run.on_step_began(report.step, report.undo);
+                }
+            }
+            ReportKind::Progress { done, total, .. } => {
+                if let Some(run) = self.run_mut(rollout, host) {
+                    run.progress_ms = run.progress_ms.max(report.at_ms);
+                    if report.step == Step::Backup && !report.undo {
+                        let name = run.backup.take().map(|(name, _)| name).unwrap_or_default();
+                        run.backup = Some((name, (*done).max(*total)));
+                    }
+                }
+            }
+            ReportKind::Finished { backup: Some(taken), .. } => {
+                if let Some(run) = self.run_mut(rollout, host) {
+                    run.backup = Some((taken.name.clone(), taken.bytes));
+                }
+            }
+            ReportKind::Finished { units_down, processes, .. } if report.step == Step::Join => {
+                let is_watched = self.is_lock_in_force(rollout, host, token) && !report.undo;
+                if let Some(run) = self.run_mut(rollout, host) {
+                    run.units_down = units_down.iter().take(UNITS_MAX).cloned().collect();
+                    if is_watched {
+                        let position = report.position;
+                        run.watched = processes
+                            .clone()
+                            .map(|processes| WatchedProcesses { processes, position });
+                    }
+                }
+            }
+            ReportKind::Started
+            | ReportKind::Finished { .. }
+            | ReportKind::Failed { .. }
+            | ReportKind::Node { .. } => {}
+        }
+    }
+
+    pub(crate) fn apply_sequence_state(
+        &mut self,
+        rollout: &RolloutId,
+        host: &HostId,
+        token: Token,
+        state: &SequenceState,
+    ) {
+        if self.handle_turn_report(rollout, token, state) {
+            return;
+        }
+        if self.state.knows_lock(host, token) {
+            self.record_upgrade(rollout, state);
+        }
+        self.update_left_down(rollout, host, token, state);
+        self.settle_broken(token, state);
+        if !self.is_lock_in_force(rollout, host, token) {
+            return;
+        }
+        if *state == SequenceState::Closed {
+            self.release_lock(rollout, host, token);
+            return;
+        }
+        self.record_failed_start(rollout, host, state);
+        let Some(entry) = self.state.rollouts.get_mut(rollout) else { return };
+        let aborting = entry.state == RolloutState::Aborting;
+        let closing = self
+            .state
+            .locks
+            .get(&entry.cluster)
+            .is_some_and(|held| held.stage == LockStage::Closing);
+        let Some(run) = entry.host_mut(host) else { return };
+        if closing {
+            // The close was ordered on what was known then; the response to it decides.
+            run.record_sequence(state);
+            return;
+        }
+        let request = run.on_reported(state);
+        match state {
+            SequenceState::Up if mutant_active("close-before-release") => {
+                run.on_close_ordered(Some(CloseAs::Done));
+                self.release_lock(rollout, host, token);
+            }
+            SequenceState::Up if run.must_soak() => {}
+            SequenceState::Up | SequenceState::Refused { .. } | SequenceState::Undone { .. }
+                if aborting =>
+            {
+                self.order_close(rollout, host, CloseAs::Aborted);
+            }
+            SequenceState::Refused { code, message, .. }
+            | SequenceState::Undone { code, message, .. }
+            | SequenceState::Failed { code, message, .. } => match request {
+                Some(PendingHostAction::Close(close_as)) => {
+                    self.order_close(rollout, host, close_as);
+                }
+                Some(PendingHostAction::Again) => self.order_close(rollout, host, None),
+                None => {
+                    let halted = self.held_host_reason(rollout, host, *code, message);
+                    self.halt(rollout, halted);
+                }
+            },
+            SequenceState::Running { .. }
+            | SequenceState::Lent
+            | SequenceState::Up
+            | SequenceState::Closed => {}
+        }
+    }
+
+    /// Once a broken lock's host is up, undone or untouched, its token may be closed.
+    fn settle_broken(&mut self, token: Token, state: &SequenceState) {
+        if *state == SequenceState::Closed {
+            self.remove_broken(token);
+            return;
+        }
+        let Some(broken) = self.state.broken.iter_mut().find(|b| b.token == token) else { return };
+        broken.settled = match state {
+            SequenceState::Up | SequenceState::Refused { .. } | SequenceState::Undone { .. } => {
+                true
+            }
+            SequenceState::Running { .. }
+            | SequenceState::Lent
+            | SequenceState::Failed { .. }
+            | SequenceState::Closed => false,
+        };
+        // The operator's options for the host depend on this state, even after the rollout has ended.
+        let (rollout, host) = (broken.rollout.clone(), broken.host.clone());
+        if let Some(run) = self.run_mut(&rollout, &host).filter(|run| run.token == Some(token)) {
+            run.record_sequence(state);
+        }
+    }
+
+    pub(crate) fn run_mut(&mut self, rollout: &RolloutId, host: &HostId) -> Option<&mut HostRun> {
+        self.state.rollouts.get_mut(rollout)?.host_mut(host)
+    }
+}

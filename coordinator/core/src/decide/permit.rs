@@ -1,0 +1,224 @@
+//! The response to a host agent that wants to take nodes down (Commitment).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use grayfin_types::{
+    ClusterId, Code, HostId, NodeAlias, Token, cluster::ClusterNode, ids::NodeRole, reason::Reason,
+    rollout::RolloutState, rule::mutant_active,
+};
+
+use crate::{
+    apply::{locks, operator_actions, temporary_settings::missing_protection, turns},
+    gates::{self, GateInput, GatePhase},
+    state::{
+        HostLock, LockStage, Rollout, State,
+        commands::{Cmd, PermitDecision},
+    },
+    view::View,
+};
+
+/// A host agent's request.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Request {
+    pub cluster: ClusterId,
+    /// The requesting host, as its certificate names it.
+    pub host: HostId,
+    /// The lock's fencing token.
+    pub token: Token,
+    /// The request's number.
+    pub request: u64,
+    /// The nodes that would go down now.
+    pub nodes: Vec<NodeAlias>,
+}
+
+/// The response to a permit request.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Permit {
+    /// True if the nodes may be stopped now.
+    pub allowed: bool,
+    /// The reasons for a denial.
+    pub reasons: Vec<Reason>,
+    /// The only objection is that something is currently unknown. Send no response, and evaluate again after more
+    /// observations. The host agent retries automatically.
+    pub wait: bool,
+    /// The command to commit before responding; the response is then the command's own [`crate::Response::Permit`]. `None`
+    /// if there is no such lock: send the refusal as it is.
+    pub record: Option<Cmd>,
+}
+
+/// Decides a permit request. The driver confirms its leadership (a linearizable read) before it calls this.
+pub fn permit(state: &State, view: &View, ask: &Request, now_ms: u64) -> Permit {
+    let held = state.locks.get(&ask.cluster).filter(|held| {
+        held.token == ask.token && held.host == ask.host && held.stage == LockStage::Held
+    });
+    let rollout = held.and_then(|held| state.rollouts.get(&held.rollout));
+    let (Some(held), Some(rollout)) = (held, rollout) else {
+        let why = denial_reason(ask, "no lock with this fencing token is in force on this host");
+        return Permit { allowed: false, reasons: vec![why], wait: false, record: None };
+    };
+    let stale_ledger = state.hosts.get(&ask.host).and_then(|e| e.stale_ledger.as_ref());
+    let reasons = if let Some(why) = stale_ledger {
+        vec![denial_reason(
+            ask,
+            &format!("its host agent is read-only until it is readmitted: {why}"),
+        )]
+    } else if let Some(why) = locks::outdated_reason(state, held) {
+        vec![denial_reason(ask, &why)]
+    } else {
+        evaluate(state, view, held, rollout, ask, now_ms)
+    };
+    let record = Cmd::Permit(PermitDecision {
+        rollout: rollout.id.clone(),
+        host: ask.host.clone(),
+        token: ask.token,
+        request: ask.request,
+        action: describe_action(rollout, ask),
+        allowed: reasons.is_empty(),
+        reasons: reasons.clone(),
+    });
+    // After a failover, during an election, or when another host agent becomes the observer, facts are missing for
+    // seconds and windows are not computed yet. A denial would make the host agent undo what it has stopped.
+    let windows_known = view.fleet.openings.contains_key(&ask.cluster);
+    let passing = |reason: &Reason| {
+        let unseen = matches!(
+            reason.code,
+            Code::FactUnknown
+                | Code::FactStale
+                | Code::LeaderUnclear
+                | Code::AgentMissing
+                | Code::DebtOpen
+                | Code::TurnNotRenewed
+        );
+        unseen || reason.code == Code::WindowClosed && !windows_known
+    };
+    let wait = !reasons.is_empty() && reasons.iter().all(passing);
+    Permit { allowed: reasons.is_empty(), reasons, wait, record: Some(record) }
+}
+
+/// Returns the reasons against a request under a lock that is in force.
+fn evaluate(
+    state: &State,
+    view: &View,
+    lock: &HostLock,
+    rollout: &Rollout,
+    ask: &Request,
+    now_ms: u64,
+) -> Vec<Reason> {
+    match rollout.state {
+        RolloutState::Paused if mutant_active("pause-lets-host-finish") => {
+            return vec![denial_reason(ask, "the rollout is paused")];
+        }
+        RolloutState::Running | RolloutState::Paused => {}
+        RolloutState::Aborting if mutant_active("abort-stops-nothing-more") => {}
+        RolloutState::Aborting => {
+            let remedy = "the host agent brings back what it stopped";
+            let host = ask.host.to_string();
+            return vec![Reason::new(Code::Aborted, host, "the rollout was aborted", remedy)];
+        }
+        RolloutState::Staging
+        | RolloutState::Halted
+        | RolloutState::Verifying
+        | RolloutState::Succeeded
+        | RolloutState::Incomplete
+        | RolloutState::Aborted
+        | RolloutState::Failed => {
+            return vec![denial_reason(ask, &format!("the rollout is {}", rollout.state))];
+        }
+    }
+    let mut input =
+        GateInput::for_rollout(state, view, rollout, GatePhase::Permit, Some(&lock.host), now_ms);
+    let own = match input.nodes_of(&ask.host) {
+        Ok(own) => own,
+        Err(why) => return vec![why],
+    };
+    let foreign: Vec<_> =
+        ask.nodes.iter().filter(|n| !own.contains(*n)).map(|n| format!("`{n}`")).collect();
+    if ask.nodes.is_empty() || !foreign.is_empty() {
+        let evidence = format!("it asked for nodes that are not its own: {}", foreign.join(", "));
+        let remedy = "see the host agent's configuration";
+        return vec![Reason::new(Code::BadRequest, ask.host.to_string(), evidence, remedy)];
+    }
+    // Before the first node that serves clients goes down, nothing else in the cluster may be down. Afterwards only S4
+    // counts, because a rollback disturbs clients as well. The DolphinDB agent, which is stopped first, serves no
+    // client.
+    let nodes = input.nodes().unwrap_or_default();
+    let serves = |alias: &&NodeAlias| {
+        !nodes.iter().any(|n| n.spec.alias == **alias && n.spec.role == NodeRole::DdbAgent)
+    };
+    let untouched =
+        input.live_nodes().is_ok_and(|alive| own.iter().filter(serves).all(|n| alive.contains(n)));
+    let run = rollout.host(&ask.host);
+    // Some of its nodes may be down though Grayfin has stopped none yet: they died, or somebody stopped them.
+    let disturbed = run.is_none_or(|run| run.is_disturbed());
+    let begins = !disturbed || untouched && !follows_data_nodes(nodes, &own, &ask.nodes);
+    if begins {
+        input.phase = GatePhase::FirstPermit;
+    }
+    let mut against = gates::failures(&gates::evaluate_all(&input));
+    against.extend(turns::unrenewed_reason(view, rollout, now_ms));
+    if begins && !mutant_active("promise-gone-with-ledger") {
+        against.extend(lost_promises(state, lock));
+    }
+    // Since the grant, a controller may have restarted, or the settings may have been dropped because the host was left
+    // alone and is being retried.
+    let again = run.is_some_and(|run| run.last_go.as_ref().is_none_or(|last| !last.allowed));
+    if (begins || again) && !mutant_active("settings-before-stop") {
+        against.extend(missing_protection(state, view, rollout, lock.token, now_ms));
+    }
+    against
+}
+
+/// Returns whether the requested nodes are controllers of a host whose data and compute nodes are stopped before them.
+/// The last probe may still have seen those nodes up.
+fn follows_data_nodes(
+    nodes: &[ClusterNode],
+    own: &BTreeSet<NodeAlias>,
+    asked: &[NodeAlias],
+) -> bool {
+    let role = |alias: &NodeAlias| {
+        nodes.iter().find(|node| node.spec.alias == *alias).map(|node| node.spec.role)
+    };
+    let works =
+        |alias: &NodeAlias| matches!(role(alias), Some(NodeRole::DataNode | NodeRole::ComputeNode));
+    own.iter().any(works)
+        && !asked.iter().any(works)
+        && asked.iter().any(|alias| role(alias) == Some(NodeRole::Controller))
+}
+
+/// A host agent that lost its ledger has forgotten its promise (S2). It could obey another copy of these
+/// coordinators.
+pub(crate) fn lost_promises(state: &State, lock: &HostLock) -> Vec<Reason> {
+    let mut promised = locks::required_promises(state, &lock.host, &lock.covers);
+    // A host may have promised for several clusters.
+    promised.dedup_by(|(one, _), (next, _)| one == next);
+    let lost = promised.iter();
+    lost.filter_map(|(other, cluster)| {
+        operator_actions::read_only_reason(state, cluster, other, false)
+    })
+    .collect()
+}
+
+fn denial_reason(ask: &Request, evidence: &str) -> Reason {
+    Reason::new(
+        Code::NoPermit,
+        ask.host.to_string(),
+        evidence,
+        "the host agent brings back what it stopped; `grayfin lock show` says which lock is in force",
+    )
+}
+
+/// Describes what would go down: `data node node43`, `controller HActl43`.
+fn describe_action(rollout: &Rollout, ask: &Request) -> String {
+    let planned = rollout.plan.host(&ask.host);
+    let roles: BTreeMap<&NodeAlias, NodeRole> =
+        planned.iter().flat_map(|h| &h.nodes).map(|n| (&n.alias, n.role)).collect();
+    let words: Vec<String> = ask
+        .nodes
+        .iter()
+        .map(|alias| match roles.get(alias) {
+            Some(role) => format!("{role} {alias}"),
+            None => alias.to_string(),
+        })
+        .collect();
+    words.join(", ")
+}

@@ -1,0 +1,161 @@
+//! Upgrades that may prove that two versions work side by side: [`crate::gates::software::proofs`] says what they need.
+
+use std::collections::BTreeMap;
+
+use grayfin_types::{
+    ClusterId, HostId, RolloutId,
+    host::Processes,
+    plan::Plan,
+    proofs::{EvidenceKind, FeaturesInUse},
+    rollout::RolloutState,
+    rule::mutant_active,
+    text::format_duration,
+};
+
+use crate::{
+    apply::Applier,
+    gates::software::proofs,
+    state::{
+        PROVEN_MAX, ProofRecord, Trial, TrialStage, VersionPair,
+        commands::Response,
+        proofs::{TrialFact, TrialObservation},
+    },
+};
+
+impl Applier<'_> {
+    /// Handles the start of a rollout, which may rely on a proof and may become one.
+    pub(crate) fn begin_trial(&mut self, plan: &Plan, rollout: &RolloutId) {
+        let clusters = self.state.clusters();
+        let proofs = &mut self.state.proofs;
+        let kind = plan.compatibility.evidence.as_ref().map(|evidence| evidence.kind);
+        if kind == Some(EvidenceKind::Site) {
+            // The check lets such a rollout start only with an operator's consent.
+            for from in plan.hosts.iter().filter_map(|host| host.from.as_ref()) {
+                let pair = VersionPair::new(from, &plan.target);
+                if !proofs.agreed.contains(&pair) && proofs.proven.iter().any(|it| it.pair == pair)
+                {
+                    proofs.agreed.push(pair);
+                }
+            }
+        }
+        let gone: Vec<ClusterId> =
+            proofs.trials.keys().filter(|it| !clusters.contains(it)).cloned().collect();
+        for cluster in &gone {
+            proofs.trials.remove(cluster);
+        }
+        if kind == Some(EvidenceKind::Operator) && !plan.is_repair() {
+            proofs.trials.insert(plan.cluster.clone(), proofs::begin_trial(plan, rollout));
+        } else if proofs.trials.get(&plan.cluster).is_some_and(Trial::is_open) {
+            self.void_trial(&plan.cluster, "its next upgrade began");
+        }
+    }
+
+    /// Records that a trial proves nothing, and how much of its day of observation had passed.
+    pub(crate) fn void_trial(&mut self, cluster: &ClusterId, why: &str) {
+        let Some(trial) = self.state.proofs.trials.get_mut(cluster) else { return };
+        let why = match trial.stage {
+            TrialStage::Watched => {
+                format!("{why} {} after the upgrade", format_duration(trial.watched_ms))
+            }
+            TrialStage::Upgrading | TrialStage::Void { .. } => why.to_owned(),
+        };
+        trial.stage = TrialStage::Void { why };
+        trial.processes.clear();
+    }
+
+    /// Handles a rollout's state change, which may end its trial or begin its day of observation.
+    pub(crate) fn advance_trial(&mut self, id: &RolloutId, to: RolloutState) {
+        let Some(cluster) = self.state.proofs.cluster_of(id).cloned() else { return };
+        match to {
+            RolloutState::Staging
+            | RolloutState::Running
+            | RolloutState::Paused
+            | RolloutState::Verifying => {}
+            RolloutState::Halted => self.void_trial(&cluster, "its rollout halted"),
+            RolloutState::Aborting
+            | RolloutState::Aborted
+            | RolloutState::Incomplete
+            | RolloutState::Failed => {
+                self.void_trial(&cluster, "its rollout did not upgrade every host");
+            }
+            RolloutState::Succeeded => {
+                let trial = self.state.proofs.trials.get(&cluster);
+                let lacking = trial
+                    .zip(self.state.rollouts.get(id))
+                    .and_then(|(trial, rollout)| proofs::proof_shortfall(trial, rollout));
+                match lacking {
+                    Some(why) if !mutant_active("proof-lacks-nothing") => {
+                        self.void_trial(&cluster, &why);
+                    }
+                    Some(_) | None => {
+                        if let Some(trial) = self.state.proofs.trials.get_mut(&cluster) {
+                            trial.stage = TrialStage::Watched;
+                        }
+                    }
+                }
+            }
+        }
+    }
+
+    pub(crate) fn record_trial_observation(&mut self, seen: &TrialObservation) -> Response {
+        let Some(cluster) = self.state.proofs.cluster_of(&seen.rollout).cloned() else {
+            return Response::ignored("this rollout proves nothing any more");
+        };
+        let Some(trial) = self.state.proofs.trials.get_mut(&cluster) else {
+            return Response::ignored("there is no such trial");
+        };
+        let watched = trial.stage == TrialStage::Watched;
+        match &seen.fact {
+            TrialFact::SideBySide { ms, uses } if !watched => {
+                trial.side_by_side_ms = trial.side_by_side_ms.saturating_add(*ms);
+                if let Some(uses) = uses {
+                    trial.uses = Some(intersect_features(trial.uses.take(), uses));
+                }
+            }
+            TrialFact::Run { processes } => record_processes(trial, processes),
+            TrialFact::Watched { ms } if watched => {
+                let watched_ms = trial.watched_ms.saturating_add(*ms);
+                trial.watched_ms = watched_ms.min(proofs::WATCHED_MS);
+            }
+            TrialFact::Same if watched && trial.watched_ms >= proofs::WATCHED_MS => {
+                self.record_proof(&cluster);
+            }
+            TrialFact::Void { why } => self.void_trial(&cluster, why),
+            TrialFact::SideBySide { .. } | TrialFact::Watched { .. } | TrialFact::Same => {
+                return Response::ignored("the trial is not there now");
+            }
+        }
+        Response::Done
+    }
+
+    fn record_proof(&mut self, cluster: &ClusterId) {
+        let (proofs, at_ms) = (&mut self.state.proofs, self.at_ms);
+        let Some(trial) = proofs.trials.get(cluster).cloned() else { return };
+        let FeaturesInUse { engines, features, .. } = trial.uses.unwrap_or_default();
+        let (pair, cluster) = (trial.pair, cluster.clone());
+        proofs.trials.remove(&cluster);
+        proofs.proven.retain(|it| it.pair != pair || it.cluster != cluster);
+        proofs.proven.push(ProofRecord { pair, cluster, engines, features, at_ms });
+        let surplus = proofs.proven.len().saturating_sub(PROVEN_MAX);
+        proofs.proven.drain(..surplus);
+        let proven = &proofs.proven;
+        proofs.agreed.retain(|pair| proven.iter().any(|it| it.pair == *pair));
+    }
+}
+
+/// Records the processes that run after the upgrade. If some are reported again, their machine was rebooted, and the
+/// day of observation restarts.
+fn record_processes(trial: &mut Trial, processes: &BTreeMap<HostId, Processes>) {
+    trial.watched_ms = 0;
+    trial.processes.extend(processes.clone());
+}
+
+/// Returns the features that were in use at every probe.
+fn intersect_features(before: Option<FeaturesInUse>, now: &FeaturesInUse) -> FeaturesInUse {
+    let Some(before) = before else { return now.clone() };
+    FeaturesInUse {
+        engines: before.engines.intersection(&now.engines).cloned().collect(),
+        features: before.features.intersection(&now.features).cloned().collect(),
+        stand_in: before.stand_in || now.stand_in,
+    }
+}

@@ -1,0 +1,168 @@
+//! The site's own check: when it is due, what it is told, and what is recorded of it (S7).
+//!
+//! The leading coordinator runs it, and keeps the result in its view. So a new leader needs a new result.
+
+use grayfin_types::{
+    ClusterId, HostId, RolloutId,
+    events::EventBody,
+    host::NodeSpec,
+    plan::{Plan, SITE_CHECK},
+    reason::{Decision, Finding, Reason},
+    rollout::RolloutState,
+};
+use serde::Serialize;
+
+use crate::{
+    apply::{Applier, windows::is_postponed},
+    decide::RolloutDecider,
+    gates::{self, Gate, GatePhase},
+    state::{
+        CheckMoment, CheckVerdict, Rollout, State,
+        commands::{Cmd, Response},
+    },
+    view::CheckResult,
+};
+
+/// What the check reads from its standard input.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct CheckInput {
+    pub cluster: ClusterId,
+    pub rollout: RolloutId,
+    /// `before_host` or `after_host`.
+    pub phase: &'static str,
+    /// The host that has just come up; `None` before a host.
+    pub host: Option<HostId>,
+    pub target: String,
+    /// The nodes that are upgraded, or restarted.
+    pub new_nodes: Vec<NodeSpec>,
+    /// The others, without those of failed hosts.
+    pub old_nodes: Vec<NodeSpec>,
+    #[serde(skip)]
+    pub moment: CheckMoment,
+}
+
+/// Returns the checks that should run now. None runs while a host is down, or a rollout is halted or postponed.
+pub fn due(state: &State) -> Vec<CheckInput> {
+    state.unfinished_rollouts().filter_map(due_for).collect()
+}
+
+/// What the check is told when a plan tries it; `None` if it would not run before the first host.
+pub fn for_preflight(plan: &Plan) -> Option<CheckInput> {
+    let todo: Vec<&HostId> =
+        plan.hosts.iter().filter(|it| !it.already_done).map(|it| &it.host).collect();
+    let is_repair =
+        plan.soak_first.is_empty() && todo.iter().any(|host| plan.failed_hosts.contains(host));
+    if !plan.site_check
+        || plan.is_overridden(SITE_CHECK)
+        || is_repair
+        || todo.is_empty() && plan.soak_first.is_empty()
+    {
+        return None;
+    }
+    let (mut new_nodes, mut old_nodes) = (Vec::new(), Vec::new());
+    for host in &plan.hosts {
+        if host.already_done && plan.kind().controls_nodes() && !plan.leaves_alone(&host.host)
+            || plan.soak_first.contains(&host.host)
+        {
+            new_nodes.extend(host.nodes.clone());
+        } else if !plan.failed_hosts.contains(&host.host) {
+            old_nodes.extend(host.nodes.clone());
+        }
+    }
+    Some(CheckInput {
+        cluster: plan.cluster.clone(),
+        rollout: RolloutId::new("preflight").ok()?,
+        phase: "before_host",
+        host: None,
+        target: plan.target.to_string(),
+        new_nodes,
+        old_nodes,
+        moment: CheckMoment { finished: 0, host: None, attempt: 0 },
+    })
+}
+
+/// The finding of such a run, or why it has no result. It refuses no start: the check may pass by the night.
+pub fn preflight_finding(cluster: &ClusterId, result: Result<&CheckResult, &str>) -> Finding {
+    let decision = match result.ok().map(gates::new_version::site_check::describe) {
+        Some((Some(code), evidence)) => Decision::Wait {
+            reasons: vec![Reason::new(
+                code,
+                cluster.as_str(),
+                evidence,
+                "find the cause now: no host is stopped until the check passes",
+            )],
+        },
+        Some((None, _)) | None => Decision::Pass,
+    };
+    let note = result.err().map(str::to_owned);
+    Finding {
+        gate: SITE_CHECK.to_owned(),
+        rule: Gate::SiteCheck.rule().to_owned(),
+        decision,
+        overridden: None,
+        note,
+    }
+}
+
+fn due_for(rollout: &Rollout) -> Option<CheckInput> {
+    let moment = rollout.check_moment().filter(|_| !rollout.plan.is_overridden(SITE_CHECK))?;
+    let is_soaking = moment.host.is_some();
+    let is_due = if rollout.state == RolloutState::Paused {
+        rollout.upgraded_hosts().next().is_some()
+    } else {
+        rollout.state == RolloutState::Running && (is_soaking || !is_postponed(&rollout.waiting))
+    };
+    if !is_due {
+        return None;
+    }
+    let new_nodes: Vec<NodeSpec> = rollout.upgraded_nodes().cloned().collect();
+    let healthy =
+        rollout.plan.hosts.iter().filter(|it| !rollout.plan.failed_hosts.contains(&it.host));
+    let all = healthy.flat_map(|host| &host.nodes);
+    Some(CheckInput {
+        cluster: rollout.cluster.clone(),
+        rollout: rollout.id.clone(),
+        phase: if is_soaking { "after_host" } else { "before_host" },
+        host: moment.host.clone(),
+        target: moment
+            .host
+            .as_ref()
+            .map_or(&rollout.plan.target, |host| rollout.plan.target_of(host))
+            .to_string(),
+        old_nodes: all.filter(|node| !new_nodes.contains(node)).cloned().collect(),
+        new_nodes,
+        moment,
+    })
+}
+
+impl RolloutDecider<'_> {
+    /// Records the first result of each moment, and each change of the verdict.
+    pub(crate) fn record_site_check(&mut self) {
+        let input = self.gate_input(GatePhase::Grant, None);
+        let Some(result) = gates::new_version::site_check::current_result(&input) else { return };
+        let result = (result.moment.clone(), result.verdict);
+        if self.rollout.site_check.as_ref() != Some(&result) {
+            let (rollout, findings) =
+                (self.rollout.id.clone(), gates::evaluate_gates([Gate::SiteCheck], &input));
+            self.commands.push(Cmd::SiteChecked { rollout, result, findings });
+        }
+    }
+}
+
+impl Applier<'_> {
+    pub(crate) fn apply_site_check(
+        &mut self,
+        id: &RolloutId,
+        result: &(CheckMoment, CheckVerdict),
+        findings: &[Finding],
+    ) -> Response {
+        let rollout = self.state.rollouts.get_mut(id).filter(|it| !it.state.is_final());
+        let Some(rollout) = rollout.filter(|it| it.site_check.as_ref() != Some(result)) else {
+            return Response::ignored("the rollout has ended, or that result is recorded");
+        };
+        rollout.site_check = Some(result.clone());
+        let (host, findings) = (result.0.host.clone(), findings.to_vec());
+        self.emit(id, "coordinator", EventBody::Gates { host, findings });
+        Response::Done
+    }
+}

@@ -1,0 +1,553 @@
+//! Checks of the participants: host agents, their facts, the nodes that they claim.
+
+use std::{cell::LazyCell, collections::BTreeSet};
+
+use grayfin_types::{
+    ClusterId, Code, HostId, NodeAlias, RolloutKind, Token,
+    host::{Problem, ProcessState},
+    ids::NodeRole,
+    packages::parse_name,
+    plan::{C_LIBRARY, HOST_CHECKS, PlanRequest},
+    reason::{Observed, Reason},
+    rollback::RollbackConsent,
+    rollout::HostPhase,
+    rule::mutant_active,
+    text::format_duration,
+};
+
+use crate::{
+    apply::{
+        dead_hosts::removed_host_remedy,
+        locks,
+        operator_actions::{self, start_agent_remedy},
+        turns,
+    },
+    gates::{
+        Gate, GateInput, GatePhase, GateResult, GateVerdict,
+        cluster::node_list::{config_equal, needed_edits},
+        has_unavailable_chunks, last_copy_warning,
+    },
+    legacy,
+    state::{Enrolment, HostRun, Rollout, StagingProgress},
+};
+
+pub(in crate::gates) fn cluster_free(input: &GateInput<'_>) -> GateResult {
+    let mut verdict = GateVerdict::default();
+    let Some(active) = input.state.active_rollout(input.cluster) else { return Ok(verdict) };
+    if active.plan.kind().is_turn() {
+        for why in turns::taken_reasons(input.view, active, input.now_ms) {
+            verdict.wait(why);
+        }
+    } else {
+        let evidence = match active.plan.kind() {
+            RolloutKind::Restart => {
+                format!("restart `{}`, started by {}, is {}", active.id, active.by, active.state)
+            }
+            RolloutKind::Upgrade | RolloutKind::Rollback | RolloutKind::Turn => {
+                format!(
+                    "rollout `{}` to {}, started by {}, is {}",
+                    active.id, active.plan.target, active.by, active.state
+                )
+            }
+        };
+        verdict.block(Reason::new(
+            Code::ClusterBusy,
+            input.cluster.to_string(),
+            evidence,
+            format!(
+                "wait for its end (`grayfin rollout watch {}`), or ask {} before you type `grayfin rollout abort {}`",
+                active.id, active.by, active.id
+            ),
+        ));
+    }
+    Ok(verdict)
+}
+
+pub(in crate::gates) fn agents_connected(input: &GateInput<'_>) -> GateResult {
+    let mut verdict = GateVerdict::default();
+    let mut has_agents = false;
+    for enrolment in input.state.hosts_of(input.cluster) {
+        has_agents = true;
+        let host = &enrolment.host;
+        if let Some(why) =
+            operator_actions::read_only_reason(input.state, input.cluster, host, false)
+        {
+            verdict.block(why);
+        } else if !input.view.is_connected(host) {
+            let lost_ms = input.view.hosts.get(host).and_then(|h| h.lost_ms);
+            let since = lost_ms.map_or_else(
+                || "since this coordinator took the lead".to_owned(),
+                |lost_ms| format!("for {}", format_duration(input.now_ms.saturating_sub(lost_ms))),
+            );
+            let why = Reason::new(
+                Code::AgentMissing,
+                host.to_string(),
+                format!("its host agent is not connected, {since}"),
+                format!(
+                    "{}; only if the host is switched off for good: `{}`",
+                    start_agent_remedy(host),
+                    operator_actions::declare_dead_command(input.state, host)
+                ),
+            );
+            verdict.block_at_start(input, why);
+        }
+    }
+    duplicates(input).for_each(|why| verdict.block_at_start(input, why));
+    if !has_agents {
+        verdict.block(Reason::new(
+            Code::AgentMissing,
+            input.cluster.to_string(),
+            "no host agent has an installation of this cluster",
+            "start a host agent on each of its hosts; `grayfin hosts` shows the clusters that are known",
+        ));
+    }
+    Ok(verdict)
+}
+
+/// Hosts whose agent has a duplicate. Their facts may be those of the copy, so nothing else about them counts.
+pub(crate) fn duplicates(input: &GateInput<'_>) -> impl Iterator<Item = Reason> {
+    input.state.hosts_of(input.cluster).filter_map(|enrolment| {
+        let facts = &input.view.facts(&enrolment.host, input.cluster)?.value;
+        let problem = facts.problems.iter().find(|it| it.code == Code::BadIdentity)?;
+        let remedy = "it continues automatically a minute after the copy is gone";
+        Some(Reason::new(Code::BadIdentity, enrolment.host.as_str(), &problem.detail, remedy))
+    })
+}
+
+pub(in crate::gates) fn locks_closed(input: &GateInput<'_>) -> GateResult {
+    let mut verdict = GateVerdict::default();
+    let rollout_lock = input
+        .rollout
+        .and_then(|r| input.state.lock_of(&r.id))
+        .map(|lock| (lock.host.clone(), lock.token));
+    // Only clusters of the hosts in question count. Other machines may be held for their own clusters.
+    let hosts = input.hosts.iter();
+    let mut covered: BTreeSet<_> =
+        hosts.flat_map(|host| locks::covered_clusters(input.state, host, input.cluster)).collect();
+    covered.insert(input.cluster.clone());
+    for cluster in &covered {
+        for enrolment in input.state.hosts_of(cluster) {
+            let Some(token) = input.view.open_lock(&enrolment.host, cluster) else { continue };
+            let is_rollout_lock = rollout_lock
+                .as_ref()
+                .is_some_and(|(host, lock_token)| *host == enrolment.host && *lock_token == token);
+            if is_rollout_lock {
+                continue;
+            }
+            for why in open_lock_reasons(input, cluster, enrolment, token) {
+                verdict.wait(why);
+            }
+        }
+    }
+    for (cluster, record) in input.state.left_down_hosts(&covered) {
+        let is_next = input.hosts.contains(&record.failure.host)
+            && (cluster == input.cluster || input.hosts.len() == 1);
+        if !is_next && !mutant_active("left-down-host-first") {
+            let mut why =
+                crate::apply::failures::left_down_reason(input.state, cluster, &record.failure);
+            if let Some(rollout) = input.rollout.filter(|it| it.cluster == *cluster) {
+                why.remedy = format!("`grayfin rollout abort {}`; {}", rollout.id, why.remedy);
+            }
+            verdict.block_at_start(input, why);
+        }
+    }
+    if let Some(other) = locks::conflicting_lock(input.state, input.cluster, &covered)
+        && input.phase != GatePhase::Start
+    {
+        let shared = covered.intersection(&other.covers).next().unwrap_or(input.cluster);
+        verdict.wait(Reason::new(
+            Code::LockOpen,
+            other.host.to_string(),
+            format!(
+                "rollout {} works on this host. It and the next one serve `{shared}`, and two hosts of a cluster are never down at once",
+                other.rollout
+            ),
+            format!("it continues when that host is done: `grayfin rollout watch {}`", other.rollout),
+        ));
+    }
+    Ok(verdict)
+}
+
+/// Explains why a host agent reports a lock as open, and what closes it.
+fn open_lock_reasons(
+    input: &GateInput<'_>,
+    cluster: &ClusterId,
+    enrolment: &Enrolment,
+    token: Token,
+) -> Vec<Reason> {
+    let host = &enrolment.host;
+    let why = |evidence, remedy| vec![Reason::new(Code::LockOpen, host.as_str(), evidence, remedy)];
+    let lock_evidence =
+        format!("its host agent still works for {cluster} under fencing token {token}");
+    if input.state.knows_lock(host, token) {
+        if let Some(turn) = turns::find_lent_turn(input.state, token) {
+            return turns::taken_reasons(input.view, turn, input.now_ms);
+        }
+        let remedy =
+            "it ends automatically when the host is up and checked; `grayfin lock show` says more";
+        return why(lock_evidence, remedy.to_owned());
+    }
+    // The close is reported immediately, but the facts show it only after the next probe.
+    let observed_position =
+        input.view.facts(host, cluster).map(|it| it.value.standing.ledger_position);
+    let is_outdated = observed_position.is_none_or(|position| position < enrolment.ledger_position);
+    if token == enrolment.allotted && is_outdated && enrolment.stale_ledger.is_none() {
+        let evidence =
+            format!("its host agent has just closed the lock with fencing token {token}");
+        return why(evidence, operator_actions::reprobe_remedy(Some(host)));
+    }
+    if let Some(tool) =
+        input.view.facts(host, cluster).and_then(|it| it.value.standing.lent_to.as_ref())
+    {
+        let evidence = format!(
+            "it is lent to `{tool}` under fencing token {token}, which the coordinators do not know"
+        );
+        return why(evidence, operator_actions::unknown_turn_remedy(cluster, host));
+    }
+    let remedy = operator_actions::unknown_lock_remedy(cluster, host);
+    why(format!("{works}, which the coordinators do not know", works = lock_evidence), remedy)
+}
+
+/// The host agents that cannot log in to DolphinDB. Before the start, `host-checks` names them.
+pub(crate) fn login_failures(input: &GateInput<'_>) -> Vec<Reason> {
+    let is_needed = input.rollout.is_some() && input.kind.controls_nodes();
+    let hosts = input.state.hosts_of(input.cluster).filter(|_| is_needed).map(|it| &it.host);
+    let failure = |host: &HostId| {
+        let evidence = input.view.facts(host, input.cluster)?.value.login_failure.as_ref()?;
+        let remedy =
+            "correct the credentials file on every host; the host agents notice that automatically";
+        Some(Reason::new(Code::CredentialsRefused, host.as_str(), evidence, remedy))
+    };
+    hosts.filter_map(failure).collect()
+}
+
+pub(in crate::gates) fn facts_fresh(input: &GateInput<'_>) -> GateResult {
+    let mut verdict = GateVerdict { waits: login_failures(input), ..GateVerdict::default() };
+    for enrolment in input.state.hosts_of(input.cluster) {
+        if let Err(why) = input.host_facts(&enrolment.host) {
+            verdict.wait(why);
+        }
+    }
+    if let Err(why) = input.nodes() {
+        verdict.wait(why);
+    }
+    if input.phase == GatePhase::Start
+        && let Some(skew) =
+            crate::apply::clocks::cluster_skew(input.state, input.view, input.cluster)
+    {
+        verdict.set_note(format!("{skew} ({})", Code::ClockSkew));
+    }
+    Ok(verdict)
+}
+
+pub(in crate::gates) fn nodes_claimed(input: &GateInput<'_>) -> GateResult {
+    if let Some(verdict) = moved_nodes(input) {
+        return Ok(verdict);
+    }
+    let nodes = input.nodes()?;
+    let live: BTreeSet<NodeAlias> = nodes
+        .iter()
+        .filter(|n| n.up || n.answers == Observed::Known(true))
+        .map(|n| n.spec.alias.clone())
+        .collect();
+    let mut topology = input.topology();
+    for node in nodes {
+        topology.configured.entry(node.spec.alias.clone()).or_insert_with(|| node.spec.clone());
+    }
+    // No host agent claims the nodes of a host that an operator declared dead. If one of them is alive, the host is not
+    // dead.
+    let dead = input.state.dead_nodes(input.cluster);
+    topology.configured.retain(|alias, _| !dead.contains(alias));
+    // The process of a crash loop may be gone by the time its host agent looks.
+    let unclaimed =
+        topology.ownership_problems(&live.difference(&input.failed_nodes()).cloned().collect());
+    // Do not advise joining a server again if its host agent is merely disconnected.
+    if let Some(unreported_host) = topology.unheard.first().filter(|_| !unclaimed.is_empty()) {
+        input.host_facts(unreported_host)?;
+    }
+    let mut verdict = GateVerdict::default();
+    if !unclaimed.is_empty() && !needed_edits(input).is_empty() {
+        // Host agents find their nodes by these files.
+        return config_equal(input);
+    }
+    for mut why in unclaimed {
+        let down = topology.configured.keys().find(|it| why.is_about(it) && !live.contains(*it));
+        if let Some(way) =
+            down.and_then(|node| removed_host_remedy(input.state, input.view, input.cluster, node))
+        {
+            why.remedy = format!("{}; {way}", why.remedy);
+        }
+        verdict.block_at_start(input, why);
+    }
+    Ok(verdict)
+}
+
+/// The hosts whose nodes run from another directory. That explains what else seems wrong with those nodes.
+fn moved_nodes(input: &GateInput<'_>) -> Option<GateVerdict> {
+    if input.phase != GatePhase::Start {
+        return None;
+    }
+    let mut verdict = GateVerdict::default();
+    for host in input.state.hosts_of(input.cluster).map(|it| &it.host) {
+        let problems = input.host_facts(host).into_iter().flat_map(|facts| &facts.problems);
+        for problem in problems.filter(|it| it.code == Code::NodesMoved) {
+            verdict.block(problem_reason(input, host, problem.clone()));
+        }
+    }
+    Some(verdict).filter(|it| it.first_reason().is_some())
+}
+
+fn problem_reason(
+    input: &GateInput<'_>,
+    host: &HostId,
+    Problem { code, subject, detail }: Problem,
+) -> Reason {
+    let remedy = match input.state.hosts.get(host).filter(|_| code == Code::CertificateEnds) {
+        Some(enrolment) => operator_actions::renew_certificate_remedy(host, enrolment.generation.0),
+        None => format!("fix it on {host}; `grayfin help {code}` says how"),
+    };
+    Reason::new(code, format!("{host}: {subject}"), detail, remedy)
+}
+
+pub(in crate::gates) fn host_checks(input: &GateInput<'_>) -> GateResult {
+    let mut verdict = GateVerdict::default();
+    for (host, problem) in host_findings(input) {
+        verdict.block(problem_reason(input, &host, problem));
+    }
+    if is_host_checks_overridden(input) {
+        verdict.list_all();
+    }
+    Ok(verdict)
+}
+
+pub(crate) fn is_host_checks_overridden(input: &GateInput<'_>) -> bool {
+    input.is_overridden(HOST_CHECKS)
+}
+
+/// What `host-checks` finds, which is also what its override covers.
+pub(crate) fn host_findings(input: &GateInput<'_>) -> Vec<(HostId, Problem)> {
+    let (mut findings, edits) = (Vec::new(), LazyCell::new(|| needed_edits(input)));
+    for host in input.state.hosts_of(input.cluster).map(|it| &it.host) {
+        // `facts-fresh` reports missing facts.
+        let problems = input.host_facts(host).into_iter().flat_map(|facts| &facts.problems);
+        // Check `package` covers the target's package, and no other package matters.
+        let problems = problems.filter(|it| parse_name(&it.subject).is_none()).cloned();
+        let is_for_upgrades = |code| matches!(code, Code::InitScriptChanged | Code::UpgradeFailed);
+        let problems = problems.filter(|it| !input.kind.is_restart() || !is_for_upgrades(it.code));
+        // `config-equal` has the lines of the nodes that no file names.
+        let lacks_lines =
+            || edits.iter().any(|(facts, it)| facts.host == *host && !it.add.is_empty());
+        let problems = problems.filter(|it| it.code != Code::NodeUnclaimed || !lacks_lines());
+        // Without the override, staging looks again: the system may have been updated.
+        let from_staging =
+            staging_problem(input, host).filter(|_| is_host_checks_overridden(input));
+        findings.extend(problems.chain(from_staging).map(|problem| (host.clone(), problem)));
+    }
+    findings
+}
+
+/// What an earlier rollout to the same version found when it staged a host. No probe can see it.
+fn staging_problem(input: &GateInput<'_>, host: &HostId) -> Option<Problem> {
+    let is_same_upgrade =
+        |it: &&Rollout| it.cluster == *input.cluster && it.plan.target == *input.target;
+    let is_due = input.hosts.contains(host);
+    input.state.rollouts.values().filter(is_same_upgrade).filter(|_| is_due).find_map(|rollout| {
+        let StagingProgress::Failed { code: Code::MayNotRestart, message } =
+            &rollout.host(host)?.staging
+        else {
+            return None;
+        };
+        let finding = legacy::text::staging_finding(message);
+        let detail = format!("rollout {} found: {finding}", rollout.id);
+        Some(Problem { code: Code::MayNotRestart, subject: C_LIBRARY.to_owned(), detail })
+    })
+}
+
+/// Before a host goes down, other tools on every host count, except on the host that has the turn. Afterwards only that
+/// host counts: a tool that has only scheduled its reboot is not done.
+pub(in crate::gates) fn other_tools(input: &GateInput<'_>) -> GateResult {
+    let mut verdict = GateVerdict::default();
+    for host in input.state.hosts_of(input.cluster).map(|it| &it.host) {
+        let has_turn = input.turn.is_some_and(|turn| turn.host == *host);
+        if has_turn != (input.phase == GatePhase::After) {
+            continue;
+        }
+        // Other checks report missing facts.
+        let Ok(facts) = input.host_facts(host) else { continue };
+        for tool in &facts.other_tools {
+            let remedy = "it continues automatically when that is over; `shutdown -c` there cancels a reboot";
+            verdict.wait(Reason::new(
+                Code::OtherTool,
+                host.to_string(),
+                tool.detail.clone(),
+                remedy,
+            ));
+        }
+    }
+    Ok(verdict)
+}
+
+/// Explains how to upgrade a host whose nodes no longer start, for example because upgraded nodes refuse them. `None`
+/// if it is not to be upgraded, or its upgrade has begun.
+fn upgrade_next_hint(input: &GateInput<'_>, host: &HostId) -> Option<String> {
+    if input.kind.is_turn() {
+        return None;
+    }
+    if !input.repair.is_empty() && !input.repair.contains(host) {
+        // Only a rollout of the whole cluster reaches a host that has no failure on record.
+        let mut whole = PlanRequest { repair: Vec::new(), ..input.repeat_request() };
+        if input.kind.is_rollback() {
+            // A second host goes back only with the vendor's confirmation.
+            whole.rollback = Some(RollbackConsent::template(true));
+        }
+        let commands = input.start_commands(&whole.with_override(Gate::NodesUp.name()));
+        return Some(format!("if `{host}` has the same fault, take every host: {commands}"));
+    }
+    let is_pending_run = |run: &HostRun| {
+        matches!(run.phase(), HostPhase::Waiting | HostPhase::Staged | HostPhase::Granting)
+    };
+    let is_pending = match input.rollout {
+        None => input.hosts.contains(host),
+        Some(rollout) => rollout.host(host).is_some_and(is_pending_run),
+    };
+    if !is_pending {
+        return None;
+    }
+    let commands = input.override_commands(Gate::NodesUp);
+    if input.kind.is_restart() {
+        return Some(format!("to have all of `{host}` restarted next: {way}", way = commands));
+    }
+    Some(format!(
+        "if it cannot start before `{host}` is upgraded, have that host upgraded next: {way}",
+        way = commands
+    ))
+}
+
+/// A DolphinDB node that does not run or answer, with the evidence.
+pub(crate) struct DownNode {
+    pub(crate) alias: NodeAlias,
+    role: NodeRole,
+    /// What was seen.
+    evidence: String,
+    /// It runs, but the leader controller does not see it.
+    isolated: bool,
+}
+
+/// Every node is up: the leader counts it as alive, it answers the observer, and its own host
+/// agent sees its process. While a host is down, its own nodes do not count.
+pub(in crate::gates) fn nodes_up(input: &GateInput<'_>) -> GateResult {
+    if let Some(verdict) = moved_nodes(input) {
+        return Ok(verdict);
+    }
+    let is_stopping = matches!(input.phase, GatePhase::FirstPermit | GatePhase::Permit);
+    let exempt = match input.host().filter(|_| is_stopping) {
+        Some(host) => input.nodes_of(host)?,
+        None => BTreeSet::new(),
+    };
+    let down = unaccepted_down_nodes(input)?;
+    let owners = input.node_owners();
+    // Lazy, because it scans all chunk placements.
+    let copies_down = LazyCell::new(|| has_unavailable_chunks(input));
+    let edits = LazyCell::new(|| needed_edits(input));
+    let mut verdict = GateVerdict::default();
+    let failed: Vec<String> = input.failed_nodes().iter().map(ToString::to_string).collect();
+    if !failed.is_empty() {
+        verdict.set_note(format!(
+            "`{}` may be down until the failed host is repaired",
+            failed.join(", ")
+        ));
+    }
+    for DownNode { alias, role, evidence, isolated } in down {
+        let is_retired = || edits.iter().flat_map(|(_, it)| &it.remove).any(|it| it.alias == alias);
+        if exempt.contains(&alias) || is_retired() {
+            continue;
+        }
+        let mut remedy =
+            if isolated { unreachable_node_remedy(&alias) } else { start_node_remedy(&alias) };
+        let owner = owners.get(&alias);
+        if let Some((host, hint)) =
+            owner.and_then(|host| Some((host, upgrade_next_hint(input, host)?)))
+        {
+            remedy = format!("{remedy}; {way}", way = hint);
+            if input.has_exited_data_nodes(host) && *copies_down {
+                remedy = format!("{remedy}. {}", last_copy_warning(input, host));
+            }
+        }
+        let (subject, evidence) = (alias.to_string(), format!("this {role} {evidence}"));
+        verdict.block_at_start(input, Reason::new(Code::NodeDown, subject, evidence, remedy));
+    }
+    Ok(verdict)
+}
+
+/// Lists the nodes that are not proven to be up, except those that an operator accepted as down.
+pub(crate) fn unaccepted_down_nodes(input: &GateInput<'_>) -> Result<Vec<DownNode>, Reason> {
+    let mut accepted = input.state.dead_nodes(input.cluster);
+    accepted.extend(input.accepted_down());
+    let mut down = nodes_down(input)?;
+    down.retain(|node| !accepted.contains(&node.alias));
+    Ok(down)
+}
+
+/// Lists the nodes that are not proven to be up.
+pub(crate) fn nodes_down(input: &GateInput<'_>) -> Result<Vec<DownNode>, Reason> {
+    let (mut down, mut isolated): (Vec<DownNode>, Vec<DownNode>) = Default::default();
+    let mut report = |alias: &NodeAlias, role: NodeRole, evidence: String| {
+        down.push(DownNode { alias: alias.clone(), role, evidence, isolated: false });
+    };
+    for node in input.nodes()? {
+        let (alias, role) = (&node.spec.alias, node.spec.role);
+        match &node.answers {
+            _ if node.up && mutant_active("node-answers-itself") => {}
+            Observed::Known(true) if !node.up => isolated.push(DownNode {
+                alias: alias.clone(),
+                role,
+                evidence: "runs and answers, but the leading controller does not see it".to_owned(),
+                isolated: true,
+            }),
+            _ if !node.up => report(alias, role, "is down, says the leading controller".to_owned()),
+            Observed::Known(true) => {}
+            Observed::Known(false) => report(alias, role, "does not answer".to_owned()),
+            Observed::Unknown(why) => report(alias, role, format!("may not answer: {why}")),
+        }
+    }
+    for enrolment in input.state.hosts_of(input.cluster) {
+        let Some(observed) = input.view.facts(&enrolment.host, input.cluster) else { continue };
+        if mutant_active("node-answers-itself") {
+            continue;
+        }
+        for node in &observed.value.nodes {
+            let (alias, role) = (&node.spec.alias, node.spec.role);
+            let evidence = match &node.process {
+                ProcessState::Running(_) => continue,
+                ProcessState::Absent => {
+                    // Replaces the leader controller's evidence: this one includes the end of the node's log.
+                    down.retain(|it| it.alias != *alias);
+                    format!("has {}", node.no_process_message())
+                }
+                ProcessState::Unknown(_)
+                    if down.iter().chain(&isolated).any(|it| it.alias == *alias) =>
+                {
+                    continue;
+                }
+                ProcessState::Unknown(why) => format!("may have no process: {why}"),
+            };
+            down.push(DownNode { alias: alias.clone(), role, evidence, isolated: false });
+        }
+    }
+    isolated.retain(|it| down.iter().all(|listed| listed.alias != it.alias));
+    down.append(&mut isolated);
+    Ok(down)
+}
+
+fn start_node_remedy(alias: &NodeAlias) -> String {
+    format!("start `{alias}` and see its log; every node must be up before a host is taken down")
+}
+
+/// For a node that already runs, so that starting it would not help.
+fn unreachable_node_remedy(alias: &NodeAlias) -> String {
+    format!(
+        "find out why `{alias}` and the leading controller do not hear each other: a network or firewall \
+         between their hosts, an address or port in `cluster.nodes` that is not the node's, versions that do \
+         not work together. The logs of both say more"
+    )
+}

@@ -1,0 +1,131 @@
+//! Compares the hosts' `cluster.nodes` with the live list of nodes, as after a cluster was resized online.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use grayfin_types::{
+    Code, HostId, NodeAlias,
+    host::{HostFacts, NodeSpec},
+    ids::NodeRole,
+    reason::{Observed, Reason},
+    text::{join_names, quoted},
+};
+
+use crate::{
+    gates::{GateInput, GatePhase, GateResult, GateVerdict},
+    view::cluster::reads_cluster_nodes,
+};
+
+/// What one file needs to equal the live list.
+#[derive(Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::gates) struct Edits<'a> {
+    pub(in crate::gates) add: BTreeSet<&'a NodeSpec>,
+    pub(in crate::gates) remove: BTreeSet<&'a NodeSpec>,
+}
+
+/// An address may be written in several ways.
+const fn identity(spec: &NodeSpec) -> (&NodeAlias, NodeRole, u16) {
+    (&spec.alias, spec.role, spec.port)
+}
+
+/// The hosts whose files differ. Empty where `config-equal` does not run, so other checks may leave these nodes to it.
+pub(in crate::gates) fn needed_edits<'a>(input: &GateInput<'a>) -> Vec<(&'a HostFacts, Edits<'a>)> {
+    let (GatePhase::Start | GatePhase::Grant, Ok(nodes)) = (input.phase, input.nodes()) else {
+        return Vec::new();
+    };
+    let live: BTreeSet<_> = nodes.iter().map(|it| identity(&it.spec)).collect();
+    let hosts = input.state.hosts_of(input.cluster);
+    let hosts = Vec::from_iter(hosts.filter_map(|it| input.host_facts(&it.host).ok()));
+    let claimed: BTreeSet<_> =
+        hosts.iter().flat_map(|it| &it.nodes).map(|it| identity(&it.spec)).collect();
+    let specs = || nodes.iter().map(|it| &it.spec);
+    let unclaimed = Vec::from_iter(specs().filter(|it| !claimed.contains(&identity(it))));
+    let compare = |facts: &'a HostFacts| {
+        let mut listed = Vec::from_iter(facts.nodes.iter().map(|it| &it.spec));
+        let mut add: BTreeSet<&NodeSpec> = if reads_cluster_nodes(facts) {
+            facts.nodes_digest.known()?;
+            listed.extend(&facts.configured);
+            // A file may name no controllers. Its host agent then adds only its own.
+            let names_controllers =
+                facts.configured.iter().filter(|it| it.role == NodeRole::Controller).count() > 1;
+            specs()
+                .filter(|it| {
+                    it.role != NodeRole::Controller || names_controllers || unclaimed.contains(it)
+                })
+                .collect()
+        } else {
+            // Only the host agent reads this file, to find the host's own nodes.
+            let is_local = |spec: &&NodeSpec| listed.iter().any(|it| it.address == spec.address);
+            unclaimed
+                .iter()
+                .copied()
+                .filter(is_local)
+                .filter(|_| facts.nodes_file.is_some())
+                .collect()
+        };
+        let in_file: BTreeSet<_> = listed.iter().copied().map(identity).collect();
+        add.retain(|it| !in_file.contains(&identity(it)));
+        let remove = listed.into_iter().filter(|it| !live.contains(&identity(it))).collect();
+        Some((facts, Edits { add, remove })).filter(|(_, edits)| *edits != Edits::default())
+    };
+    hosts.into_iter().filter_map(compare).collect()
+}
+
+fn edits_reason(input: &GateInput<'_>) -> Option<Reason> {
+    let mut groups: BTreeMap<Edits<'_>, BTreeMap<&str, Vec<&HostId>>> = BTreeMap::new();
+    for (facts, edits) in needed_edits(input) {
+        let file = facts.nodes_file.as_deref().unwrap_or("cluster.nodes");
+        groups.entry(edits).or_default().entry(file).or_default().push(&facts.host);
+    }
+    let zones = &input.cluster_facts().ok()?.zones;
+    let line = |spec: &NodeSpec| {
+        let zone = zones.iter().find(|it| it.data_nodes.contains(&spec.alias));
+        quoted(&spec.config_line(zone.map_or("", |it| &it.name)))
+    };
+    let (mut steps, mut nodes) = (Vec::new(), BTreeSet::new());
+    for (Edits { add, remove }, files) in &groups {
+        for (file, hosts) in files {
+            let hosts = join_names(hosts);
+            steps.push(format!("edit `{file}` on `{hosts}`"));
+        }
+        steps.extend(remove.iter().map(|it| format!("remove the line {line}", line = line(it))));
+        steps.extend(add.iter().map(|it| format!("add the line {line}", line = line(it))));
+        nodes.extend(add.union(remove).map(|it| &it.alias));
+    }
+    steps.push("no node needs a restart".to_owned());
+    let evidence = "cluster.nodes differs from the live list of nodes, which counts";
+    (!nodes.is_empty())
+        .then(|| Reason::new(Code::NodesDiffer, join_names(nodes), evidence, steps.join("; ")))
+}
+
+#[expect(clippy::unnecessary_wraps, reason = "the signature of all checks")]
+pub(in crate::gates) fn config_equal(input: &GateInput<'_>) -> GateResult {
+    let mut verdict = GateVerdict::default();
+    if let Some(reason) = edits_reason(input) {
+        verdict.block_at_start(input, reason);
+        return Ok(verdict);
+    }
+    let mut first: Option<(&HostId, &String)> = None;
+    for host in input.state.hosts_of(input.cluster).map(|it| &it.host) {
+        let digest =
+            input.host_facts(host).map(|it| reads_cluster_nodes(it).then_some(&it.nodes_digest));
+        match (digest, first) {
+            (Err(why), _) => verdict.wait(why),
+            (Ok(Some(Observed::Unknown(why))), _) => {
+                verdict.wait(GateInput::unknown_host_fact(host, "cluster.nodes", why));
+            }
+            (Ok(Some(Observed::Known(digest))), None) => first = Some((host, digest)),
+            (Ok(Some(Observed::Known(digest))), Some((other, expected))) if digest != expected => {
+                let evidence = format!("its cluster.nodes is not the same as on `{other}`");
+                let remedy =
+                    "write the lines of `getClusterNodesCfg()` into both files, below the header";
+                let reason = Reason::new(Code::NodesDiffer, host.as_str(), evidence, remedy);
+                verdict.block_at_start(input, reason);
+            }
+            (Ok(Some(Observed::Known(_)) | None), _) => {}
+        }
+    }
+    if let Err(why) = input.nodes() {
+        verdict.wait(why);
+    }
+    Ok(verdict)
+}

@@ -1,0 +1,218 @@
+//! Whether every chunk has its replicas (S7): as many as the replication factor or, if it had fewer before the rollout,
+//! as many as then.
+//!
+//! Chunks are compared one by one, never by sums: a sum would let a loss hide behind a repair. Coordinators list a few
+//! under-replicated chunks themselves. Where the factor was raised, or a zone was added, there are millions: then some
+//! host agents store the list and compare, and the rollout records the digest of each one's list.
+
+use grayfin_types::{
+    Code,
+    cluster::{BaselineComparison, ChunkFacts, UnsettledChunk},
+    ids::NodeRole,
+    reason::{Observed, Reason},
+    rule::check_rule,
+    scheduled_jobs::DAY_MS,
+    text::pluralize,
+};
+
+use crate::{
+    apply::operator_actions::start_agent_remedy,
+    gates::{Gate, GateInput, GatePhase, GateResult, GateVerdict},
+    legacy,
+    state::{Rollout, State},
+    view::{exceeds_baseline_max, under_replicated},
+};
+
+const REMEDY: &str = "recovery brings them back automatically; if this stays, have the data nodes report again (triggerNodeReport), see getRecoveryTaskStatus(), or copyReplicas";
+
+/// Every chunk has its replicas on live nodes, or as many as before the rollout.
+pub(in crate::gates) fn replicas_complete(input: &GateInput<'_>) -> GateResult {
+    if input.has_failed_replicas() {
+        return Ok(GateVerdict::excused());
+    }
+    if input.phase == GatePhase::Grant && input.has_accepted_down_replicas() {
+        // Another check ensures that each chunk has a replica elsewhere.
+        return Ok(GateVerdict::default());
+    }
+    let facts = input.cluster_facts()?;
+    let factor = *input.require_known(&facts.replication_factor, "dfsReplicationFactor")?;
+    let chunks = input.chunks()?;
+    let alive = input.live_nodes()?;
+    let short_chunks = under_replicated(chunks, factor);
+    let mut verdict = GateVerdict::default();
+    // There is no baseline for the other clusters of a host in turn: there, each chunk needs all of its replicas.
+    let before = match input.rollout {
+        Some(rollout) if rollout.cluster != *input.cluster => Some((None, &[][..])),
+        Some(rollout) => {
+            let rollout_with_lists = Some(rollout).filter(|it| !it.lists.is_empty());
+            rollout.baseline.as_deref().map(|baseline| (rollout_with_lists, baseline))
+        }
+        None => None,
+    };
+    let Some((rollout_with_lists, baseline)) = before else {
+        check_before_baseline(input, chunks, factor, &mut verdict);
+        return Ok(verdict);
+    };
+    let remedy = remedy(input);
+    let is_within_baseline = |chunk: &UnsettledChunk| {
+        baseline.iter().any(|b| b.id == chunk.id && b.replica_count <= chunk.replica_count)
+    };
+    let accounted = if let Some(rollout) = rollout_with_lists {
+        let comparison = baseline_comparison(input, rollout, chunks)?;
+        for chunk in &comparison.examples {
+            verdict.wait(missing_replicas_reason(
+                &chunk.path,
+                &chunk.id,
+                chunk.replicas,
+                chunk.needed,
+                &remedy,
+            ));
+        }
+        let example_count = comparison.examples.len();
+        verdict.add_omitted(
+            usize::try_from(comparison.fewer).unwrap_or(usize::MAX).saturating_sub(example_count),
+        );
+        // Each of them has what it needs, or is named above.
+        chunks.short.as_ref().map_or(0, |short| short.complete)
+    } else {
+        for chunk in short_chunks.iter().filter(|c| !is_within_baseline(c)) {
+            let before = baseline.iter().find(|b| b.id == chunk.id);
+            let needed = before.map_or(factor, |b| b.replica_count);
+            let (id, replica_count) = (&chunk.id, chunk.replica_count);
+            verdict.wait(missing_replicas_reason(&chunk.path, id, replica_count, needed, &remedy));
+        }
+        short_chunks.iter().filter(|c| c.state == "COMPLETE" && is_within_baseline(c)).count()
+            as u64
+    };
+    // Nodes may have gone down since the scan. This can only find more under-replicated chunks.
+    let (short_count, example) =
+        match chunks.count_under_replicated(factor, |node| alive.contains(node)) {
+            Ok(counted) => counted,
+            Err(node) => {
+                let why = format!("`{node}` has gone down since they were counted");
+                verdict.wait(input.unknown_fact("how many replicas chunks have", &why));
+                return Ok(verdict);
+            }
+        };
+    if short_count > accounted {
+        verdict.wait(Reason::new(
+            Code::ReplicasMissing,
+            example,
+            format!(
+                "{found} chunk(s) have fewer than {factor} current replicas on live nodes; {given} had so before", found = short_count, given = accounted
+            ),
+            remedy,
+        ));
+    }
+    Ok(verdict)
+}
+
+/// The cluster's previous rollout with a baseline, if that was scanned within a day before `at_ms`. Chunks may have
+/// gained replicas since an older scan, which would hide their loss.
+pub(crate) fn recent_baseline_source<'a>(
+    state: &'a State,
+    rollout: &Rollout,
+    at_ms: u64,
+) -> Option<&'a Rollout> {
+    let earlier = state
+        .rollouts
+        .values()
+        .filter(|it| it.cluster == rollout.cluster && it.started_ms < rollout.started_ms);
+    let previous = earlier.filter(|it| it.baseline.is_some()).max_by_key(|it| it.started_ms)?;
+    let scanner = state.rollouts.get(previous.lists_id())?;
+    (at_ms.abs_diff(baseline_ms(scanner)) <= DAY_MS).then_some(previous)
+}
+
+fn baseline_ms(rollout: &Rollout) -> u64 {
+    rollout.baseline_ms.unwrap_or(rollout.started_ms)
+}
+
+/// Whether the baseline is empty only because a data node was down, in this rollout or in one that it continues.
+fn is_baseline_unknown(state: &State, rollout: &Rollout) -> bool {
+    let plan = &rollout.plan;
+    let was_data_node_down = plan.down.iter().flatten().any(|alias| {
+        let mut nodes = plan.hosts.iter().flat_map(|host| &host.nodes);
+        nodes.any(|it| it.alias == *alias && it.role == NodeRole::DataNode)
+    });
+    let is_inherited = was_data_node_down || !plan.soak_first.is_empty();
+    is_inherited
+        && !rollout.has_under_replicated_baseline()
+        && recent_baseline_source(state, rollout, baseline_ms(rollout))
+            .map_or(was_data_node_down, |source| is_baseline_unknown(state, source))
+}
+
+fn remedy(input: &GateInput<'_>) -> String {
+    if !input.cluster_rollout().is_some_and(|it| is_baseline_unknown(input.state, it)) {
+        return REMEDY.to_owned();
+    }
+    let commands = input.override_commands(Gate::ReplicasWhole);
+    format!(
+        "wait for recovery: see getRecoveryTaskStatus(). A data node was down at the start, so the earlier replica counts are unknown. Only if the replication factor was raised after these chunks were created: {commands}"
+    )
+}
+
+fn missing_replicas_reason(path: &str, id: &str, has: u32, needed: u32, remedy: &str) -> Reason {
+    Reason::new(
+        Code::ReplicasMissing,
+        path,
+        format!("chunk {id} has {has} replica(s); {needed} are needed"),
+        remedy,
+    )
+}
+
+/// Chunks that are already under-replicated need no more replicas than they have, but it must be possible to list them.
+fn check_before_baseline(
+    input: &GateInput<'_>,
+    chunks: &ChunkFacts,
+    factor: u32,
+    verdict: &mut GateVerdict,
+) {
+    let (short_chunks, max) = (under_replicated(chunks, factor), input.policy.baseline_max);
+    let listed = short_chunks.len() as u64;
+    let all = chunks.short.as_ref().map_or(listed, |it| it.chunks.max(listed));
+    if chunks.short.is_none() && exceeds_baseline_max(chunks, factor, max) {
+        let first = short_chunks.first().map_or("", |chunk| &chunk.path);
+        verdict.block(legacy::peers::too_old_for_chunk_list(first, all, factor, max));
+    } else if all > 0 {
+        let (verb, they) = if all == 1 { ("has", "it needs") } else { ("have", "they need") };
+        let has = if all == 1 { "it has" } else { "they have" };
+        verdict.set_note(format!(
+            "{} {verb} fewer than {factor} replicas, as before the factor was raised; {they} no more than {has}. If it never was raised, repair them first",
+            pluralize(usize::try_from(all).unwrap_or(usize::MAX), "chunk")
+        ));
+    }
+}
+
+/// The comparison of the chunks with the baseline list, or why no host agent reports one.
+fn baseline_comparison<'a>(
+    input: &GateInput<'a>,
+    rollout: &Rollout,
+    chunks: &'a ChunkFacts,
+) -> Result<&'a BaselineComparison, Reason> {
+    let what = "how many replicas the chunks had before the rollout";
+    let reported = chunks.short.as_ref().and_then(|short| short.list.as_ref());
+    let is_known = |it: &BaselineComparison| {
+        it.rollout == *rollout.lists_id() && rollout.lists.values().any(|list| *list == it.list)
+    };
+    match reported {
+        Some(Observed::Known(it)) if check_rule("list-from-before", is_known(it)) => return Ok(it),
+        Some(Observed::Unknown(why)) => return Err(input.unknown_fact(what, why)),
+        Some(Observed::Known(_)) | None => {}
+    }
+    let list_hosts = rollout.lists.keys();
+    if list_hosts.clone().any(|host| input.view.is_connected(host) && !input.hosts.contains(host)) {
+        return Err(input.unknown_fact(what, "the next scan is not there yet"));
+    }
+    let names: Vec<String> = list_hosts.clone().map(|host| format!("`{host}`")).collect();
+    let disconnected = list_hosts.clone().find(|host| !input.view.is_connected(host));
+    Err(Reason::new(
+        Code::FactUnknown,
+        input.cluster.to_string(),
+        format!(
+            "{what} is known on {} alone, and no host agent there can probe now",
+            names.join(", ")
+        ),
+        disconnected
+            .map_or_else(|| "it continues when the host is up".to_owned(), start_agent_remedy),
+    ))
+}

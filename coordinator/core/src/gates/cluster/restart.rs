@@ -1,0 +1,148 @@
+//! Nodes must stay the same when they are restarted (S14); a rolling restart also needs a version for every host.
+
+use std::collections::BTreeMap;
+
+use grayfin_types::{
+    ClusterId, Code, DdbVersion, HostId,
+    host::{PendingSetting, UncomparedNode},
+    reason::{Observed, Reason},
+};
+
+use crate::{
+    apply::{failures::finish_upgrade_remedy, operator_actions::start_agent_remedy},
+    gates::{GateInput, GateResult, GateVerdict, check_each_host, host_version, is_target},
+    legacy,
+    state::State,
+    view::View,
+};
+
+/// Returns the newest version of the named hosts. If none is named, all hosts must run the same.
+pub(crate) fn running_version(
+    state: &State,
+    view: &View,
+    cluster: &ClusterId,
+    named_hosts: &[HostId],
+) -> Result<DdbVersion, Reason> {
+    let mut hosts_by_version: BTreeMap<DdbVersion, Vec<&str>> = BTreeMap::new();
+    for host in state.hosts_of(cluster).map(|it| &it.host) {
+        let observed = view.facts(host, cluster).ok_or_else(|| unknown_host(host))?;
+        let version = host_version(state, host, &observed.value)?;
+        let equivalent = hosts_by_version.keys().find(|it| is_target(it, &version)).cloned();
+        hosts_by_version.entry(equivalent.unwrap_or(version)).or_default().push(host.as_str());
+    }
+    hosts_by_version.retain(|_, hosts| {
+        named_hosts.is_empty() || named_hosts.iter().any(|it| hosts.contains(&it.as_str()))
+    });
+    let listing =
+        hosts_by_version.iter().map(|(version, hosts)| format!("{version} ({})", hosts.join(", ")));
+    let listing = listing.collect::<Vec<_>>().join("; ");
+    match (hosts_by_version.pop_last(), hosts_by_version.is_empty() || !named_hosts.is_empty()) {
+        (Some((version, _)), true) => Ok(version),
+        (Some((newest, _)), false) => {
+            let evidence = format!("its hosts run different versions: {each}", each = listing);
+            let finish = finish_upgrade_remedy(state, view, cluster, &newest);
+            let remedy = format!(
+                "{finish}. To restart hosts in the versions that they have, name each with `--host`"
+            );
+            Err(Reason::new(Code::VersionsMixed, cluster.as_str(), evidence, remedy))
+        }
+        (None, _) => {
+            let remedy = "`grayfin hosts` shows the clusters of each host";
+            Err(Reason::new(Code::AgentMissing, cluster.as_str(), "nothing is known of it", remedy))
+        }
+    }
+}
+
+pub(crate) fn unknown_host(host: &HostId) -> Reason {
+    Reason::new(
+        Code::AgentMissing,
+        host.as_str(),
+        "nothing is known of it",
+        start_agent_remedy(host),
+    )
+}
+
+/// Each host agent checks the same again before its first stop.
+pub(in crate::gates) fn same_nodes(input: &GateInput<'_>) -> GateResult {
+    if !input.kind.is_restart() {
+        return Ok(same_nodes_if_known(input));
+    }
+    let mut uncompared = Vec::new();
+    let mut verdict = check_each_host(input, |host, facts, verdict| {
+        let Some(pending) = &facts.pending_settings else {
+            verdict.block(legacy::peers::too_old_for_restart(host));
+            return Ok(());
+        };
+        let version = input.target_of(host);
+        // `same-software` says what may be put back.
+        if !facts.has_software_drift()
+            && !facts.installed.known().is_some_and(|it| is_target(it, &version))
+        {
+            let evidence = format!("its executable is not known to be that of {version}");
+            let remedy =
+                "if somebody has replaced it, put the running one back: a restart must not upgrade";
+            verdict.block(Reason::new(Code::VersionsMixed, host.as_str(), evidence, remedy));
+        }
+        let pending = match pending {
+            Observed::Known(pending) => pending,
+            // The host agent compares the nodes that answer.
+            Observed::Unknown(_) if !input.unstable_nodes().is_disjoint(&input.nodes_of(host)?) => {
+                return Ok(());
+            }
+            Observed::Unknown(why) => {
+                let what = "what a restart would change";
+                return Err(GateInput::unknown_host_fact(host, what, why));
+            }
+        };
+        block_identity_changes(input, pending, verdict);
+        uncompared.extend(facts.uncompared_nodes.iter().cloned());
+        Ok(())
+    });
+    // A failed node may hang, and its repair does not wait for it.
+    let unstable = input.unstable_nodes();
+    uncompared.retain(|it| !unstable.contains(&it.node));
+    for reason in UncomparedNode::restart_blockers(&uncompared, input.accepted_losses) {
+        if reason.code == Code::FactUnknown {
+            verdict.wait(reason);
+        } else {
+            verdict.block(reason);
+        }
+    }
+    Ok(verdict)
+}
+
+/// In an upgrade or a rollback.
+fn same_nodes_if_known(input: &GateInput<'_>) -> GateVerdict {
+    let (mut verdict, mut uncompared) = (GateVerdict::default(), Vec::new());
+    for host in input.hosts {
+        let facts = input.host_facts(host).ok().filter(|it| it.has_reliable_settings());
+        match facts.and_then(|it| it.pending_settings.as_ref()?.known()) {
+            Some(pending) => block_identity_changes(input, pending, &mut verdict),
+            None => uncompared.push(host.as_str()),
+        }
+        let nodes = facts.into_iter().flat_map(|it| &it.uncompared_nodes);
+        uncompared.extend(nodes.map(|it| it.node.as_str()));
+    }
+    if !uncompared.is_empty() {
+        let hosts = uncompared.join(", ");
+        verdict.set_note(format!(
+            "not compared on `{hosts}`: the host agent is too old, or cannot read the settings"
+        ));
+    }
+    verdict
+}
+
+fn block_identity_changes(
+    input: &GateInput<'_>,
+    pending: &[PendingSetting],
+    verdict: &mut GateVerdict,
+) {
+    for setting in pending.iter().filter(|it| it.blocks_stop(input.accepted_losses)) {
+        verdict.block(Reason::new(
+            Code::NodeWouldChange,
+            setting.node.as_str(),
+            setting.describe(),
+            setting.remedy(),
+        ));
+    }
+}

@@ -1,0 +1,106 @@
+//! The check that a failed host goes first, in every kind of rollout (S7).
+
+use std::collections::BTreeSet;
+
+use grayfin_types::{Code, HostId, NodeAlias, ids::NodeRole, reason::Reason};
+
+use crate::{
+    apply::failures::{acknowledge_target, repair_remedy},
+    gates::{self, Gate, GateInput, GateResult, GateVerdict, failures::clearing_checks},
+    state::{FailedHost, Failure, verdicts::verdict},
+};
+
+/// What must hold while a host is down (S4).
+const AVAILABILITY: [Gate; 5] = [
+    Gate::ControllerQuorum,
+    Gate::RaftGroups,
+    Gate::ReplicaElsewhere,
+    Gate::PartitionCapacity,
+    Gate::ServingElsewhere,
+];
+
+pub(in crate::gates) fn failed_hosts_first(input: &GateInput<'_>) -> GateResult {
+    let mut result = GateVerdict::default();
+    if let Some(turn) = input.turn
+        && let Some(why) = last_serving_reason(input, &turn.host)
+    {
+        result.block_at_start(input, why);
+    }
+    let is_healthy = |host: &HostId| {
+        !input.is_failed_host(host)
+            && !input.is_repair(host)
+            && input.accepted_exited_nodes(host).is_empty()
+    };
+    if input.hosts.iter().any(is_healthy) {
+        // `holds-closed` names a host that is left down.
+        let records = input.state.failed_hosts(input.cluster).filter(|it| it.left_down.is_none());
+        for record in
+            records.filter(|it| !is_covered(input, it) && can_be_spared(input, &it.failure.host))
+        {
+            result.block_at_start(input, repair_reason(input, &record.failure));
+        }
+    }
+    Ok(result)
+}
+
+/// Whether this rollout repairs or soaks the host, or has done all for it that its checks allow.
+fn is_covered(input: &GateInput<'_>, record: &FailedHost) -> bool {
+    let host = &record.failure.host;
+    let Some(rollout) = input.rollout else {
+        return input.kind.replaces_software() || input.hosts.contains(host);
+    };
+    // An upgrade must be able to end mixed versions, even if it has no check that could clear the host.
+    let is_waived = input.kind.replaces_software()
+        || clearing_checks(record).any(|gate| input.is_overridden(gate.name()));
+    // After its own failure a rollout continues only on an operator's command.
+    record.failure.rollout == rollout.id
+        || rollout.host(host).is_some_and(|run| !run.has_ended() || run.soaked && is_waived)
+}
+
+/// Missing facts do not make a host indispensable.
+fn can_be_spared(input: &GateInput<'_>, host: &HostId) -> bool {
+    let host_input = GateInput { hosts: std::slice::from_ref(host), ..*input };
+    let reasons = gates::failures(&gates::evaluate_gates(AVAILABILITY, &host_input));
+    let is_needed =
+        |why: &Reason| verdict(why.code).failure.is_some() || why.code == Code::LastServing;
+    !reasons.iter().any(is_needed) && last_serving_reason(input, host).is_none()
+}
+
+/// A turn queries no node, and a plan does so only once. So this relies on what the last rollout saw.
+fn last_serving_reason(input: &GateInput<'_>, host: &HostId) -> Option<Reason> {
+    let rollouts = input.state.rollouts.values().filter(|it| it.cluster == *input.cluster);
+    let last = rollouts.filter(|it| it.probes_after.is_some()).max_by_key(|it| it.started_ms)?;
+    let probes = last.probes_after.iter().flat_map(|it| it.upgraded.iter().chain(&it.old));
+    let failing: BTreeSet<&NodeAlias> =
+        probes.filter(|(_, results)| results.failing().is_some()).map(|(node, _)| node).collect();
+    let (own, alive) = (input.nodes_of(host).ok()?, input.live_nodes().ok()?);
+    let specs = input.nodes().ok()?.iter().map(|node| &node.spec);
+    let data_nodes = specs.filter(|it| it.role == NodeRole::DataNode).map(|it| &it.alias);
+    let (on_host, others): (Vec<&NodeAlias>, Vec<_>) = data_nodes.partition(|it| own.contains(*it));
+    let serves = |node: &&NodeAlias| alive.contains(*node) && !failing.contains(node);
+    if others.iter().any(serves) || !others.iter().any(|node| failing.contains(node)) {
+        return None;
+    }
+    let (id, failed) = (&last.id, &input.state.failed_hosts(input.cluster).next()?.failure.host);
+    let place = acknowledge_target(input.state, input.cluster, failed);
+    Some(Reason::new(
+        Code::LastServing,
+        on_host.into_iter().find(serves)?.as_str(),
+        format!(
+            "in rollout {id}, no data node of another host answered queries, so {host} is not stopped"
+        ),
+        format!(
+            "repair another data node first. Only if all are healthy again: `grayfin host acknowledge {place} --reason REASON`"
+        ),
+    ))
+}
+
+fn repair_reason(input: &GateInput<'_>, failure: &Failure) -> Reason {
+    let (state, cluster, host) = (input.state, input.cluster, &failure.host);
+    let mut remedy = repair_remedy(state, cluster, host);
+    if let Some(rollout) = input.rollout.filter(|it| it.cluster == *cluster) {
+        remedy = format!("`grayfin rollout abort {}`; {}", rollout.id, remedy);
+    }
+    let evidence = format!("it goes first, so no healthy host is stopped; {}", failure.describe());
+    Reason::new(Code::HostFailed, host.as_str(), evidence, remedy)
+}

@@ -1,0 +1,215 @@
+//! What earlier failures mean for a rollout (S7).
+
+pub(super) mod failed_hosts;
+pub(crate) mod repair;
+
+use grayfin_types::{
+    ClusterId, Code, DdbVersion, HostId, RolloutKind,
+    plan::CanarySpec,
+    reason::{Finding, Reason},
+};
+
+use crate::{
+    apply::failures::{has_soaked, owes_soak, unfinished_soak},
+    gates::{
+        Gate, GateInput, GateResult, GateVerdict, new_version::serving, workload::subscriptions,
+    },
+    state::{FailedHost, Failure, FailureCause, HostRun, Rollout, State, verdicts::verdict},
+};
+
+/// A plan names this many failures in other clusters.
+const NOTES_MAX: usize = 5;
+
+pub(super) fn failed_version(input: &GateInput<'_>) -> GateResult {
+    let mut verdict = GateVerdict::default();
+    // `preflight` shows only the notes of checks.
+    if input.rollout.is_none()
+        && input.state.newest_blocking_failure(input.cluster, input.target).is_none()
+    {
+        verdict.note = other_cluster_notes(input).into_iter().next();
+    }
+    for (cluster, failure) in input.state.blocking_failures(input.cluster, input.target) {
+        let is_own = cluster == input.cluster;
+        let evidence = if is_own { failure.describe() } else { failure.describe_in(cluster) };
+        let why = |remedy| Reason::new(Code::VersionFailed, cluster.as_str(), evidence, remedy);
+        match input.rollout {
+            Some(rollout) if !is_accepted(rollout, failure) => {
+                let id = &rollout.id;
+                verdict.wait(why(format!(
+                    "`grayfin rollout abort {id}`, and upgrade to a version with the fix. Only if this version was not at fault: `grayfin rollout resume {id} --override failed-version=REASON`"
+                )));
+            }
+            None if !input.hosts.is_empty() || is_own && input.state.has_failed_hosts(cluster) => {
+                verdict.block(why(start_remedy(input)));
+            }
+            Some(_) | None => {}
+        }
+    }
+    Ok(verdict)
+}
+
+/// After its own failure a rollout continues only on an operator's command. So did those of earlier releases begin.
+fn is_accepted(rollout: &Rollout, failure: &Failure) -> bool {
+    failure.rollout == rollout.id
+        || failure.cause == FailureCause::Unrecorded
+        || rollout.accepted_failures.contains(&failure.rollout)
+}
+
+fn start_remedy(input: &GateInput<'_>) -> String {
+    let request = input.repeat_request();
+    if request.for_fleet && input.state.fleet.active().is_some() {
+        return fleet_remedy(input.cluster);
+    }
+    if request.for_fleet {
+        return "upgrade to a version with the fix. Only if this version was not at fault, add `--override failed-version=REASON`".to_owned();
+    }
+    format!(
+        "upgrade to a version with the fix: `{}`. Only if this version was not at fault, add `--override failed-version=REASON`",
+        request.for_fixed_version().start_command()
+    )
+}
+
+/// Names the failures of a plan's version in other clusters, those that need consent first.
+pub(crate) fn other_cluster_notes(input: &GateInput<'_>) -> Vec<String> {
+    failure_notes(input.state, input.target, Some(input.cluster))
+}
+
+pub(crate) fn failure_notes(
+    state: &State,
+    version: &DdbVersion,
+    except: Option<&ClusterId>,
+) -> Vec<String> {
+    let all = state.version_failures(version);
+    let mut others: Vec<_> = all.filter(|(cluster, _)| Some(*cluster) != except).collect();
+    others.sort_by_key(|(_, failure)| std::cmp::Reverse(failure.cause));
+    let named =
+        others.iter().take(NOTES_MAX).map(|(cluster, failure)| failure.describe_in(cluster));
+    let more = others.len().saturating_sub(NOTES_MAX);
+    named.chain((more > 0).then(|| format!("and {more} more like this"))).collect()
+}
+
+pub(crate) fn fleet_remedy(cluster: &ClusterId) -> String {
+    format!(
+        "`grayfin fleet stop`, and upgrade to a version with the fix. Only if this version was not at fault: `grayfin fleet retry {cluster} --override failed-version=REASON`"
+    )
+}
+
+/// Those of the hosts that stay up which must pass a soak before another host is stopped.
+pub(crate) fn hosts_to_soak(input: &GateInput<'_>, staying: &[HostId]) -> Vec<HostId> {
+    let upgrades = input.state.upgrades_to(input.cluster, input.target);
+    let is_cut_short = |host: &HostId| unfinished_soak(input.state, input.cluster, host).is_some();
+    let is_due = |host: &HostId, is_unproven: bool| {
+        input.is_failed_host(host) || !input.hosts.is_empty() && (is_unproven || is_cut_short(host))
+    };
+    let provable = input.state.failed_version(input.cluster, input.target);
+    let provable = provable.filter(|it| {
+        input.is_overridden(Gate::FailedVersion.name()) && is_provable(input.state, it)
+    });
+    let must_soak = |host: &&HostId| match input.kind {
+        // The repair of another host waits for no soak.
+        RolloutKind::Upgrade | RolloutKind::Rollback if input.keeps_version(host) => false,
+        RolloutKind::Upgrade => {
+            is_due(host, !has_soaked(&upgrades, host))
+                || input.hosts.is_empty() && provable.is_some_and(|it| it.host == **host)
+                || owes_soak(input.state, input.cluster, host)
+        }
+        RolloutKind::Rollback => {
+            is_due(host, input.state.rolled_back_from(input.cluster, host).is_some())
+        }
+        // The repair of another host does not wait for it, and a failed one needs its own restart.
+        RolloutKind::Restart => is_cut_short(host) && !input.state.has_failed_hosts(input.cluster),
+        RolloutKind::Turn => false,
+    };
+    staying.iter().filter(must_soak).cloned().collect()
+}
+
+/// The checks that must judge a failed host before it is cleared. Any soak sees whether its nodes run.
+pub(crate) fn clearing_checks(record: &FailedHost) -> impl Iterator<Item = Gate> {
+    record.codes.iter().filter_map(|code| verdict(*code).check())
+}
+
+/// Whether a soak with these findings shows that a failed host is healthy. A check that was left out shows nothing.
+pub(crate) fn has_recovered(
+    input: &GateInput<'_>,
+    record: &FailedHost,
+    findings: &[Finding],
+) -> bool {
+    let input = GateInput { hosts: std::slice::from_ref(&record.failure.host), ..*input };
+    let mut reasons = findings.iter().flat_map(|finding| finding.decision.reasons());
+    clearing_checks(record).all(|gate| has_passed(&input, gate, findings))
+        && !reasons.any(|why| record.nodes.iter().any(|node| why.is_about(node)))
+}
+
+/// Whether an operator has cleared the host of a failure.
+pub(crate) fn is_acknowledged(state: &State, failure: &Failure) -> bool {
+    let since = state.rollouts.get(&failure.rollout);
+    let later = state.rollouts.values().filter(|it| {
+        since.is_some_and(|since| it.cluster == since.cluster && it.started_ms >= since.started_ms)
+    });
+    later.filter_map(|it| it.host(&failure.host)).any(|run| run.acknowledged.is_some())
+}
+
+/// Whether a soak could clear a version. With an acknowledged host, what some checks compare with is gone.
+pub(crate) fn is_provable(state: &State, failure: &Failure) -> bool {
+    let compares = |gate| {
+        matches!(gate, Gate::MemoryLoss | Gate::Subscriptions | Gate::Latency | Gate::ReplicasWhole)
+    };
+    !is_acknowledged(state, failure)
+        || !failure.codes().filter_map(|it| verdict(it).check()).any(compares)
+}
+
+/// Whether this is the last soak of an upgrade, and passes every check with which its version has failed here.
+pub(crate) fn proves_version(
+    input: &GateInput<'_>,
+    rollout: &Rollout,
+    findings: &[Finding],
+) -> bool {
+    let is_last = input.kind.is_upgrade()
+        && !rollout.plan.is_repair()
+        && rollout.hosts.iter().all(HostRun::is_upgraded);
+    let failure = input.state.failed_version(input.cluster, input.target);
+    let Some(failure) = failure.filter(|it| is_last && is_provable(input.state, it)) else {
+        return false;
+    };
+    let accepted_then =
+        input.state.rollouts.get(&failure.rollout).map(|it| &it.plan.accepted_losses);
+    let accepts_more =
+        input.accepted_losses.iter().any(|it| accepted_then.is_none_or(|all| !all.contains(it)));
+    let hosts = Vec::from_iter(rollout.hosts.iter().map(|run| run.host.clone()));
+    let input = GateInput { hosts: &hosts, ..*input };
+    failure.codes().filter_map(|code| verdict(code).check()).all(|gate| {
+        // Writes are not judged on a node that fails queries.
+        let is_waived = gate == Gate::MemoryLoss && accepts_more
+            || gate == Gate::AcceptsWrites && input.is_overridden(Gate::Serves.name());
+        !is_waived && has_passed(&input, gate, findings)
+    })
+}
+
+/// Whether a check has judged the hosts of `input` during a soak, and passes.
+fn has_passed(input: &GateInput<'_>, gate: Gate, findings: &[Finding]) -> bool {
+    let has_probes = || serving::probed_nodes(input).is_ok();
+    if input.is_overridden(gate.name()) {
+        return false;
+    }
+    // No soak has these two. It reads the canary's rows back before it ends.
+    if gate == Gate::Canary {
+        return *input.canary != CanarySpec::Off;
+    }
+    if gate == Gate::OldNodesServe {
+        return has_probes() && serving::failing_old_nodes(input).is_empty();
+    }
+    let is_blind = if gate == Gate::Subscriptions {
+        subscriptions::unjudged_note(input, input.hosts).is_some()
+    } else if gate == Gate::StreamGraphs {
+        !crate::gates::workload::pipelines::Kind::Graphs.has_recovered(input)
+    } else if Gate::PROBES.contains(&gate) {
+        !has_probes()
+            || gate == Gate::Latency && crate::gates::new_version::latency::may_be_slow(input)
+    } else {
+        gate.spec().needs_every_node && input.has_failed_replicas()
+    };
+    // The soak of another host has not looked at this one's memory.
+    !is_blind
+        && findings.iter().any(|it| it.gate == gate.name())
+        && (gate == Gate::SiteCheck || gate.evaluate(input).is_pass())
+}

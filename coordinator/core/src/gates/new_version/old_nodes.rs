@@ -1,0 +1,51 @@
+//! The check that old nodes keep serving beside upgraded ones (S7). Finishing the upgrade may be the cure, or may spread
+//! the cause, so an operator chooses.
+
+use grayfin_types::{Code, reason::Reason, ways_out::halt_remedy};
+
+use crate::gates::{
+    Gate, GateInput, GateResult, GateVerdict,
+    new_version::serving::{ProbedNode, failing_nodes, has_lasted},
+};
+
+/// The old nodes that answered before the first host, and fail now.
+pub(crate) fn newly_failing<'a>(input: &GateInput<'a>) -> impl Iterator<Item = ProbedNode<'a>> {
+    let served_before =
+        |node: &ProbedNode<'_>| node.before.is_some_and(|it| it.failing().is_none());
+    failing_nodes(input).filter(move |node| !node.upgraded && served_before(node))
+}
+
+pub(in crate::gates) fn old_nodes_serve(input: &GateInput<'_>) -> GateResult {
+    let mut verdict = GateVerdict::default();
+    let mixed_rollout = input
+        .rollout
+        .filter(|it| it.plan.kind().replaces_software() && it.upgraded_hosts().next().is_some());
+    let Some(rollout) = mixed_rollout else { return Ok(verdict) };
+    let is_accepted = |alias| {
+        rollout.accepted_old_nodes.contains(alias) || input.is_overridden_for(Gate::Serves, alias)
+    };
+    let nodes: Vec<ProbedNode<'_>> =
+        newly_failing(input).filter(|node| !is_accepted(node.alias)).collect();
+    let streaks = nodes.iter().filter_map(|node| node.now.failing());
+    let Some(streak) = streaks.max_by_key(|streak| streak.lasted_ms) else { return Ok(verdict) };
+    let names: Vec<&str> = nodes.iter().map(|node| node.alias.as_str()).collect();
+    let (error, is_rollback) = (&streak.error, rollout.plan.kind().is_rollback());
+    let evidence = if is_rollback {
+        format!("not rolled back, and queries fail that worked before the first host: {error}")
+    } else {
+        format!("not upgraded yet, and queries fail that worked before the first host: {error}")
+    };
+    if has_lasted(input, streak) {
+        let advice = if is_rollback {
+            "see the log, and ask the vendor, since damage may be spreading"
+        } else {
+            "see the log. If the versions do not work side by side, continuing may be the cure"
+        };
+        let remedy = format!("{advice}; {}", halt_remedy(input.cluster));
+        verdict.block(Reason::new(Code::OldNodeFails, names.join(", "), evidence, remedy));
+    } else {
+        let remedy = "see the log. If this lasts, the rollout halts, and you choose";
+        verdict.wait(Reason::new(Code::OldNodeFails, names.join(", "), evidence, remedy));
+    }
+    Ok(verdict)
+}

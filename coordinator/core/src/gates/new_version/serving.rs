@@ -1,0 +1,337 @@
+//! The checks that upgraded nodes answer queries (S7), and that a data node which does stays up (S4).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use grayfin_types::{
+    Code, HostId, NodeAlias, RolloutKind,
+    cluster::ClusterNode,
+    ids::NodeRole,
+    plan::{CanarySpec, PlanRequest},
+    reason::{Observed, Reason},
+    serving::{FailureStreak, ProbeResults},
+};
+
+use crate::gates::{
+    Gate, GateInput, GatePhase, GateResult, GateVerdict, is_target, remedies::override_verdict,
+};
+
+/// So many successful probes make a node's baseline: their median ignores a cold first one.
+pub(in crate::gates) const BASELINE_PROBES: usize = 3;
+
+/// A node must fail for the soak time, but within these bounds, before the rollout halts.
+const FAILING_MS: (u64, u64) = (5_000, 60_000);
+
+/// A data or compute node that is up, with the results of its read probe.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ProbedNode<'a> {
+    pub(crate) alias: &'a NodeAlias,
+    pub(crate) role: NodeRole,
+    pub(crate) upgraded: bool,
+    pub(crate) now: &'a ProbeResults,
+    /// The same before its upgrade.
+    pub(crate) before: Option<&'a ProbeResults>,
+}
+
+/// Why nodes cannot be judged by probes.
+#[derive(Debug)]
+pub(crate) enum Unjudged {
+    /// No results will come. That blocks nothing.
+    Never(&'static str),
+    NotYet(Reason),
+}
+
+impl From<Reason> for Unjudged {
+    fn from(why: Reason) -> Self {
+        Self::NotYet(why)
+    }
+}
+
+impl From<Unjudged> for GateResult {
+    fn from(unjudged: Unjudged) -> Self {
+        match unjudged {
+            Unjudged::Never(why) => {
+                Ok(GateVerdict { note: Some(not_judged(why)), ..GateVerdict::default() })
+            }
+            Unjudged::NotYet(why) => Err(why),
+        }
+    }
+}
+
+pub(crate) fn not_judged(why: &str) -> String {
+    format!("not judged: {why}")
+}
+
+/// Fails unless the canary has a table to probe nodes with.
+pub(in crate::gates) fn require_canary(input: &GateInput<'_>) -> Result<(), Unjudged> {
+    if *input.canary == CanarySpec::Off {
+        return Err(Unjudged::Never("the canary is off"));
+    }
+    if input.rollout.is_some_and(|rollout| !input.view.has_canary_rows(rollout)) {
+        return Err(Unjudged::Never("the canary has written no row yet"));
+    }
+    Ok(())
+}
+
+/// The nodes of the hosts that need no upgrade any more.
+fn upgraded_nodes(input: &GateInput<'_>) -> BTreeSet<NodeAlias> {
+    if let Some(rollout) = input.rollout {
+        return rollout.upgraded_nodes().map(|spec| spec.alias.clone()).collect();
+    }
+    let hosts = input.state.hosts_of(input.cluster).filter(|_| input.kind.is_upgrade());
+    let done = hosts.filter(|it| !input.hosts.contains(&it.host) && !input.keeps_version(&it.host));
+    done.flat_map(|it| input.nodes_of(&it.host).unwrap_or_default()).collect()
+}
+
+pub(crate) fn probed_nodes<'a>(input: &GateInput<'a>) -> Result<Vec<ProbedNode<'a>>, Unjudged> {
+    static NONE: ProbeResults = ProbeResults::NONE;
+    require_canary(input)?;
+    let Some(reads) = &input.cluster_facts()?.reads else {
+        return Err(Unjudged::Never("the host agent that probes the cluster is too old"));
+    };
+    let id = input.rollout.map(|rollout| &rollout.id);
+    let reads = match reads {
+        Observed::Known(reads) if reads.rollout.as_ref() == id => reads,
+        // The probes rest from a host's first stop on. It has passed this check before that.
+        Observed::Known(_) | Observed::Unknown(_) => {
+            let why = "no node was queried yet";
+            return Err(match input.phase {
+                GatePhase::Start | GatePhase::FirstPermit | GatePhase::Permit => {
+                    Unjudged::Never(why)
+                }
+                GatePhase::Grant | GatePhase::After | GatePhase::End => {
+                    probing_reason(input, Gate::Serves, input.cluster.as_str(), why.to_owned())
+                        .into()
+                }
+            });
+        }
+    };
+    let upgraded = upgraded_nodes(input);
+    let probed = |node: &'a ClusterNode| {
+        let (alias, role) = (&node.spec.alias, node.spec.role);
+        let (now, upgraded) = (reads.nodes.get(alias)?, upgraded.contains(alias));
+        let is_outdated = upgraded
+            && !input.kind.is_restart()
+            && node.version.known().is_some_and(|it| !is_target(it, input.target));
+        let before = input.rollout.and_then(|rollout| rollout.probes_before.get(alias));
+        Some(ProbedNode {
+            alias,
+            role,
+            upgraded,
+            now: if is_outdated { &NONE } else { now },
+            before,
+        })
+    };
+    Ok(input.nodes()?.iter().filter_map(probed).collect())
+}
+
+/// Every upgraded node answers, if it did before or an old node does.
+pub(in crate::gates) fn serves(input: &GateInput<'_>) -> GateResult {
+    let nodes = match probed_nodes(input) {
+        Ok(nodes) => nodes,
+        Err(why) => return why.into(),
+    };
+    let old = || nodes.iter().filter(|node| !node.upgraded);
+    let old_serves = old().any(|node| node.now.serves());
+    // If all nodes fail, the cause may be elsewhere: an election, or the observer's own network.
+    let any_serves = nodes.iter().any(|node| node.now.serves());
+    let mut verdict = GateVerdict { note: failing_before_note(input), ..GateVerdict::default() };
+    for node in nodes.iter().filter(|node| node.upgraded && !node.now.serves()) {
+        let is_required = old_serves || node.before.is_some_and(|it| it.successes > 0);
+        let may_be_required = is_required || old().any(|node| node.now.is_empty());
+        let Some(streak) = &node.now.failure else {
+            if input.rollout.is_some() && input.phase != GatePhase::FirstPermit {
+                let evidence = "it has not answered a query yet".to_owned();
+                verdict.wait(probing_reason(input, Gate::Serves, node.alias.as_str(), evidence));
+            }
+            continue;
+        };
+        let failed_before = input.rollout.is_some_and(|it| it.failed_before(node.alias));
+        let evidence = if failed_before {
+            format!(
+                "queries through this {} fail, as they did before the rollout: {}",
+                node.role, streak.error
+            )
+        } else if !input.kind.is_upgrade() {
+            format!("queries through this restarted {} fail: {}", node.role, streak.error)
+        } else {
+            format!("queries through this upgraded {} fail: {}", node.role, streak.error)
+        };
+        if is_required && (input.rollout.is_none() || node.now.failing().is_some()) {
+            let remedy = if failed_before {
+                format!(
+                    "see its log. If this rollout was to mend it, it has not: abort. If the fault is this node's alone: {}",
+                    input.override_commands(Gate::Serves)
+                )
+            } else {
+                failure_remedy(input, Gate::Serves)
+            };
+            let why = Reason::new(Code::NotServing, node.alias.as_str(), evidence, remedy);
+            if any_serves && has_lasted(input, streak) {
+                verdict.block(why);
+            } else {
+                verdict.wait(why);
+            }
+        } else if !may_be_required {
+            verdict.set_note(not_judged("no old node answers queries either"));
+        } else if holds_back(input, node.now) {
+            verdict.wait(probing_reason(input, Gate::Serves, node.alias.as_str(), evidence));
+        }
+    }
+    Ok(verdict)
+}
+
+/// Whether a failure below the threshold holds the rollout back. It does not restart the soak of a node that has
+/// answered, nor turn back a host that is locked.
+pub(in crate::gates) fn holds_back(input: &GateInput<'_>, results: &ProbeResults) -> bool {
+    input.phase == GatePhase::Grant || input.phase == GatePhase::After && results.successes == 0
+}
+
+/// Whether a node has failed for long enough to halt the rollout. A resume gives it that time again.
+pub(in crate::gates) fn has_lasted(input: &GateInput<'_>, streak: &FailureStreak) -> bool {
+    let Some(rollout) = input.rollout else { return true };
+    let since_ms = input.view.stages.get(&rollout.id).map_or(input.now_ms, |stage| stage.at_ms);
+    let lasted_ms = streak.lasted_ms.min(input.now_ms.saturating_sub(since_ms));
+    lasted_ms >= input.policy.soak_ms.clamp(FAILING_MS.0, FAILING_MS.1)
+}
+
+pub(in crate::gates) fn failure_remedy(input: &GateInput<'_>, gate: Gate) -> String {
+    match input.kind {
+        RolloutKind::Restart => format!(
+            "see its log. If a changed setting is at fault, undo it, abort, and restart that host again. To continue in spite of it: {}",
+            input.override_commands(gate)
+        ),
+        RolloutKind::Rollback => {
+            let commands = override_verdict(input, gate);
+            format!(
+                "see its log. If the older version is at fault, abort, and upgrade to a version with the fix. {commands}"
+            )
+        }
+        RolloutKind::Upgrade | RolloutKind::Turn => format!(
+            "see its log. If the new version is at fault, upgrade to one with the fix. {}",
+            override_verdict(input, gate)
+        ),
+    }
+}
+
+pub(in crate::gates) fn probing_reason(
+    input: &GateInput<'_>,
+    gate: Gate,
+    subject: &str,
+    evidence: String,
+) -> Reason {
+    // An override that is limited to other nodes would be so again.
+    let commands = if input.is_overridden(gate.name()) {
+        input.start_commands(&PlanRequest { canary: CanarySpec::Off, ..input.repeat_request() })
+    } else {
+        input.override_commands(gate)
+    };
+    let remedy = format!("it continues automatically; only if this stays: {commands}");
+    Reason::new(Code::NodeProbed, subject, evidence, remedy)
+}
+
+/// The host does not have the last data node that answers queries.
+pub(in crate::gates) fn serving_elsewhere(input: &GateInput<'_>) -> GateResult {
+    let nodes = match probed_nodes(input) {
+        Ok(nodes) => nodes,
+        Err(why) => return why.into(),
+    };
+    // Of several hosts another one goes first, and may serve afterwards.
+    let [host] = input.hosts else { return Ok(GateVerdict::default()) };
+    let host_nodes = input.nodes_of(host)?;
+    let data_nodes = nodes.iter().filter(|node| node.role == NodeRole::DataNode);
+    let (on_host, others): (Vec<&ProbedNode<'_>>, Vec<_>) =
+        data_nodes.partition(|node| host_nodes.contains(node.alias));
+    let last = on_host.iter().find(|node| node.now.serves() || node.now.is_empty());
+    let Some(last) = last.filter(|_| !others.iter().any(|node| node.now.serves())) else {
+        return Ok(GateVerdict::default());
+    };
+    if last.now.is_empty() || others.iter().any(|node| node.now.is_empty()) {
+        let unknown =
+            input.unknown_fact("which data nodes answer queries", "no node was queried yet");
+        return input.rollout.map_or_else(|| Ok(GateVerdict::default()), |_| Err(unknown));
+    }
+    let remedy = match input.rollout {
+        Some(rollout) => format!(
+            "repair another data node, and it continues automatically; or `grayfin rollout abort {}`, and fix the cause",
+            rollout.id
+        ),
+        None => "repair another data node first. If mixed versions are the cause, acknowledge this host, and finish the upgrade".to_owned(),
+    };
+    let evidence =
+        format!("no data node of another host answers queries, so {host} is not stopped");
+    let mut verdict = GateVerdict::default();
+    verdict.block_at_start(
+        input,
+        Reason::new(Code::LastServing, last.alias.as_str(), evidence, remedy),
+    );
+    Ok(verdict)
+}
+
+/// The nodes that fail queries while another node answers.
+pub(crate) fn failing_nodes<'a>(input: &GateInput<'a>) -> impl Iterator<Item = ProbedNode<'a>> {
+    let nodes = probed_nodes(input).unwrap_or_default();
+    // A plan has one probe of each node.
+    let fails = |now: &ProbeResults| {
+        if input.rollout.is_some() { now.failing().is_some() } else { now.failure.is_some() }
+    };
+    let any_serves = nodes.iter().any(|node| node.now.serves());
+    nodes.into_iter().filter(move |node| any_serves && fails(node.now))
+}
+
+/// Those of them that are still to be upgraded. Their hosts go first: that stops no node that serves, and the new version
+/// may have the fix.
+pub(crate) fn failing_old_nodes(input: &GateInput<'_>) -> BTreeSet<NodeAlias> {
+    failing_nodes(input).filter(|node| !node.upgraded).map(|node| node.alias.clone()).collect()
+}
+
+pub(crate) fn failing_before_note(input: &GateInput<'_>) -> Option<String> {
+    let nodes = failing_old_nodes(input);
+    let judged = nodes.iter().filter(|node| !input.is_overridden_for(Gate::Serves, node));
+    let names: Vec<&str> = judged.map(NodeAlias::as_str).collect();
+    (!names.is_empty()).then(|| format!(
+        "queries through `{}` fail already. If they still fail afterwards, the rollout halts, unless it has `--override serves=REASON`",
+        names.join(", ")
+    ))
+}
+
+/// Whether a host has one of these nodes.
+pub(crate) fn has_any(input: &GateInput<'_>, host: &HostId, nodes: &BTreeSet<NodeAlias>) -> bool {
+    !nodes.is_empty() && input.nodes_of(host).is_ok_and(|host_nodes| !host_nodes.is_disjoint(nodes))
+}
+
+/// The results of old nodes that are to be recorded before the next host, or what is still missing for that. Until the
+/// first host they replace earlier ones.
+pub(crate) fn baseline_probes(
+    input: &GateInput<'_>,
+) -> Result<BTreeMap<NodeAlias, ProbeResults>, Reason> {
+    let nodes = match probed_nodes(input) {
+        Ok(nodes) => nodes,
+        Err(Unjudged::Never(_)) => Vec::new(),
+        Err(Unjudged::NotYet(why)) => return Err(why),
+    };
+    let has_begun = input.rollout.is_some_and(|rollout| rollout.has_begun());
+    let to_record =
+        nodes.iter().filter(|node| !node.upgraded && (!has_begun || node.before.is_none()));
+    // A fix for slowness is measured against the time before it. So are the other nodes, which are its control.
+    let mut slow_hosts =
+        input.state.failed_hosts(input.cluster).filter(|it| it.codes.contains(&Code::NodeSlow));
+    let healthy_probes = slow_hosts
+        .find_map(|it| Some(&input.state.rollouts.get(&it.failure.rollout)?.probes_before));
+    let unstable = input.unstable_nodes();
+    let to_record = to_record
+        .filter(|node| !unstable.contains(node.alias) || node.now.successes >= BASELINE_PROBES);
+    let baseline = to_record.map(|node| {
+        if node.now.successes >= BASELINE_PROBES || node.now.failing().is_some() {
+            let earlier = healthy_probes
+                .and_then(|it| it.get(node.alias))
+                .filter(|it| it.serves() && node.now.serves());
+            return Ok((node.alias.clone(), earlier.unwrap_or(node.now).clone()));
+        }
+        let (evidence, remedy) = (
+            "it is probed before its restart, for comparison",
+            "it continues automatically within seconds",
+        );
+        Err(Reason::new(Code::NodeProbed, node.alias.as_str(), evidence, remedy))
+    });
+    baseline.collect()
+}

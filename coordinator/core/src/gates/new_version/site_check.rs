@@ -1,0 +1,85 @@
+//! The check that the site's own command has passed (S7).
+
+use grayfin_types::{Code, reason::Reason, rollout::RolloutState, text::quoted};
+
+use crate::{
+    apply::failures::spares_version,
+    gates::{Gate, GateInput, GatePhase, GateResult, GateVerdict, remedies::override_verdict},
+    state::CheckVerdict,
+    view::CheckResult,
+};
+
+/// The latest result, if it is of the rollout's present moment and not outdated.
+pub(crate) fn current_result<'a>(input: &GateInput<'a>) -> Option<&'a CheckResult> {
+    let rollout = input.rollout?;
+    let result = input.view.site_checks.get(&rollout.id)?;
+    let is_current = rollout.check_moment().as_ref() == Some(&result.moment);
+    (is_current && input.now_ms <= result.valid_until_ms).then_some(result)
+}
+
+/// A result's code, unless it passes, and its text.
+pub(crate) fn describe(result: &CheckResult) -> (Option<Code>, String) {
+    let (code, text) = match result.verdict {
+        CheckVerdict::Pass => (None, "the site check passes".to_owned()),
+        CheckVerdict::Wait => {
+            (Some(Code::SiteCheckWaits), "the site check asks to wait".to_owned())
+        }
+        CheckVerdict::Halt => (Some(Code::SiteCheckFailed), "the site check has failed".to_owned()),
+        CheckVerdict::Broken => (
+            Some(Code::SiteCheckBroken),
+            format!("the site check gives no answer: {}", result.error),
+        ),
+    };
+    match result.output.as_str() {
+        "" => (code, text),
+        output => (code, format!("{text}; it says {}", quoted(output))),
+    }
+}
+
+pub(in crate::gates) fn site_check(input: &GateInput<'_>) -> GateResult {
+    let mut verdict = GateVerdict::default();
+    let Some(rollout) = input.rollout.filter(|it| it.check_moment().is_some()) else {
+        return Ok(verdict);
+    };
+    if rollout.state == RolloutState::Halted && input.phase != GatePhase::After {
+        // It does not run now, and is asked again after the resume.
+        return Ok(verdict);
+    }
+    let why = |code, evidence: String, remedy: &str| {
+        let remedy = format!(
+            "{remedy}. To continue without it: {}",
+            input.override_commands(Gate::SiteCheck)
+        );
+        Reason::new(code, input.cluster.as_str(), evidence, remedy)
+    };
+    let Some(result) = current_result(input) else {
+        let evidence = "the site check has no result yet";
+        return Err(Reason::new(
+            Code::SiteCheckWaits,
+            input.cluster.as_str(),
+            evidence,
+            WAIT_REMEDY,
+        ));
+    };
+    let (_, evidence) = describe(result);
+    match result.verdict {
+        CheckVerdict::Pass => verdict.set_note(evidence),
+        CheckVerdict::Wait => verdict.wait(why(Code::SiteCheckWaits, evidence, WAIT_REMEDY)),
+        CheckVerdict::Halt => {
+            let mut failure = why(Code::SiteCheckFailed, evidence, "find the cause");
+            if !spares_version(rollout, &failure) {
+                failure.remedy =
+                    format!("find the cause. {}", override_verdict(input, Gate::SiteCheck));
+            }
+            verdict.block(failure);
+        }
+        CheckVerdict::Broken => {
+            let remedy =
+                "repair `[check]` of the leading coordinator, and it continues automatically";
+            verdict.wait(why(Code::SiteCheckBroken, evidence, remedy));
+        }
+    }
+    Ok(verdict)
+}
+
+const WAIT_REMEDY: &str = "it continues automatically when the check passes";

@@ -1,0 +1,180 @@
+//! The check that upgraded nodes stay up (S7).
+//!
+//! A process is compared with the one that was recorded, so an exit is seen however quickly the node is started again,
+//! and however long nobody probed it. The record is part of the replicated state.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use grayfin_types::{
+    Code, HostId, NodeAlias,
+    host::{HostFacts, NodeFacts, ProcessState},
+    reason::Reason,
+};
+
+use crate::{
+    apply::operator_actions::reprobe_remedy,
+    gates::{GateInput, GateResult, GateVerdict},
+    state::{HostRun, WatchedProcesses},
+};
+
+/// How an upgraded host's processes differ from those that are recorded.
+#[derive(Debug, Default)]
+pub(crate) struct ProcessChanges {
+    /// The new record, if it differs.
+    pub(crate) watched: Option<WatchedProcesses>,
+    pub(crate) exits: BTreeMap<NodeAlias, Reason>,
+    /// Those of them that were clean shutdowns.
+    pub(crate) clean_exits: BTreeSet<NodeAlias>,
+    /// Why some processes cannot be compared now.
+    unknown: Vec<Reason>,
+}
+
+pub(in crate::gates) fn stays_up(input: &GateInput<'_>) -> GateResult {
+    let mut verdict = GateVerdict::default();
+    for why in input.rollout.iter().flat_map(|rollout| rollout.exits.values()) {
+        verdict.block(why.clone());
+    }
+    for (_, changes) in process_changes(input) {
+        changes.exits.into_values().for_each(|why| verdict.block(why));
+        changes.unknown.into_iter().for_each(|why| verdict.wait(why));
+    }
+    crate::gates::failures::repair::hung_upgraded_nodes(input)
+        .into_iter()
+        .for_each(|why| verdict.wait(why));
+    replaced_executables(input).for_each(|why| verdict.block(why));
+    Ok(verdict)
+}
+
+/// An upgraded host whose executable was replaced would not come up as it runs now.
+pub(crate) fn replaced_executables(input: &GateInput<'_>) -> impl Iterator<Item = Reason> {
+    let hosts = input.rollout.into_iter().flat_map(|it| it.upgraded_hosts().map(|run| &run.host));
+    let is_replaced = |host| input.host_facts(host).is_ok_and(HostFacts::has_replaced_software);
+    hosts.filter(move |host| is_replaced(host)).map(|host| {
+        let commands = crate::gates::software::same_software::upgrade_commands(input, host);
+        let remedy = format!(
+            "keep whoever replaced it from doing so again; to install it once more, without an undo: {again}",
+            again = commands
+        );
+        Reason::new(
+            Code::ExecutableReplaced,
+            host.as_str(),
+            Code::ExecutableReplaced.title(),
+            remedy,
+        )
+    })
+}
+
+/// Compares the processes of every upgraded host that is not declared dead.
+pub(crate) fn process_changes<'a>(
+    input: &GateInput<'a>,
+) -> impl Iterator<Item = (&'a HostId, ProcessChanges)> {
+    let is_alive = |host| input.state.hosts.get(host).is_some_and(|it| it.gone.is_none());
+    let runs = input.rollout.into_iter().flat_map(crate::state::Rollout::upgraded_hosts);
+    runs.filter(move |run| is_alive(&run.host)).map(|run| {
+        let changes = compare_host(input, run).unwrap_or_else(|why| ProcessChanges {
+            unknown: run.watched.iter().map(|_| why.clone()).collect(),
+            ..ProcessChanges::default()
+        });
+        (&run.host, changes)
+    })
+}
+
+fn compare_host(input: &GateInput<'_>, run: &HostRun) -> Result<ProcessChanges, Reason> {
+    let (host, facts) = (&run.host, input.host_facts(&run.host)?);
+    // A ledger that was replaced has begun its positions again.
+    let committed = input.state.hosts.get(host).map_or(0, |it| it.committed_position);
+    let min_position = run.watched.as_ref().map_or(committed, |it| it.position.min(committed));
+    let position = facts.standing.ledger_position;
+    let mut running = facts.running_processes();
+    if position < min_position && run.watched.as_ref().is_none_or(|it| it.processes != running) {
+        let evidence = "waiting for news from its host agent";
+        return Err(Reason::new(
+            Code::FactUnknown,
+            host.as_str(),
+            evidence,
+            reprobe_remedy(Some(host)),
+        ));
+    }
+    let mut changes = ProcessChanges::default();
+    let Some(before) = run.watched.as_ref().filter(|it| it.processes.boot_id == facts.boot_id)
+    else {
+        // While a machine boots, a node may need several attempts to start.
+        let accepted = input.accepted_down();
+        let has_started = |node: &NodeFacts| {
+            running.nodes.contains_key(&node.spec.alias) || accepted.contains(&node.spec.alias)
+        };
+        if !facts.nodes.is_empty() && facts.nodes.iter().all(has_started) {
+            changes.watched = Some(WatchedProcesses { processes: running, position });
+        }
+        return Ok(changes);
+    };
+    for (alias, key) in &before.processes.nodes {
+        if running.nodes.get(alias) == Some(key) {
+            continue;
+        }
+        let mut clean_exits =
+            facts.nodes.iter().filter(|it| it.spec.alias == *alias).flat_map(|it| &it.clean_exit);
+        let is_clean = clean_exits.any(|process| process.key(&facts.boot_id) == *key);
+        match find_exit(input, host, facts, alias, is_clean) {
+            Ok(exit) => {
+                changes.exits.insert(alias.clone(), exit);
+                changes.clean_exits.extend(is_clean.then(|| alias.clone()));
+            }
+            Err(why) => {
+                changes.unknown.push(why);
+                running.nodes.insert(alias.clone(), key.clone());
+            }
+        }
+    }
+    // A node that has exited is watched again from the resume on: until then the operator may restart it.
+    let has_exited =
+        |alias: &NodeAlias| input.rollout.is_some_and(|it| it.exits.contains_key(alias));
+    running.nodes.retain(|alias, _| !changes.exits.contains_key(alias) && !has_exited(alias));
+    if running != before.processes {
+        changes.watched = Some(WatchedProcesses { processes: running, position });
+    }
+    Ok(changes)
+}
+
+/// Describes the exit of a node whose recorded process is not seen, or why it is not known to have exited.
+fn find_exit(
+    input: &GateInput<'_>,
+    host: &HostId,
+    facts: &HostFacts,
+    alias: &NodeAlias,
+    is_clean: bool,
+) -> Result<Reason, Reason> {
+    let unknown = |why: &str| {
+        GateInput::unknown_host_fact(host, &format!("whether `{alias}` was restarted"), why)
+    };
+    let node = facts.nodes.iter().find(|node| node.spec.alias == *alias);
+    let node = node.ok_or_else(|| unknown("its host agent does not name it any more"))?;
+    let role = node.spec.role;
+    let mut evidence = match &node.process {
+        ProcessState::Unknown(why) => return Err(unknown(why)),
+        ProcessState::Absent if !facts.other_tools.is_empty() => {
+            return Err(unknown(
+                "it has no process, and another tool may be rebooting its machine",
+            ));
+        }
+        ProcessState::Absent if !input.kind.is_upgrade() => {
+            format!("this {role} has exited after the restart of {host}")
+        }
+        ProcessState::Running(_) if !input.kind.is_upgrade() => {
+            format!("this {role} has exited after the restart of {host}, and was started again")
+        }
+        ProcessState::Absent => format!("this {role} has exited after the upgrade of {host}"),
+        ProcessState::Running(_) => {
+            format!("this {role} has exited after the upgrade of {host}, and was started again")
+        }
+    };
+    if is_clean {
+        evidence = format!("{evidence}; its log shows a clean shutdown");
+    } else if !node.last_words.is_empty() {
+        evidence = format!("{evidence}; {}", node.last_words);
+    }
+    let remedy = format!(
+        "see its log on {host}. No further host is stopped: the rollout halts when the present one is up"
+    );
+    Ok(Reason::new(Code::NodeExited, alias.as_str(), evidence, remedy))
+}

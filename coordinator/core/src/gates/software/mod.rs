@@ -1,0 +1,619 @@
+//! Checks of the software: versions, package, disk space, plugins, licence.
+
+pub mod known_problems;
+pub(crate) mod plugins;
+pub mod proofs;
+pub(crate) mod rollback;
+pub(crate) mod same_software;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use grayfin_types::{
+    ClusterId, Code, DdbVersion, HostId,
+    host::{BackupClass, HostFacts, PackageFacts, VolumeFacts},
+    packages::{Platform, TransferState, parse_added_name, parse_name},
+    plan::UPGRADE_FALLBACK,
+    reason::{Observed, Reason},
+    rule::mutant_active,
+    text,
+};
+
+use crate::{
+    apply::rollback::is_same_release,
+    gates::{
+        GateInput, GateResult, GateVerdict, check_each_host, host_version, is_target,
+        software::{known_problems::is_major_change, proofs::PathEvidence},
+    },
+    state::{PackageRecord, State},
+    view::View,
+};
+
+/// Whether an installation could be upgraded or rolled back to a package; `None` before any facts about it have arrived.
+pub(crate) fn is_needed(
+    state: &State,
+    view: &View,
+    host: &HostId,
+    cluster: &ClusterId,
+    file: &str,
+) -> Option<bool> {
+    let (platform, target) = parse_added_name(file)?;
+    let facts = &view.facts(host, cluster)?.value;
+    // A surplus package does no harm; a missing one does.
+    let Ok(from) = host_version(state, host, facts) else { return Some(true) };
+    // A plugin archive serves every patch of its release.
+    let is_for_patch = parse_name(file).is_none() && from.release() == target.release();
+    let is_for_rollback = is_same_release(&from, &target)
+        && from.numbers() > target.numbers()
+        && state.upgrade_record(cluster).is_some_and(|it| is_target(&it.previous, &target));
+    // Such a host gets its own version installed again.
+    let is_for_repair = is_target(&from, &target)
+        && (state.is_left_down(cluster, host) || facts.has_software_drift());
+    Some(
+        (from.numbers() < target.numbers() || is_for_patch || is_for_rollback || is_for_repair)
+            && !is_major_change(&from, &target)
+            && target.is_successor_variant(&from, platform == Platform::Arm64),
+    )
+}
+
+/// The state of a package's transfer to an installation.
+pub(crate) fn transfer_state(
+    state: &State,
+    view: &View,
+    host: &HostId,
+    cluster: &ClusterId,
+    file: &str,
+) -> TransferState {
+    let reported = view
+        .packages
+        .transfer_state(host, cluster, file)
+        .cloned()
+        .unwrap_or(TransferState::Unknown);
+    let is_unneeded = is_needed(state, view, host, cluster, file) == Some(false);
+    if reported == TransferState::Unknown && is_unneeded {
+        TransferState::NotNeeded
+    } else {
+        reported
+    }
+}
+
+/// The added packages of a version: there is one per CPU architecture.
+pub(crate) fn added_packages<'a>(
+    state: &'a State,
+    target: &'a DdbVersion,
+) -> impl Iterator<Item = (&'a String, &'a PackageRecord)> {
+    let is_target_package =
+        |file: &str| parse_name(file).is_some_and(|(_, version)| is_target(&version, target));
+    state.packages.iter().filter(move |(file, _)| is_target_package(file))
+}
+
+/// Disk space on top of the known needs: logs, the ledger, journals.
+const SPARE_BYTES: u64 = 64 << 20;
+
+pub(super) fn compat(input: &GateInput<'_>) -> GateResult {
+    let mut verdict =
+        check_each_host(input, |host, facts, _| host_version(input.state, host, facts).map(drop));
+    let versions = proofs::coexisting_versions(input).into_iter();
+    verdict.blocks.extend(versions.filter_map(|(facts, from)| compat_reason(input, facts, &from)));
+    Ok(verdict)
+}
+
+fn compat_reason(input: &GateInput<'_>, facts: &HostFacts, from: &DdbVersion) -> Option<Reason> {
+    let host = &facts.host;
+    if is_target(from, input.target) {
+        return None;
+    }
+    if is_major_change(from, input.target) {
+        return Some(Reason::new(
+            Code::MajorLine,
+            host.to_string(),
+            format!(
+                "{from} and {} do not talk to each other (S00014), so a cluster cannot run both",
+                input.target
+            ),
+            known_problems::WHOLE_CLUSTER,
+        ));
+    }
+    let PathEvidence { compatibility, ask: proven_on, lacking } =
+        proofs::path_evidence(input, from);
+    if compatibility.evidence.is_some() || input.compat_accepted.is_some() {
+        return None;
+    }
+    // The vendor's support does not help with a downgrade.
+    if let Some(why) =
+        downgrade_reason(input, host, facts, from).filter(|_| input.hosts.contains(host))
+    {
+        return Some(why);
+    }
+    let host = host.to_string();
+    if let Some(cluster) = proven_on {
+        return Some(Reason::new(
+            Code::ProofNew,
+            host,
+            format!(
+                "{from} to {} is proven on {cluster}, and no operator has relied on that yet",
+                input.target
+            ),
+            "`--accept-proof` relies on it; nobody is asked again for these versions",
+        ));
+    }
+    let target = input.target;
+    let published = compatibility.level.map_or_else(
+        || format!("nothing is published for {from} to {target}"),
+        |level| {
+            let needed = known_problems::ROLLING_LEVEL;
+            format!("{from} to {target} is level {level}, and it takes level {needed}")
+        },
+    );
+    let others: String =
+        lacking.iter().map(|(cluster, why)| format!("; {cluster}: {why}")).collect();
+    Some(Reason::new(
+        Code::CompatRisk,
+        host,
+        format!(
+            "DolphinDB does not promise that old and new nodes work together: {published} ({}){others}",
+            compatibility.why
+        ),
+        "ask the vendor; then `--accept-compat-risk REASON` accepts it",
+    ))
+}
+
+pub(super) fn downgrade(input: &GateInput<'_>) -> GateResult {
+    Ok(check_each_host(input, |host, facts, verdict| {
+        if let Some(why) =
+            downgrade_reason(input, host, facts, &host_version(input.state, host, facts)?)
+        {
+            verdict.block(why);
+        }
+        Ok(())
+    }))
+}
+
+/// The reason to block if the target is older than what a host runs.
+fn downgrade_reason(
+    input: &GateInput<'_>,
+    host: &HostId,
+    facts: &HostFacts,
+    from: &DdbVersion,
+) -> Option<Reason> {
+    let target = input.target;
+    if from.numbers() <= target.numbers() {
+        return rollback::hidden_downgrade(input, host);
+    }
+    let evidence = format!("it runs {from}, and {target} is older");
+    let remedy = if from.release() == target.release() {
+        // Perhaps the fourth number was forgotten.
+        let packages = facts.packages.iter().map(|package| &package.version);
+        let newer = packages.filter(|it| it.release() == from.release() && *it > from).max();
+        newer.map_or_else(
+            || "name a newer version, with all four numbers".to_owned(),
+            |it| format!("did you mean {it}? Its package is on {host}"),
+        )
+    } else {
+        "an older version cannot read the newer one's metadata: choose a newer target".to_owned()
+    };
+    let remedy = format!("{remedy}. {UPGRADE_FALLBACK}");
+    Some(Reason::new(Code::Downgrade, host.to_string(), evidence, remedy))
+}
+
+/// The licence's product name for the GPU server. `version()` does not distinguish it from other builds.
+const SHARK: &str = "SHARK";
+
+pub(super) fn variant(input: &GateInput<'_>) -> GateResult {
+    Ok(check_each_host(input, |host, facts, verdict| {
+        let from = host_version(input.state, host, facts)?;
+        if facts.licence.known().is_some_and(|it| it.product == SHARK) {
+            verdict.block(Reason::new(
+                Code::VariantMismatch,
+                host.to_string(),
+                "installed is Shark, DolphinDB's build for graphics processors (GPU), which another package would replace",
+                "Grayfin cannot tell packages of Shark from others: ask the vendor for the right one, and upgrade this cluster by hand",
+            ));
+            return Ok(());
+        }
+        // The architecture is in the package's name. Without a package, check `package` blocks.
+        let on_arm64 = package_of(facts, input.target)
+            .is_none_or(|package| matches!(parse_name(&package.file), Some((Platform::Arm64, _))));
+        if !input.target.is_successor_variant(&from, on_arm64) {
+            let variant_name = |v: &DdbVersion| {
+                if v.variant().is_empty() { "plain".to_owned() } else { v.variant().to_owned() }
+            };
+            verdict.block(Reason::new(
+                Code::VariantMismatch,
+                host.to_string(),
+                format!(
+                    "installed is the {} build, the target is {}",
+                    variant_name(&from),
+                    variant_name(input.target)
+                ),
+                "name the target with its build, e.g. `2.00.12.3_JIT`; from 3.00.6 on `_ABI` continues `_JIT`, and on ARM64 every build",
+            ));
+        }
+        Ok(())
+    }))
+}
+
+/// Finds the package for a version; with several files, the first by name.
+pub(crate) fn package_of<'a>(
+    facts: &'a HostFacts,
+    target: &DdbVersion,
+) -> Option<&'a PackageFacts> {
+    facts
+        .packages
+        .iter()
+        .filter(|p| is_target(&p.version, target))
+        .min_by(|a, b| a.file.cmp(&b.file))
+}
+
+pub(super) fn check_package(input: &GateInput<'_>) -> GateVerdict {
+    let mut verdict = check_each_host(input, |host, facts, verdict| {
+        let Some(package) = package_of(facts, input.target) else {
+            report_missing_package(input, host, &facts.packages, verdict);
+            return Ok(());
+        };
+        match &package.intact {
+            Observed::Known(true) => {}
+            Observed::Known(false) => {
+                // Report the specific problem: a package can be the wrong one without being damaged.
+                let problem = facts.problems.iter().find(|problem| {
+                    matches!(problem.code, Code::PackageCorrupt | Code::PackageWrongVersion)
+                        && parse_name(&problem.subject) == parse_name(&package.file)
+                });
+                let (code, evidence) = problem.map_or(
+                    (Code::PackageCorrupt, "reading it through failed: the zip is damaged"),
+                    |problem| (problem.code, problem.detail.as_str()),
+                );
+                let file = &package.file;
+                // A copy of another size is not the one that was added.
+                let added = input.state.packages.get(file);
+                let remedy = if added.is_some_and(|added| added.bytes == package.bytes) {
+                    format!(
+                        "`grayfin package remove {file}`; then download it again, compare its checksum with the vendor's, and `grayfin package add` it"
+                    )
+                } else {
+                    format!(
+                        "replace it on `{host}` with the vendor's zip as it was downloaded, and compare checksums"
+                    )
+                };
+                verdict.block(Reason::new(code, format!("{host}: {file}"), evidence, remedy));
+                return Ok(());
+            }
+            Observed::Unknown(why) => {
+                verdict.wait(GateInput::unknown_host_fact(
+                    host,
+                    "whether the package is intact",
+                    why,
+                ));
+            }
+        }
+        match &package.sha256 {
+            Observed::Unknown(why) => {
+                verdict.wait(GateInput::unknown_host_fact(host, "the package's checksum", why));
+            }
+            Observed::Known(digest) => {
+                if let Some(why) = added_package_mismatch(input, host, package, digest) {
+                    verdict.block(why);
+                }
+            }
+        }
+        Ok(())
+    });
+    let mut digests: BTreeMap<&str, &HostId> = BTreeMap::new();
+    let mut files = BTreeSet::new();
+    for host in input.hosts {
+        let package = input.host_facts(host).ok().and_then(|f| package_of(f, input.target));
+        files.extend(package.map(|it| &it.file));
+        if let Some(Observed::Known(digest)) = package.map(|p| &p.sha256) {
+            digests.entry(digest).or_insert(host);
+        }
+    }
+    if digests.len() > 1 {
+        let hosts: Vec<_> = digests.values().map(|h| format!("`{h}`")).collect();
+        let hosts = hosts.join(" and ");
+        let (evidence, remedy) = if files.len() > 1 {
+            let remedy = "Grayfin upgrades a cluster with one package: upgrade this one by hand";
+            (format!("{hosts} have different kinds of processors"), remedy)
+        } else {
+            (
+                format!("the package is not the same on {hosts}"),
+                "copy one and the same file to all hosts",
+            )
+        };
+        verdict.block(Reason::new(
+            Code::PackageDiffers,
+            input.target.to_string(),
+            evidence,
+            remedy,
+        ));
+    }
+    verdict
+}
+
+/// A package that was put on a host by hand must be the one that was added, if one was.
+fn added_package_mismatch(
+    input: &GateInput<'_>,
+    host: &HostId,
+    package: &PackageFacts,
+    digest: &str,
+) -> Option<Reason> {
+    let file = &package.file;
+    let added = input.state.packages.get(file).filter(|added| added.sha256 != digest)?;
+    Some(Reason::new(
+        Code::PackageDiffers,
+        format!("{host}: {file}"),
+        format!(
+            "it has SHA-256 {digest}, and the one that was added with `grayfin package add` has {}",
+            added.sha256
+        ),
+        format!(
+            "remove the file on `{host}`, and the right one comes automatically; if it is the right one, `grayfin package remove {file}`"
+        ),
+    ))
+}
+
+/// An override that names no check: it omits backup parts of class *should*.
+pub(crate) const WITHOUT_SHOULD: &str = "backup-should";
+
+/// Sums what would be written on each volume: the backup, and the package unpacked next to the installation.
+pub(super) fn disk_space(input: &GateInput<'_>) -> GateResult {
+    let omits_should = input.is_overridden(WITHOUT_SHOULD);
+    let lowest_class = if omits_should { BackupClass::Must } else { BackupClass::Should };
+    Ok(check_each_host(input, |host, facts, verdict| {
+        let package = package_of(facts, input.target).filter(|_| !input.kind.is_restart());
+        let unpacked_bytes = match package.map(|p| &p.unpacked_bytes) {
+            Some(Observed::Known(bytes)) => *bytes,
+            // Check `package` reports that it is invalid.
+            Some(Observed::Unknown(_))
+                if package.is_some_and(|p| p.intact == Observed::Known(false)) =>
+            {
+                0
+            }
+            Some(Observed::Unknown(why)) => {
+                return Err(GateInput::unknown_host_fact(host, "the package's unpacked size", why));
+            }
+            // Check `package` reports that it is missing.
+            None => 0,
+        };
+        let (mut backup_bytes, mut should_bytes) = (0u64, 0u64);
+        for part in facts.backup.iter().filter(|p| p.class <= lowest_class) {
+            match &part.bytes {
+                Observed::Known(bytes) => {
+                    let bytes = bytes.unwrap_or(0);
+                    backup_bytes = backup_bytes.saturating_add(bytes);
+                    if part.class == BackupClass::Should {
+                        should_bytes = should_bytes.saturating_add(bytes);
+                    }
+                }
+                Observed::Unknown(why) => {
+                    return Err(GateInput::unknown_host_fact(
+                        host,
+                        &format!("the size of `{}`", part.path),
+                        why,
+                    ));
+                }
+            }
+        }
+        let mut needs: BTreeMap<u64, (u64, &VolumeFacts)> = BTreeMap::new();
+        for volume in facts.volumes.iter().filter(|v| v.purpose != VolumeFacts::DATA) {
+            let bytes = match volume.purpose.as_str() {
+                "backup" => backup_bytes,
+                "installation" => unpacked_bytes,
+                "ledger" => SPARE_BYTES,
+                _ => 0,
+            };
+            let entry = needs.entry(volume.device).or_insert((0, volume));
+            let skips_sum = mutant_active("room-adds-up");
+            entry.0 = if skips_sum { entry.0.max(bytes) } else { entry.0.saturating_add(bytes) };
+        }
+        for purpose in ["backup", "installation"] {
+            if !facts.volumes.iter().any(|v| v.purpose == purpose) {
+                let what = format!("the free space on the {purpose} volume");
+                verdict.wait(GateInput::unknown_host_fact(
+                    host,
+                    &what,
+                    "the host agent did not report it",
+                ));
+            }
+        }
+        for (bytes, volume) in needs.values() {
+            let floor = input.policy.free_floor_bytes;
+            let required_bytes = bytes.saturating_add(floor);
+            let missing_bytes = required_bytes.saturating_sub(volume.free_bytes);
+            if missing_bytes > 0 {
+                let smaller_backup_hint = if volume.purpose == "backup"
+                    && should_bytes >= missing_bytes
+                {
+                    format!(
+                        ", or leave out persisted streams and redo logs: `--override {WITHOUT_SHOULD}=REASON`"
+                    )
+                } else {
+                    String::new()
+                };
+                verdict.block(Reason::new(
+                    Code::DiskTooSmall,
+                    format!("{host}: {}", volume.path),
+                    format!(
+                        "{} are free; backup and upgrade need {}, and {} must stay free",
+                        text::format_bytes(volume.free_bytes),
+                        text::format_bytes(*bytes),
+                        text::format_bytes(floor)
+                    ),
+                    format!(
+                        "free {} there, or point `backup_dir` to another volume{leaner}",
+                        text::format_bytes(missing_bytes),
+                        leaner = smaller_backup_hint
+                    ),
+                ));
+            }
+        }
+        Ok(())
+    }))
+}
+
+/// What is known to keep the target from starting with this configuration.
+pub(super) fn start_blockers(input: &GateInput<'_>) -> GateResult {
+    Ok(GateVerdict { blocks: known_problems::blockers(input), ..GateVerdict::default() })
+}
+
+pub(super) fn licence(input: &GateInput<'_>) -> GateResult {
+    Ok(check_each_host(input, |host, facts, verdict| {
+        let licence = match &facts.licence {
+            Observed::Known(licence) => licence,
+            // No node runs there that could report the licence, or that could fail to restart.
+            Observed::Unknown(_)
+                if !input.accepted_exited_nodes(host).is_empty()
+                    || input.is_repair(host)
+                        && !crate::gates::failures::repair::hung_nodes(input, host).is_empty() =>
+            {
+                return Ok(());
+            }
+            Observed::Unknown(why) => {
+                return Err(GateInput::unknown_host_fact(host, "the licence", why));
+            }
+        };
+        match &licence.days_left {
+            Observed::Known(days) if *days > 0 => {}
+            Observed::Known(days) => verdict.block(Reason::new(
+                Code::LicenceExpired,
+                host.to_string(),
+                format!(
+                    "it expired on {} ({days} days left): a node that is stopped would not start again",
+                    licence.expires.known().map_or("an unknown day", String::as_str)
+                ),
+                "put a new dolphindb.lic in place first (`updateLicense()` on each node)",
+            )),
+            Observed::Unknown(why) => {
+                verdict.wait(GateInput::unknown_host_fact(host, "the licence's expiry", why));
+            }
+        }
+        match &licence.version_cap {
+            Observed::Known(None) => {}
+            Observed::Known(Some(cap)) => match input.target_of(host).is_covered_by(cap) {
+                Some(true) => {}
+                Some(false) => verdict.block(Reason::new(
+                    Code::LicenceCap,
+                    host.to_string(),
+                    format!(
+                        "it covers versions up to {cap}, the target is {}",
+                        input.target_of(host)
+                    ),
+                    "ask the vendor for a licence that covers the target",
+                )),
+                None => {
+                    let why = format!("`{cap}` is not a version");
+                    verdict.wait(GateInput::unknown_host_fact(
+                        host,
+                        "the licence's highest version",
+                        &why,
+                    ));
+                }
+            },
+            Observed::Unknown(why) => {
+                verdict.wait(GateInput::unknown_host_fact(
+                    host,
+                    "the licence's highest version",
+                    why,
+                ));
+            }
+        }
+        Ok(())
+    }))
+}
+
+/// Reads the leading numbers of a dotted version.
+pub(super) fn version_numbers(text: &str) -> Vec<u16> {
+    let first = text.split(|c: char| c.is_whitespace() || c == '_').next().unwrap_or_default();
+    first.split('.').map_while(|part| part.parse().ok()).collect()
+}
+
+/// For display; packages are a few hundred MiB.
+const MIB: u64 = 1 << 20;
+
+/// The maximum number of versions named.
+const NAMED_MAX: usize = 5;
+
+/// Names the versions of which there is a package: perhaps the target was mistyped.
+fn available_versions_hint(input: &GateInput<'_>, host_packages: &[PackageFacts]) -> String {
+    let added = input.state.packages.keys().filter_map(|file| parse_name(file));
+    let versions = host_packages.iter().map(|package| package.version.clone());
+    let versions: BTreeSet<DdbVersion> =
+        versions.chain(added.map(|(_, version)| version)).collect();
+    let names: Vec<String> =
+        versions.iter().rev().take(NAMED_MAX).map(ToString::to_string).collect();
+    if names.is_empty() { String::new() } else { format!("; there is {}", names.join(", ")) }
+}
+
+/// Adds to `verdict` why the target's package is not on a host yet, with the remedy.
+fn report_missing_package(
+    input: &GateInput<'_>,
+    host: &HostId,
+    host_packages: &[PackageFacts],
+    verdict: &mut GateVerdict,
+) {
+    let transfer_of =
+        |file: &str| transfer_state(input.state, input.view, host, input.cluster, file);
+    let mut transfers: Vec<(&String, &PackageRecord, TransferState)> =
+        added_packages(input.state, input.target)
+            .map(|(file, added)| (file, added, transfer_of(file)))
+            .collect();
+    // Prefer the package for this host's architecture.
+    transfers.sort_by_key(|(_, _, transfer)| *transfer == TransferState::OtherPlatform);
+    let Some((file, added, transfer)) = transfers.into_iter().next() else {
+        let target = input.target;
+        verdict.block(Reason::new(
+            Code::PackageMissing,
+            host.to_string(),
+            format!(
+                "no file for {target} is in its package directory, and none was added{}",
+                available_versions_hint(input, host_packages)
+            ),
+            format!(
+                "`grayfin package add FILE` brings the vendor's zip of {target} to every host; or put it into the package directory of each host, named exactly as the vendor names it"
+            ),
+        ));
+        return;
+    };
+    let subject = format!("{host}: {file}");
+    let in_transit = |evidence: String, remedy: &str| {
+        Reason::new(Code::PackageTravels, subject.clone(), evidence, remedy)
+    };
+    match transfer {
+        TransferState::InTransit { bytes } => verdict.wait(in_transit(
+            format!("{} of {} MiB are there", bytes / MIB, added.bytes.div_ceil(MIB)),
+            "it comes automatically; `grayfin package list` shows how far it is",
+        )),
+        TransferState::Present => verdict.wait(in_transit(
+            "it has just arrived and is read through next".to_owned(),
+            "check again in a moment",
+        )),
+        TransferState::Stuck { why } => verdict.block(Reason::new(
+            Code::PackageMissing,
+            subject,
+            why,
+            "fix that and it comes automatically; or put the file there yourself",
+        )),
+        TransferState::OtherPlatform => verdict.block(Reason::new(
+            Code::PackageMissing,
+            host.to_string(),
+            format!("`{file}` is for another kind of processor than this host has"),
+            "`grayfin package add` the one for this host too",
+        )),
+        TransferState::NotNeeded => verdict.wait(in_transit(
+            "it is not fetched: this host cannot be upgraded to it".to_owned(),
+            "the other checks say why",
+        )),
+        TransferState::Unknown
+            if input.view.packages.transfer_state(host, input.cluster, file).is_none() =>
+        {
+            verdict.wait(Reason::new(
+                Code::AgentMissing,
+                subject,
+                "its host agent has not asked for packages: it is not connected, or too old for that",
+                "upgrade the host agent, or put the file into the host's package directory",
+            ));
+        }
+        TransferState::Unknown => verdict.wait(in_transit(
+            "its host agent has just been told of it".to_owned(),
+            "it comes automatically; `grayfin package list` shows how far it is",
+        )),
+    }
+}

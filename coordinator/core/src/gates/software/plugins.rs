@@ -1,0 +1,227 @@
+//! Plugins: which added archives an upgrade installs, and whether every installed plugin then fits (S5).
+
+use std::collections::BTreeMap;
+
+use grayfin_types::{
+    Code, HostId,
+    host::{HostFacts, MemoryObject},
+    packages::{Platform, PluginArchiveName, TransferState, is_plugin_dir, parse_name},
+    plan::Package,
+    reason::{Observed, Reason},
+};
+
+use crate::gates::{
+    GateInput, GateResult, GateVerdict, check_each_host, host_version,
+    software::{added_packages, check_package, package_of, transfer_state, version_numbers},
+};
+use crate::legacy::text::plugin_dir_name;
+
+fn cluster_platform(input: &GateInput<'_>) -> Platform {
+    let facts = input.hosts.iter().filter_map(|host| input.host_facts(host).ok());
+    let mut names = facts.filter_map(|it| parse_name(&package_of(it, input.target)?.file));
+    names.next().map_or(Platform::Linux64, |(platform, _)| platform)
+}
+
+/// The added archives that the upgrade installs: of each plugin the newest that fits the target, unless the package or
+/// a host has a newer one.
+pub(crate) fn archives(input: &GateInput<'_>) -> Vec<(PluginArchiveName, Package)> {
+    let platform = cluster_platform(input);
+    let is_outdated = |name: &PluginArchiveName| {
+        let facts = input.hosts.iter().filter_map(|host| input.host_facts(host).ok());
+        let mut present = facts.flat_map(|facts| {
+            let bundled = package_of(facts, input.target).map(|it| &it.plugins);
+            facts.plugins.known().into_iter().chain(bundled).flatten()
+        });
+        present.any(|(plugin, version)| {
+            plugin.eq_ignore_ascii_case(&name.plugin)
+                && is_of_release(version, input.target.release())
+                && version_numbers(version) > name.numbers
+        })
+    };
+    let mut fitting: Vec<(PluginArchiveName, Package)> = Vec::new();
+    for (file, added) in &input.state.packages {
+        let name = PluginArchiveName::parse(file).filter(|it| it.fits(platform, input.target));
+        let package =
+            || Package { file: file.clone(), sha256: added.sha256.clone(), bytes: added.bytes };
+        fitting.extend(name.map(|name| (name, package())));
+    }
+    fitting.sort_by(|(a, _), (b, _)| a.numbers.cmp(&b.numbers));
+    let newest: BTreeMap<String, _> =
+        fitting.into_iter().map(|it| (it.0.plugin.to_ascii_lowercase(), it)).collect();
+    newest.into_values().filter(|(name, _)| !is_outdated(name)).collect()
+}
+
+pub(in crate::gates) fn package_and_archives(input: &GateInput<'_>) -> GateResult {
+    let mut verdict = check_package(input);
+    check_arrival(input, &mut verdict);
+    Ok(verdict)
+}
+
+/// Adds to `verdict` which archives are not on their hosts yet.
+fn check_arrival(input: &GateInput<'_>, verdict: &mut GateVerdict) {
+    for (_, Package { file, .. }) in archives(input) {
+        for host in input.hosts {
+            let subject = format!("{host}: {file}");
+            match transfer_state(input.state, input.view, host, input.cluster, &file) {
+                // Other checks say why a host cannot be upgraded.
+                TransferState::Present
+                | TransferState::NotNeeded
+                | TransferState::OtherPlatform => {}
+                TransferState::InTransit { .. } => {
+                    let remedy =
+                        "it comes automatically; `grayfin package list` shows how far it is";
+                    verdict.wait(Reason::new(
+                        Code::PackageTravels,
+                        subject,
+                        "it is on its way",
+                        remedy,
+                    ));
+                }
+                TransferState::Stuck { why } => {
+                    let remedy =
+                        "fix that and it comes automatically; or put the file there yourself";
+                    verdict.block(Reason::new(Code::PackageMissing, subject, why, remedy));
+                }
+                TransferState::Unknown => verdict.wait(Reason::new(
+                    Code::AgentMissing,
+                    subject,
+                    "its host agent has not asked for it",
+                    "if this stays, the host agent is too old for plugin archives: upgrade it",
+                )),
+            }
+        }
+    }
+}
+
+/// From this release on, nodes report which plugins they have loaded.
+const LISTS_LOADED_PLUGINS: [u16; 3] = [3, 0, 2];
+
+/// Tells whether a plugin's version is of a release.
+fn is_of_release(version: &str, release: [u16; 3]) -> bool {
+    version_numbers(version).get(..3) == Some(&release[..])
+}
+
+/// Tells whether it is known that no node of a host has loaded a plugin.
+fn is_unused(
+    from: Option<&grayfin_types::DdbVersion>,
+    facts: &HostFacts,
+    name: &str,
+    version: &str,
+) -> bool {
+    let Some(from) = from else { return false };
+    let is_loaded = |it: &MemoryObject| it.kind == "plugin" && is_plugin_dir(name, &it.name);
+    let cannot_be_loaded = !version.is_empty() && !is_of_release(version, from.release());
+    match facts.memory.known() {
+        Some(memory) if memory.iter().any(is_loaded) => false,
+        Some(_) => cannot_be_loaded || from.release() >= LISTS_LOADED_PLUGINS,
+        None => cannot_be_loaded,
+    }
+}
+
+/// Returns the plugins of a host that neither match a version nor are replaced by its package or an archive. The vendor bundles a few
+/// that lag behind: those count unless they are known to be unused.
+pub(crate) fn mismatched_plugins<'a>(
+    input: &GateInput<'_>,
+    host: &'a HostId,
+    facts: &'a HostFacts,
+) -> impl Iterator<Item = (&'a str, &'a str)> + use<'a> {
+    let (target, archives) = (input.target, archives(input));
+    let target_release = target.release();
+    let from = host_version(input.state, host, facts).ok();
+    let bundled = package_of(facts, target).map_or(&[][..], |package| &package.plugins);
+    let stays_mismatched = move |(name, version): &&(String, String)| {
+        let mut bundled = bundled.iter().filter(|(other, _)| other == name);
+        // Up to 2.00.8 a package's plugins name no version.
+        let is_acceptable = |(_, bundled_version): &(String, String)| {
+            bundled_version.is_empty()
+                || is_of_release(bundled_version, target_release)
+                || is_unused(from.as_ref(), facts, name, version)
+        };
+        let is_added = archives.iter().any(|(it, _)| it.plugin.eq_ignore_ascii_case(name));
+        !is_of_release(version, target_release) && !is_added && !bundled.any(is_acceptable)
+    };
+    let installed = facts.plugins.known().into_iter().flatten();
+    installed.filter(stays_mismatched).map(|(name, version)| (name.as_str(), version.as_str()))
+}
+
+/// A restart installs nothing. But a plugin may have been replaced on disk, or be preloaded from now on.
+fn restarted_plugins(input: &GateInput<'_>) -> GateVerdict {
+    check_each_host(input, |host, facts, verdict| {
+        let target = input.target_of(host);
+        let preloaded = facts.preloaded_plugins.iter().map(String::as_str);
+        let loaded =
+            facts.known_memory().iter().filter(|it| it.kind == "plugin").map(|it| it.name.as_str());
+        let used: Vec<&str> = preloaded.chain(loaded).collect();
+        let installed = || facts.plugins.known().into_iter().flatten();
+        let fits = |version: &str| version.is_empty() || is_of_release(version, target.release());
+        for (name, version) in installed().filter(|(name, _)| used.contains(&plugin_dir_name(name)))
+        {
+            // A node's own directory may have another copy.
+            if !installed().any(|(other, version)| {
+                plugin_dir_name(other) == plugin_dir_name(name) && fits(version)
+            }) {
+                let evidence = format!(
+                    "a node would load it, but it is for {version}, and the server is {target}"
+                );
+                verdict.block(Reason::new(
+                    Code::PluginMismatch,
+                    format!("{host}: {name}"),
+                    evidence,
+                    "install the matching plugin",
+                ));
+            }
+        }
+        Ok(())
+    })
+}
+
+pub(in crate::gates) fn plugins(input: &GateInput<'_>) -> GateResult {
+    if input.kind.is_restart() {
+        return Ok(restarted_plugins(input));
+    }
+    Ok(check_each_host(input, |host, facts, verdict| {
+        if let Observed::Unknown(why) = &facts.plugins {
+            return Err(GateInput::unknown_host_fact(host, "the list of plugins", why));
+        }
+        let package = package_of(facts, input.target);
+        if package.is_none() && added_packages(input.state, input.target).next().is_some() {
+            // The package is being transferred, and its plugins are unknown until it arrives.
+            return Ok(());
+        }
+        // An uninspected package's plugins are unknown; the check that needs the package reports that.
+        let is_inspected = package.is_some_and(|package| package.sha256.known().is_some());
+        let mismatched = mismatched_plugins(input, host, facts);
+        for (name, version) in mismatched.filter(|(_, version)| is_inspected || !version.is_empty())
+        {
+            let version_text = match version {
+                "" => "its description names no version".to_owned(),
+                version => format!("installed is {version}"),
+            };
+            let is_bundled = package.is_some_and(|it| it.plugins.iter().any(|(it, _)| it == name));
+            let archive = PluginArchiveName::pattern(name, cluster_platform(input), input.target);
+            // Outside the installation's own `plugins`, its directory follows its name.
+            let remedy = if name.contains('/') {
+                "have the matching plugin ready and install it with the new version, then `--override plugins=REASON`; or remove the plugin".to_owned()
+            } else if is_bundled {
+                format!(
+                    "the package brings it with an older number too: `grayfin package add {archive}`; if no node loads it, `--override plugins=REASON` continues"
+                )
+            } else {
+                format!(
+                    "no archive was added for it: `grayfin package add {archive}`; if no node loads it, `--override plugins=REASON` continues"
+                )
+            };
+            verdict.block(Reason::new(
+                Code::PluginMismatch,
+                format!("{host}: {name}"),
+                format!(
+                    "{is}; its first three numbers must be those of {}",
+                    input.target,
+                    is = version_text
+                ),
+                remedy,
+            ));
+        }
+        Ok(())
+    }))
+}

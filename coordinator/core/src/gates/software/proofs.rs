@@ -1,0 +1,241 @@
+//! Whether two versions are known to work side by side: because the vendor says so, or because another cluster of this
+//! site took the same upgrade path.
+//!
+//! An upgrade for which an operator has to accept the risk is a [`Trial`]. It proves its pair of versions if
+//!
+//! - its rollout never halted, and took every host of the cluster from the one version to the other,
+//! - nodes of both versions ran at the same time for at least an hour,
+//! - the canary's rows were read back from every storage engine in use, and none was lost,
+//! - no node restarted unexpectedly for a day afterwards,
+//! - and the cluster is not a simulated one.
+//!
+//! The proof counts for clusters that use no other engines or features. Time is measured by the leader coordinator's
+//! clock, so time without a leader does not count; nor do jumps of the wall clock.
+
+use std::collections::BTreeSet;
+
+use grayfin_types::{
+    ClusterId, DdbVersion, HostId,
+    host::HostFacts,
+    plan::Plan,
+    proofs::{Compatibility, Evidence, EvidenceKind, FeaturesInUse},
+    rollout::HostPhase,
+    rule::check_rule,
+    text::{format_duration, format_time_progress},
+};
+
+use crate::{
+    gates::{
+        GateInput, host_version, is_target,
+        software::known_problems::{self, is_major_change},
+    },
+    state::{ProofRecord, Rollout, State, Trial, TrialStage, VersionPair},
+    view::View,
+};
+
+/// How long both versions must have run at the same time.
+pub const SIDE_BY_SIDE_MS: u64 = 60 * 60 * 1_000;
+
+/// How long no node may restart unexpectedly afterwards.
+pub const WATCHED_MS: u64 = 24 * 60 * 60 * 1_000;
+
+/// The maximum number of clusters named.
+const NAMED_MAX: usize = 3;
+
+/// The evidence that an upgrade path is safe for one cluster.
+pub(crate) struct PathEvidence<'a> {
+    /// Includes the sufficient evidence, if there is any.
+    pub(crate) compatibility: Compatibility,
+    /// A cluster that has proven the path, while no operator has agreed yet to rely on that.
+    pub(crate) ask: Option<&'a ClusterId>,
+    /// Other clusters that took this path, and why that is no proof for this one yet.
+    pub(crate) lacking: Vec<(&'a ClusterId, String)>,
+}
+
+/// The evidence for the path from a version to the target on the input's cluster.
+pub(crate) fn path_evidence<'a>(input: &GateInput<'a>, from: &DdbVersion) -> PathEvidence<'a> {
+    let compatibility = known_problems::compatibility_between(from, input.target);
+    let mut path = PathEvidence { compatibility, ask: None, lacking: Vec::new() };
+    let has_evidence = path.compatibility.evidence.is_some();
+    if has_evidence || is_target(from, input.target) || is_major_change(from, input.target) {
+        return path;
+    }
+    let (proofs, pair) = (&input.state.proofs, VersionPair::new(from, input.target));
+    let uses = input
+        .cluster_facts()
+        .and_then(|facts| input.require_known(&facts.uses, "what the cluster uses of DolphinDB"));
+    let is_other = |cluster: &ClusterId| cluster != input.cluster;
+    for proof in proofs.proven.iter().rev().filter(|it| it.pair == pair && is_other(&it.cluster)) {
+        let unproven = match &uses {
+            Ok(uses) => unproven_features(proof, uses),
+            Err(why) => {
+                let why = format!("it works there, but {}", why.evidence);
+                path.lacking.push((&proof.cluster, why));
+                continue;
+            }
+        };
+        if unproven.is_empty() {
+            let agreed = proofs.agreed.contains(&pair);
+            if agreed || input.proof_accepted {
+                let source = proof.cluster.to_string();
+                let kind = EvidenceKind::Site;
+                path.compatibility.evidence = Some(Evidence { kind, source, first: !agreed });
+            } else {
+                path.ask = Some(&proof.cluster);
+            }
+            path.lacking.clear();
+            return path;
+        }
+        let why =
+            format!("it works there, but {} also uses {}", input.cluster, unproven.join(", "));
+        path.lacking.push((&proof.cluster, why));
+    }
+    let trials = proofs.trials.iter().filter(|(cluster, it)| it.pair == pair && is_other(cluster));
+    path.lacking.extend(trials.map(|(cluster, trial)| (cluster, describe_trial(trial))));
+    path.lacking.truncate(NAMED_MAX);
+    path
+}
+
+/// The versions that the target will run beside: of the input's hosts, and in a repair also of those that it leaves alone.
+pub(in crate::gates) fn coexisting_versions<'a>(
+    input: &GateInput<'a>,
+) -> Vec<(&'a HostFacts, DdbVersion)> {
+    let is_beside = |host: &&HostId| input.kind.is_upgrade() && input.keeps_version(host);
+    let others = input.state.hosts_of(input.cluster).map(|it| &it.host).filter(is_beside);
+    let mut all = Vec::new();
+    for host in input.hosts.iter().chain(others) {
+        let Some(facts) = input.view.facts(host, input.cluster).map(|it| &it.value) else {
+            continue;
+        };
+        let own = host_version(input.state, host, facts).ok();
+        let mut versions = facts.running_versions();
+        versions.extend(&own);
+        versions.retain(|it| !is_target(it, input.target));
+        all.extend(versions.into_iter().map(|version| (facts, version.clone())));
+    }
+    all
+}
+
+/// The worst compatibility among those versions.
+pub(crate) fn worst_compatibility(input: &GateInput<'_>) -> Compatibility {
+    coexisting_versions(input)
+        .into_iter()
+        .map(|(_, from)| path_evidence(input, &from).compatibility)
+        .min_by_key(|it| (it.evidence.is_some(), it.level.is_some(), it.level))
+        .unwrap_or_else(|| known_problems::compatibility_between(input.target, input.target))
+}
+
+/// Finds a proof that a fleet rollout over these clusters would rely on, and that no operator has accepted yet. The
+/// operator can then be asked at the start, not in the middle of the night.
+pub fn find_unaccepted_proof<'a>(
+    state: &'a State,
+    view: &View,
+    clusters: impl Iterator<Item = &'a ClusterId>,
+    target: &DdbVersion,
+) -> Option<&'a ProofRecord> {
+    let is_unaccepted = |proof: &&ProofRecord| {
+        is_target(&proof.pair.to, target) && !state.proofs.agreed.contains(&proof.pair)
+    };
+    let unaccepted: Vec<&ProofRecord> = state.proofs.proven.iter().filter(is_unaccepted).collect();
+    if unaccepted.is_empty() {
+        return None;
+    }
+    clusters.flat_map(|cluster| state.hosts_of(cluster).map(move |it| (cluster, it))).find_map(
+        |(cluster, host)| {
+            let facts = &view.facts(&host.host, cluster)?.value;
+            let from = host_version(state, &host.host, facts).ok()?;
+            unaccepted.iter().copied().find(|it| it.pair.from == from && &it.cluster != cluster)
+        },
+    )
+}
+
+/// The engines and features that a cluster uses and that the proving cluster did not.
+fn unproven_features(proof: &ProofRecord, uses: &FeaturesInUse) -> Vec<String> {
+    let engines = uses.engines.difference(&proof.engines);
+    let features = uses.features.difference(&proof.features);
+    let unproven: Vec<String> = engines.chain(features).cloned().collect();
+    if check_rule("proof-covers-all-in-use", unproven.is_empty()) { Vec::new() } else { unproven }
+}
+
+/// Describes another cluster's progress towards a proof.
+fn describe_trial(trial: &Trial) -> String {
+    match &trial.stage {
+        TrialStage::Upgrading => format!(
+            "it is being upgraded; both versions have run side by side for {}",
+            format_time_progress(trial.side_by_side_ms, SIDE_BY_SIDE_MS)
+        ),
+        TrialStage::Watched if trial.watched_ms >= WATCHED_MS => {
+            "it is upgraded, but not all its nodes were seen again after a day".to_owned()
+        }
+        TrialStage::Watched => format!(
+            "it is upgraded, and no node has restarted unexpectedly for {}",
+            format_time_progress(trial.watched_ms, WATCHED_MS)
+        ),
+        TrialStage::Void { why } => format!("it is no proof: {why}"),
+    }
+}
+
+pub(crate) fn begin_trial(plan: &Plan, rollout: &grayfin_types::RolloutId) -> Trial {
+    let from_versions: BTreeSet<&DdbVersion> =
+        plan.hosts.iter().filter_map(|it| it.from.as_ref()).collect();
+    let done = plan.hosts.iter().find(|host| host.already_done);
+    let why = match (done, from_versions.len()) {
+        (Some(done), _) => Some(format!("{} ran {} before its rollout", done.host, plan.target)),
+        (None, 1) => None,
+        (None, _) => Some("its hosts ran different versions".to_owned()),
+    };
+    let pending = plan.hosts.iter().filter(|host| !host.already_done);
+    let from = pending.filter_map(|host| host.from.as_ref()).next().unwrap_or(&plan.target);
+    Trial {
+        pair: VersionPair::new(from, &plan.target),
+        rollout: rollout.clone(),
+        stage: why.map_or(TrialStage::Upgrading, |why| TrialStage::Void { why }),
+        side_by_side_ms: 0,
+        uses: None,
+        processes: std::collections::BTreeMap::new(),
+        watched_ms: 0,
+    }
+}
+
+/// Why a successful rollout cannot prove its pair after the day of watching; `None` if it can.
+pub(crate) fn proof_shortfall(trial: &Trial, rollout: &Rollout) -> Option<String> {
+    let Some(uses) = &trial.uses else {
+        return Some("it was not known what it uses of DolphinDB".to_owned());
+    };
+    if uses.stand_in {
+        return Some("its nodes are simulated, for tests".to_owned());
+    }
+    if let Some(run) = rollout.hosts.iter().find(|run| run.phase() != HostPhase::Done) {
+        return Some(format!("{} was left out", run.host));
+    }
+    if trial.side_by_side_ms < SIDE_BY_SIDE_MS {
+        return Some(format!(
+            "both versions ran side by side for {}, not for an hour (`--pause-after first` gives the time)",
+            format_duration(trial.side_by_side_ms)
+        ));
+    }
+    if let Some(unobserved) =
+        rollout.hosts.iter().find(|run| !trial.processes.contains_key(&run.host))
+    {
+        return Some(format!("the nodes of {} were not seen at its end", unobserved.host));
+    }
+    let total = rollout.canary.total(None);
+    if total.lost > 0 || total.verified == 0 || !rollout.canary.is_round_answered() {
+        return Some("the canary has read no rows back, or not all".to_owned());
+    }
+    let unread = uses.engines.iter().find(|engine| !is_read_back(rollout, engine));
+    unread.map(|engine| format!("the canary has not read back all rows of the engine {engine}"))
+}
+
+/// Tells whether rows were written to an engine, and all of them were read back.
+fn is_read_back(rollout: &Rollout, engine: &str) -> bool {
+    let results = rollout.canary.checks.values().filter_map(|check| check.result.as_ref());
+    let rows = results.flat_map(|it| &it.engines).filter(|it| it.engine == engine);
+    let (mut acknowledged, mut all_verified) = (0_u64, true);
+    for rows in rows {
+        acknowledged = acknowledged.saturating_add(rows.acknowledged);
+        all_verified &=
+            rows.lost == 0 && rows.problem.is_none() && rows.verified >= rows.acknowledged;
+    }
+    all_verified && acknowledged > 0
+}

@@ -1,0 +1,136 @@
+//! When a rollback may be attempted (S12).
+
+use grayfin_types::{
+    ClusterId, Code, DdbVersion, HostId, SCHEMA_ROLLBACK, reason::Reason, text::join_names,
+};
+
+use crate::{
+    apply::rollback::is_same_release,
+    gates::{Gate, GateInput, GateResult, check_each_host, host_version},
+    legacy,
+    state::{FleetRollout, State, UpgradeRecord},
+};
+
+const UPGRADE_INSTEAD: &str = "upgrade to a version with the fix, or ask the vendor";
+
+/// Only these show an older version that starts with chunks missing.
+const REQUIRED_CHECKS: [Gate; 2] = [Gate::ChunksSettled, Gate::ReplicasWhole];
+
+pub(crate) fn require_record(state: &State, cluster: &ClusterId) -> Result<UpgradeRecord, Reason> {
+    let evidence = "its previous version is unknown: Grayfin has no record of an upgrade";
+    state.upgrade_record(cluster).ok_or_else(|| {
+        Reason::new(Code::RollbackRefused, cluster.as_str(), evidence, UPGRADE_INSTEAD)
+    })
+}
+
+pub(in crate::gates) fn rollback(input: &GateInput<'_>) -> GateResult {
+    let record = require_record(input.state, input.cluster)?;
+    let mut verdict = check_each_host(input, |host, facts, verdict| {
+        if let Some(evidence) = version_problem(&record, &host_version(input.state, host, facts)?) {
+            verdict.block(Reason::new(
+                Code::RollbackRefused,
+                host.as_str(),
+                evidence,
+                UPGRADE_INSTEAD,
+            ));
+        } else if facts.schema_max < Some(SCHEMA_ROLLBACK) {
+            verdict.block(legacy::peers::too_old_for_rollback(host));
+        }
+        Ok(())
+    });
+    for check in REQUIRED_CHECKS.map(Gate::name).into_iter().filter(|it| input.is_overridden(it)) {
+        let evidence = "a rollback needs this check to notice missing chunks";
+        verdict.block(Reason::new(
+            Code::RollbackRefused,
+            check,
+            evidence,
+            "leave this override out",
+        ));
+    }
+    verdict.blocks.extend(running_fleet_reason(input));
+    let is_confirmed = input.rollback.is_some_and(|it| it.vendor_confirmation().is_some());
+    let is_newer = |host: &HostId| {
+        let version =
+            input.host_facts(host).and_then(|facts| host_version(input.state, host, facts));
+        version.is_ok_and(|it| it.numbers() > record.previous.numbers())
+    };
+    // A host whose version is unknown makes this check wait.
+    let counted: Vec<HostId> = input.hosts.iter().filter(|it| is_newer(it)).cloned().collect();
+    if verdict.blocks.is_empty() && record.needs_vendor(&counted) && !is_confirmed {
+        verdict.block(unconfirmed_reason(input, &record, &counted));
+    }
+    verdict.note = newer_hosts_note(input, &record);
+    Ok(verdict)
+}
+
+/// Names the hosts that the rollback of a failed host leaves on the newer version.
+pub(crate) fn newer_hosts_note(input: &GateInput<'_>, record: &UpgradeRecord) -> Option<String> {
+    let hosts = input.state.hosts_of(input.cluster).map(|it| &it.host);
+    let newer: Vec<&HostId> =
+        hosts.filter(|host| input.target_of(host).numbers() > record.previous.numbers()).collect();
+    let (names, version) = (join_names(&newer), input.target_of(newer.first()?));
+    let named = join_names(input.repair);
+    Some(format!("`{names}` keep {version}, and damage could spread to them from `{named}`"))
+}
+
+pub(crate) fn version_problem(record: &UpgradeRecord, from: &DdbVersion) -> Option<String> {
+    let previous = &record.previous;
+    if !is_same_release(from, previous) {
+        return Some(format!(
+            "{from} and the previous version {previous} differ in more than the fourth number"
+        ));
+    }
+    let is_recorded = (previous.numbers()..=record.newest.numbers()).contains(&from.numbers());
+    (!is_recorded).then(|| {
+        format!("Grayfin has not installed {from} here, so the previous version is unknown")
+    })
+}
+
+/// Later waves would get the version that this cluster gives up.
+fn running_fleet_reason(input: &GateInput<'_>) -> Option<Reason> {
+    let is_running = |it: &&FleetRollout| {
+        it.ended_ms.is_none()
+            && !it.paused
+            && !it.stopped
+            && it.against.is_none()
+            && it.members.contains_key(input.cluster)
+    };
+    let target = &input.state.fleet.fleet_rollouts.values().find(is_running)?.target;
+    Some(Reason::new(
+        Code::RollbackRefused,
+        input.cluster.as_str(),
+        format!("its fleet rollout goes on installing {target}"),
+        "`grayfin fleet pause` or `grayfin fleet stop` first",
+    ))
+}
+
+fn unconfirmed_reason(input: &GateInput<'_>, record: &UpgradeRecord, counted: &[HostId]) -> Reason {
+    let earlier = record.rolled_back.keys().filter(|host| !counted.contains(host));
+    let hosts = join_names(earlier.chain(counted));
+    let UpgradeRecord { previous, newest, .. } = record;
+    Reason::new(
+        Code::RollbackUnconfirmed,
+        input.cluster.as_str(),
+        format!(
+            "counting earlier rollouts, `{hosts}` would be rolled back, so a chunk may keep no untouched copy"
+        ),
+        format!(
+            "ask the vendor whether {previous} and {newest} have compatibility level 5. If so, add `--vendor-confirmed REFERENCE`, with the ticket or mail that says it"
+        ),
+    )
+}
+
+/// A host whose rollback has failed may still have the files of the newer version.
+pub(in crate::gates) fn hidden_downgrade(input: &GateInput<'_>, host: &HostId) -> Option<Reason> {
+    let (from, target) = (input.state.rolled_back_from(input.cluster, host)?, input.target);
+    let is_unproven = input.is_failed_host(host)
+        || input.state.unsoaked_rollbacks(input.cluster).any(|it| it == host);
+    (is_unproven && target.numbers() < from.numbers()).then(|| {
+        Reason::new(
+            Code::Downgrade,
+            host.as_str(),
+            format!("its files may still be those of {from}, and {target} is older"),
+            UPGRADE_INSTEAD,
+        )
+    })
+}

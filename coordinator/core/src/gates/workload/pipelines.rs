@@ -1,0 +1,348 @@
+//! The checks that replication and Orca's stream graphs work after each host if they did before (S7), and that no graph
+//! loses its state without consent (S13).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use grayfin_types::{
+    Code, NodeAlias,
+    host::NodeFacts,
+    ids::NodeRole,
+    pipelines::{OrcaSetting, Pipeline, PipelineHealth, PipelineId, is_orca_on_by_default},
+    reason::{Finding, Observed, Reason},
+    text::{join_names, quoted},
+};
+
+use crate::{
+    apply::failures::unfinished_soak,
+    gates::{
+        Gate, GateInput, GatePhase, GateResult, GateVerdict, new_version::serving::not_judged,
+        remedies::accept_loss_remedy,
+    },
+};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Kind {
+    Replication,
+    Graphs,
+}
+
+impl Kind {
+    const fn of(id: &PipelineId) -> Self {
+        match id {
+            PipelineId::ToStandby(_) | PipelineId::FromMaster => Self::Replication,
+            PipelineId::Graph(_) => Self::Graphs,
+        }
+    }
+
+    fn facts<'a>(self, input: &GateInput<'a>) -> Option<&'a Observed<Vec<Pipeline>>> {
+        let facts = &input.cluster_facts().ok()?.pipelines;
+        match self {
+            Self::Replication => facts.replication.as_ref(),
+            Self::Graphs => facts.graphs.as_ref(),
+        }
+    }
+
+    fn read<'a>(self, input: &GateInput<'a>) -> Result<&'a [Pipeline], &'a str> {
+        match self.facts(input) {
+            Some(Observed::Known(pipelines)) => Ok(pipelines),
+            Some(Observed::Unknown(why)) => Err(why),
+            None => Err("DolphinDB does not report it, or the host agent is too old"),
+        }
+    }
+
+    fn known<'a>(self, input: &GateInput<'a>) -> &'a [Pipeline] {
+        self.read(input).unwrap_or_default()
+    }
+
+    pub(in crate::gates) fn is_in_use(self, input: &GateInput<'_>) -> bool {
+        self.facts(input).is_some_and(|it| it.known().is_none_or(|all| !all.is_empty()))
+            || baseline(input).any(|id| Self::of(id) == self)
+    }
+
+    /// The pipelines that worked before, each with what is wrong now. A graph's name may have several records.
+    fn regressions<'a>(
+        self,
+        input: &GateInput<'a>,
+    ) -> Vec<(&'a PipelineId, Option<&'a PipelineHealth>)> {
+        let now = |id: &PipelineId| {
+            let records = self.known(input).iter().filter(|it| it.id == *id).map(|it| &it.health);
+            records.min_by_key(|health| (**health == PipelineHealth::Retired, *health))
+        };
+        let judged = baseline(input).filter(|id| Self::of(id) == self).map(|id| (id, now(id)));
+        judged
+            .filter(|(_, health)| {
+                !matches!(health, Some(PipelineHealth::Healthy | PipelineHealth::Retired))
+            })
+            .collect()
+    }
+
+    /// Whether it is seen that everything which worked before does now.
+    pub(in crate::gates) fn has_recovered(self, input: &GateInput<'_>) -> bool {
+        self.facts(input).is_some_and(|it| it.known().is_some())
+            && self.regressions(input).is_empty()
+    }
+}
+
+/// What worked before a host was stopped: in this rollout, or in one whose host has failed or still owes its soak.
+fn baseline<'a>(input: &GateInput<'a>) -> impl Iterator<Item = &'a PipelineId> + use<'a> {
+    let (state, cluster) = (input.state, input.cluster);
+    let has_any = state
+        .rollouts
+        .values()
+        .any(|it| it.cluster == *cluster && !it.healthy_pipelines.is_empty());
+    let hosts = state.hosts_of(cluster).take_while(|_| has_any);
+    let unsoaked = hosts.filter_map(|it| unfinished_soak(state, cluster, &it.host));
+    let failed =
+        state.failed_hosts(cluster).filter_map(|it| state.rollouts.get(&it.failure.rollout));
+    let sources = input.rollout.into_iter().chain(unsoaked).chain(failed);
+    sources.flat_map(|it| &it.healthy_pipelines).collect::<BTreeSet<_>>().into_iter()
+}
+
+/// What is to be recorded before a host.
+pub(crate) fn next_baseline(input: &GateInput<'_>) -> BTreeSet<PipelineId> {
+    let all = Kind::Replication.known(input).iter().chain(Kind::Graphs.known(input));
+    let healthy = all.filter(|it| it.health == PipelineHealth::Healthy).map(|it| &it.id);
+    healthy.chain(baseline(input)).cloned().collect()
+}
+
+/// The findings of the checks whose pipelines worked before, and cannot be read now.
+pub(crate) fn unjudged_findings(input: &GateInput<'_>) -> Vec<Finding> {
+    let checks = [(Kind::Replication, Gate::Replication), (Kind::Graphs, Gate::StreamGraphs)];
+    let unreadable = checks.into_iter().filter(|(kind, _)| {
+        kind.read(input).is_err() && baseline(input).any(|id| Kind::of(id) == *kind)
+    });
+    crate::gates::evaluate_gates(unreadable.map(|(_, gate)| gate), input)
+}
+
+fn describe(id: &PipelineId) -> String {
+    match id {
+        PipelineId::ToStandby(controllers) => {
+            format!("the replication to the standby {}", quoted(controllers))
+        }
+        PipelineId::FromMaster => "the replication from the master cluster".to_owned(),
+        PipelineId::Graph(name) => format!("the stream graph {}", quoted(name)),
+    }
+}
+
+fn describe_health(health: Option<&PipelineHealth>) -> String {
+    match health {
+        Some(PipelineHealth::Broken(status)) => format!("its status is {}", quoted(status)),
+        Some(_) => "it has a backlog, and does not advance".to_owned(),
+        None => "DolphinDB no longer lists it".to_owned(),
+    }
+}
+
+fn regression_reason(
+    input: &GateInput<'_>,
+    id: &PipelineId,
+    health: Option<&PipelineHealth>,
+) -> Reason {
+    let (code, gate, call) = match id {
+        PipelineId::ToStandby(_) | PipelineId::FromMaster => {
+            (Code::ReplicationStopped, Gate::Replication, None)
+        }
+        PipelineId::Graph(_) => {
+            (Code::GraphStopped, Gate::StreamGraphs, Some("getStreamGraphMeta()"))
+        }
+    };
+    let (what, why, commands) =
+        (describe(id), describe_health(health), input.override_commands(gate));
+    let remedy = match call {
+        Some(call) => format!(
+            "see `{call}` on a data node; it continues automatically when the graph runs again. To continue without it: {commands}"
+        ),
+        None => format!(
+            "see `getSlaveReplicationStatus()` on the standby's leading controller, fix the cause, and call `startClusterReplication()` there: it does not resume by itself. The rollout then continues automatically. To continue without it: {commands}"
+        ),
+    };
+    Reason::new(
+        code,
+        input.cluster.as_str(),
+        format!("{what} worked before, and does not now: {why}"),
+        remedy,
+    )
+}
+
+fn unconfirmed_reason(input: &GateInput<'_>, id: &PipelineId) -> Reason {
+    let evidence =
+        format!("{what} has a backlog, and is watched until it advances", what = describe(id));
+    Reason::new(
+        Code::NodeProbed,
+        input.cluster.as_str(),
+        evidence,
+        "that takes two minutes at most",
+    )
+}
+
+/// What a plan says: what is not judged, and what will hold the rollout back.
+pub(crate) fn plan_notes(input: &GateInput<'_>, kind: Kind) -> Vec<String> {
+    if let Some(why) = kind.facts(input).and_then(Observed::why_unknown) {
+        return vec![match kind {
+            Kind::Replication => format!("replication is not judged: {why}"),
+            Kind::Graphs => format!("stream graphs are not judged: {why}"),
+        }];
+    }
+    let is_broken =
+        |it: &&Pipeline| matches!(it.health, PipelineHealth::Stalled | PipelineHealth::Broken(_));
+    let note = |pipeline: &Pipeline| {
+        let (what, why) = (describe(&pipeline.id), describe_health(Some(&pipeline.health)));
+        if baseline(input).any(|id| *id == pipeline.id) {
+            format!("{what} has stopped in an earlier rollout, so healthy hosts wait for it: {why}")
+        } else {
+            format!("{what} is broken already, so it holds no host back: {why}")
+        }
+    };
+    let unconfirmed = kind.known(input).iter().filter(|it| it.health == PipelineHealth::Unconfirmed).map(|it| {
+        format!("{what} has a backlog, and was not seen to advance yet. If it stands still for two minutes, it counts as broken already", what = describe(&it.id))
+    });
+    let unread = kind.known(input).iter().filter(|it| it.is_volatility_unknown).map(|it| {
+        format!("whether a restart loses the state of {what}: its checkpoints or engines cannot be read", what = describe(&it.id))
+    });
+    let unjudged =
+        unread_orca_note(input).filter(|_| kind == Kind::Graphs).into_iter().chain(unread);
+    unjudged
+        .map(|what| not_judged(&what))
+        .chain(kind.known(input).iter().filter(is_broken).map(note))
+        .chain(unconfirmed)
+        .take(crate::gates::REASONS_MAX)
+        .collect()
+}
+
+fn judge(input: &GateInput<'_>, kind: Kind) -> GateVerdict {
+    let mut verdict = GateVerdict::default();
+    let pipelines = match kind.read(input) {
+        Ok(pipelines) => pipelines,
+        Err(why) => {
+            verdict.set_note(not_judged(why));
+            return verdict;
+        }
+    };
+    if input.phase == GatePhase::Start {
+        verdict.note = plan_notes(input, kind).into_iter().next();
+        return verdict;
+    }
+    if input.hosts.iter().any(|host| input.is_repair(host)) {
+        verdict.set_note(not_judged("a repair does not wait for it"));
+        return verdict;
+    }
+    for (id, health) in kind
+        .regressions(input)
+        .into_iter()
+        .filter(|(_, it)| *it != Some(&PipelineHealth::Unconfirmed))
+    {
+        verdict.wait(regression_reason(input, id, health));
+    }
+    // Before a host it must be known whether it works, so that it can be judged afterwards. Samples of a soak are taken
+    // without the soak, so a pause between two tasks delays its end and does not restart it.
+    let soaked_ms = input.rollout.and_then(|it| input.view.soaks.get(&it.id)?.soaked_ms());
+    let is_awaited = |it: &&Pipeline| {
+        input.phase == GatePhase::Grant
+            || soaked_ms >= Some(input.policy.soak_ms) && baseline(input).any(|id| *id == it.id)
+    };
+    for pipeline in
+        pipelines.iter().filter(|it| it.health == PipelineHealth::Unconfirmed).filter(is_awaited)
+    {
+        verdict.wait(unconfirmed_reason(input, &pipeline.id));
+    }
+    verdict
+}
+
+#[expect(clippy::unnecessary_wraps, reason = "the signature of all checks")]
+pub(in crate::gates) fn replication(input: &GateInput<'_>) -> GateResult {
+    Ok(judge(input, Kind::Replication))
+}
+
+/// Grayfin cannot know whether the tool of a turn restarts nodes, so a turn only gets a warning.
+#[expect(clippy::unnecessary_wraps, reason = "the signature of all checks")]
+pub(in crate::gates) fn stream_graphs(input: &GateInput<'_>) -> GateResult {
+    if input.kind.controls_nodes() {
+        let mut verdict = judge(input, Kind::Graphs);
+        if let Some(reason) = orca_off_reason(input) {
+            verdict.block_at_start(input, reason);
+        }
+        return Ok(verdict);
+    }
+    let names = Vec::from_iter(volatile_graphs(input).map(quoted)).join(", ");
+    let note = (!names.is_empty()).then(|| format!("these stream graphs have no checkpoints, so a restart of the nodes loses their state: {names}"));
+    Ok(GateVerdict { note, ..GateVerdict::default() })
+}
+
+/// The nodes on which an upgrade must keep Orca on, each with its setting if that is known. A repair has none.
+fn orca_nodes<'a>(input: &GateInput<'a>) -> Vec<(&'a NodeFacts, Option<&'a OrcaSetting>)> {
+    let is_needed = input.phase != GatePhase::After
+        && input.kind.is_upgrade()
+        && Kind::Graphs.known(input).iter().any(|it| it.health == PipelineHealth::Healthy);
+    let hosts = input.hosts.iter().filter(|host| is_needed && !input.is_repair(host));
+    let nodes = hosts.filter_map(|host| input.host_facts(host).ok()).flat_map(|facts| {
+        let setting =
+            |node: &NodeFacts| facts.orca_settings.iter().find(|it| it.node == node.spec.alias);
+        facts.nodes.iter().map(move |node| (node, setting(node)))
+    });
+    nodes.filter(|(node, _)| node.spec.role != NodeRole::DdbAgent).collect()
+}
+
+fn unread_orca_note(input: &GateInput<'_>) -> Option<String> {
+    let unread = orca_nodes(input).into_iter().filter(|(_, setting)| setting.is_none());
+    let nodes = join_names(unread.map(|(node, _)| &node.spec.alias));
+    (!nodes.is_empty() && !is_orca_on_by_default(input.target)).then(|| {
+        format!("whether Orca stays on for `{nodes}`: see that they have `enableORCA=true`")
+    })
+}
+
+fn orca_off_reason(input: &GateInput<'_>) -> Option<Reason> {
+    let mut places: BTreeMap<&str, Vec<&NodeAlias>> = BTreeMap::new();
+    for (node, setting) in orca_nodes(input) {
+        if let Some(OrcaSetting { node: alias, running, next, place }) = setting
+            && running.unwrap_or_else(|| node.version.known().is_none_or(is_orca_on_by_default))
+            && !next.unwrap_or_else(|| is_orca_on_by_default(input.target))
+        {
+            places.entry(place).or_default().push(alias);
+        }
+    }
+    let step = |(place, nodes): (&str, Vec<&NodeAlias>)| {
+        format!("write `enableORCA=true` into {place}, for `{nodes}`", nodes = join_names(nodes))
+    };
+    let steps = Vec::from_iter(places.into_iter().map(step)).join("; ");
+    (!steps.is_empty()).then(|| {
+        let (target, commands) = (input.target, input.override_commands(Gate::StreamGraphs));
+        let evidence = format!("stream graphs run, and {target} would start with Orca off");
+        let remedy = format!("{steps}; `grayfin preflight` reads the settings again. To upgrade without the graphs: {commands}");
+        Reason::new(Code::StartBlocked, input.cluster.as_str(), evidence, remedy)
+    })
+}
+
+/// The graphs whose state would go down with the hosts of the input.
+fn volatile_graphs<'a>(input: &GateInput<'a>) -> impl Iterator<Item = &'a str> {
+    let is_on_hosts = |graph: &Pipeline| {
+        let mut stopped =
+            input.hosts.iter().flat_map(|host| input.nodes_of(host).unwrap_or_default());
+        stopped.any(|node| graph.nodes.is_empty() || graph.nodes.contains(node.as_str()))
+    };
+    Kind::Graphs.known(input).iter().filter_map(move |graph| match &graph.id {
+        PipelineId::Graph(name) if graph.is_volatile && is_on_hosts(graph) => Some(name.as_str()),
+        PipelineId::Graph(_) | PipelineId::ToStandby(_) | PipelineId::FromMaster => None,
+    })
+}
+
+/// A part of `memory-loss`. A repair that has started does not wait for it.
+pub(in crate::gates) fn check_graph_state(input: &GateInput<'_>, verdict: &mut GateVerdict) {
+    if input.phase == GatePhase::After || input.host().is_some_and(|host| input.is_repair(host)) {
+        return;
+    }
+    for name in volatile_graphs(input)
+        .map(|name| ["graph/", name].concat())
+        .filter(|it| !input.accepted_losses.contains(it))
+    {
+        let accept = accept_loss_remedy(input, &name);
+        let evidence = "this stream graph holds state, and no checkpoint of it has succeeded: a restart loses its state";
+        verdict.block_at_start(
+            input,
+            Reason::new(
+                Code::MemoryLoss,
+                name,
+                evidence,
+                format!("turn its checkpoints on, and wait until `getOrcaCheckpointJobInfo()` shows SUCCESS for it; or accept the loss with {accept}"),
+            ),
+        );
+    }
+}

@@ -1,0 +1,208 @@
+//! The check that no scheduled job is due while its host would be down (S13).
+
+use grayfin_types::{
+    Code, HostId, NodeAlias,
+    plan::Plan,
+    reason::Reason,
+    scheduled_jobs::{DAY_MS, MINUTE_MS, ScheduledJob},
+    text::{format_estimate, quoted},
+};
+
+use crate::{
+    apply::{
+        clocks,
+        windows::{WindowFit, next_opening, with_margin},
+    },
+    forecast::{Forecast, downtime_ms},
+    gates::{Gate, GateInput, GatePhase, GateResult, GateVerdict},
+};
+
+/// A gap that is to be waited for also needs time for the grant.
+const GRANT_MS: u64 = 30_000;
+
+/// How long a host waits for a gap between the runs of a frequent job.
+const FREQUENT_WAIT_MS: u64 = 60 * MINUTE_MS;
+
+/// A job is frequent if it runs this often within that wait.
+const FREQUENT_RUNS: usize = 3;
+
+/// Jobs listed in a plan; the rest are counted.
+const LISTED_MAX: usize = 10;
+
+/// Whether a period of `length_ms` without a run begins within `wait_ms`.
+fn has_gap(jobs: &[&ScheduledJob], from_ms: u64, length_ms: u64, wait_ms: u64) -> bool {
+    let latest_ms = from_ms.saturating_add(wait_ms);
+    let mut runs: Vec<u64> = jobs
+        .iter()
+        .flat_map(|job| job.runs(from_ms, latest_ms.saturating_add(length_ms)))
+        .collect();
+    runs.sort_unstable();
+    let mut free_ms = from_ms;
+    for at_ms in runs {
+        if free_ms.saturating_add(length_ms) <= at_ms {
+            break;
+        }
+        free_ms = at_ms.saturating_add(MINUTE_MS);
+    }
+    free_ms <= latest_ms
+}
+
+/// The jobs that a host waits for: all but the most frequent ones, as far as those leave no gap.
+fn awaited_jobs(jobs: &[ScheduledJob], from_ms: u64, downtime_ms: u64) -> Vec<&ScheduledJob> {
+    let length_ms = downtime_ms.saturating_add(GRANT_MS);
+    let mut awaited: Vec<&ScheduledJob> = jobs.iter().collect();
+    // The second round is for single runs that fill a whole day.
+    for (wait_ms, runs_min) in
+        [(FREQUENT_WAIT_MS.saturating_add(length_ms), FREQUENT_RUNS), (DAY_MS, 1)]
+    {
+        let count_runs =
+            |job: &&ScheduledJob| job.runs(from_ms, from_ms.saturating_add(wait_ms)).count();
+        awaited.sort_by_cached_key(count_runs);
+        let rare = awaited.partition_point(|job| count_runs(job) < runs_min);
+        let candidates: Vec<&[&ScheduledJob]> =
+            (rare..awaited.len()).filter_map(|last| awaited.get(..=last)).collect();
+        let fitting = candidates.partition_point(|jobs| has_gap(jobs, from_ms, length_ms, wait_ms));
+        awaited.truncate(rare.saturating_add(fitting));
+    }
+    awaited
+}
+
+fn unjudged_note(input: &GateInput<'_>, hosts: &[HostId]) -> Option<String> {
+    let (mut names, mut is_old) = (Vec::new(), false);
+    for facts in hosts.iter().filter_map(|host| input.host_facts(host).ok()) {
+        match &facts.workload {
+            Some(workload) => names.extend(workload.unread_jobs.iter().map(NodeAlias::as_str)),
+            None => {
+                is_old = true;
+                names.push(facts.host.as_str());
+            }
+        }
+    }
+    let names = names.join(", ");
+    if is_old {
+        return Some(format!(
+            "the scheduled jobs of `{names}` are not judged: their times cannot be read, or the host agent is too old"
+        ));
+    }
+    (!names.is_empty()).then(|| format!("the scheduled jobs of `{names}` are not judged: the node is down, or their times cannot be read"))
+}
+
+pub(in crate::gates) fn jobs_due(input: &GateInput<'_>) -> GateResult {
+    let (Some(rollout), Some(host)) = (input.rollout, input.host()) else {
+        return Ok(GateVerdict::default());
+    };
+    // No other host may go down before this one is up again.
+    if input.is_repair(host) || input.has_exited_data_nodes(host) {
+        return Ok(GateVerdict::excused());
+    }
+    let mut verdict =
+        GateVerdict { note: unjudged_note(input, input.hosts), ..GateVerdict::default() };
+    let workload = input.workload(host).filter(|it| !it.jobs.is_empty());
+    let (Some(workload), Some(host_plan)) = (workload, rollout.plan.host(host)) else {
+        return Ok(verdict);
+    };
+
+    // The forecast counts from the grant. A gap must also hold what a second attempt would repeat.
+    let granted_ms = rollout
+        .host(host)
+        .and_then(|run| run.started_ms)
+        .filter(|_| input.phase == GatePhase::FirstPermit);
+    let elapsed_ms = granted_ms
+        .map_or(0, |at_ms| input.view.fleet.wall_ms.saturating_sub(at_ms))
+        .min(FREQUENT_WAIT_MS);
+    let forecast_ms =
+        with_margin(Forecast::new(input.state, &rollout.plan, Some(rollout)).work_ms(host_plan));
+    let remaining_ms = forecast_ms.saturating_sub(elapsed_ms).max(downtime_ms(&host_plan.backup));
+    let now_ms = clocks::host_time_ms(input.view, host, input.view.fleet.wall_ms);
+    // The schedule may have gaps that the runs themselves fill.
+    let has_given_up =
+        input.view.job_waits.get(&rollout.id).is_some_and(|it| it.value > FREQUENT_WAIT_MS);
+    for job in awaited_jobs(&workload.jobs, now_ms, elapsed_ms.saturating_add(remaining_ms)) {
+        if has_given_up
+            && job.runs(now_ms, now_ms.saturating_add(FREQUENT_WAIT_MS)).count() >= FREQUENT_RUNS
+        {
+            continue;
+        }
+        let Some(at_ms) = job.runs(now_ms, now_ms.saturating_add(remaining_ms)).next() else {
+            continue;
+        };
+        let name = quoted(&job.id);
+        let time = job.format_time(at_ms);
+        let downtime = format_estimate(remaining_ms);
+        let commands = input.override_commands(Gate::JobsDue);
+        verdict.wait(Reason::new(
+            Code::JobDue,
+            job.node.as_str(),
+            format!("the scheduled job {name} is due at {time}, and {host} would be down for about {downtime}"),
+            format!("it continues automatically after that run. To miss it instead: {commands}"),
+        ));
+    }
+    Ok(verdict)
+}
+
+/// Lists the jobs that are due between the rollout's earliest start and its predicted end.
+pub(crate) fn plan_notes(input: &GateInput<'_>, plan: &Plan) -> Vec<String> {
+    let forecast = Forecast::new(input.state, plan, None);
+    let hosts = || plan.hosts.iter().filter(|it| !it.already_done);
+    let duration_ms = with_margin(forecast.estimate_remaining(hosts(), 0).ms)
+        .saturating_add(plan.policy.stage_watch_ms);
+    let first_host_ms = hosts().next().map_or(0, |host| forecast.host_ms(host));
+    let opening_ms = match next_opening(input.state, input.view, input.cluster, first_host_ms) {
+        Some(WindowFit::From(at_ms)) if !plan.is_overridden(Gate::Window.name()) => at_ms,
+        Some(_) | None => input.view.fleet.wall_ms,
+    };
+    let start_ms =
+        plan.schedule.not_before.as_ref().map_or(opening_ms, |it| it.at_ms.max(opening_ms));
+
+    let mut notes = Vec::new();
+    for host_plan in hosts() {
+        let host = &host_plan.host;
+        let Some(workload) = input.workload(host) else { continue };
+        let from_ms = clocks::host_time_ms(input.view, host, start_ms);
+        let awaited =
+            awaited_jobs(&workload.jobs, from_ms, with_margin(forecast.work_ms(host_plan)));
+        let may_wait = !input.is_repair(host) && !plan.is_overridden(Gate::JobsDue.name());
+        for job in &workload.jobs {
+            let Some(at_ms) = job.runs(from_ms, from_ms.saturating_add(duration_ms)).next() else {
+                continue;
+            };
+            let is_awaited = awaited.contains(&job);
+            let name = quoted(&job.id);
+            let time = job.format_time(at_ms);
+            let note = match (is_awaited, may_wait) {
+                (false, _) => format!(
+                    "the scheduled job {name} runs so often that no gap fits, so it may miss runs while {host} is down"
+                ),
+                (true, true) => format!(
+                    "the scheduled job {name} is due at {time}, and {host} waits for it if need be"
+                ),
+                (true, false) => format!(
+                    "the scheduled job {name} is due at {time}, and {host} does not wait for it"
+                ),
+            };
+            notes.push((is_awaited && may_wait, at_ms, format!("{}: {note}", job.node)));
+        }
+    }
+    notes.sort();
+    let more = notes.len().saturating_sub(LISTED_MAX);
+    let rest = (more > 0).then(|| format!("{more} more scheduled jobs are due during the rollout"));
+    notes
+        .into_iter()
+        .take(LISTED_MAX)
+        .map(|(_, _, note)| note)
+        .chain(rest)
+        .chain(unjudged_note(input, input.hosts))
+        .chain(cluster_jobs_note(input))
+        .collect()
+}
+
+/// The first version with `scheduleClusterJob` and `submitClusterJob`.
+const CLUSTER_JOBS_SINCE: [u16; 4] = [3, 0, 6, 6];
+
+fn cluster_jobs_note(input: &GateInput<'_>) -> Option<String> {
+    let hosts = input.hosts.iter().filter_map(|host| input.host_facts(host).ok());
+    let mut versions = hosts.flat_map(|facts| &facts.nodes).filter_map(|node| node.version.known());
+    versions.any(|version| version.numbers() >= CLUSTER_JOBS_SINCE).then(|| {
+        "cluster jobs (`scheduleClusterJob`, `submitClusterJob`) are not judged: DolphinDB moves one whose node stops to another node, so it may run twice. `getClusterScheduledJobs()` shows when they are due".to_owned()
+    })
+}

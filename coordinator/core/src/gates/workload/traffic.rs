@@ -1,0 +1,326 @@
+//! Decides which hosts get the site's traffic (S7), and checks that none is left out.
+//!
+//! The coordinators store nothing for this. Each host agent records which hook it ran last, and reports that.
+
+use grayfin_types::{
+    ClusterId, Code, HostId,
+    hooks::{HookSubject, TrafficRequest},
+    host::{HostFacts, NodeFacts, ProcessState},
+    ids::NodeRole,
+    plan::CanarySpec,
+    reason::{Observed, Reason},
+    rollout::{HostPhase, RolloutState},
+    traffic::{TrafficFacts, TrafficHook, TrafficState},
+    ways_out::repair_command,
+};
+
+use crate::{
+    apply::failures::unfinished_soak,
+    gates::{self, Gate, GateInput, GatePhase, GateResult, GateVerdict, REASONS_MAX},
+    state::{FailedHost, HostRun, Rollout, State, verdicts::verdict},
+    view::View,
+};
+
+/// The hosts of one cluster, as seen at one moment.
+#[derive(Clone, Copy)]
+pub(crate) struct Traffic<'a> {
+    pub(crate) state: &'a State,
+    pub(crate) view: &'a View,
+    pub(crate) cluster: &'a ClusterId,
+    pub(crate) now_ms: u64,
+}
+
+fn workers(facts: &HostFacts) -> impl Iterator<Item = &NodeFacts> {
+    facts
+        .nodes
+        .iter()
+        .filter(|it| matches!(it.spec.role, NodeRole::DataNode | NodeRole::ComputeNode))
+}
+
+/// A host without the hooks is never taken out.
+fn is_admitted(facts: &HostFacts) -> bool {
+    facts.traffic.as_ref().is_none_or(|it| it.state == TrafficState::Admitted)
+}
+
+/// Some servers tell no readiness. Then any answer counts.
+fn answers(node: &NodeFacts) -> bool {
+    matches!(node.process, ProcessState::Running(_))
+        && match node.ready {
+            Observed::Known(is_ready) => is_ready,
+            Observed::Unknown(_) => node.version.known().is_some(),
+        }
+}
+
+fn is_at_work(run: &HostRun) -> bool {
+    run.is_current() && matches!(run.phase(), HostPhase::Working { .. })
+}
+
+impl<'a> Traffic<'a> {
+    const fn of(input: &GateInput<'a>) -> Self {
+        Self { state: input.state, view: input.view, cluster: input.cluster, now_ms: input.now_ms }
+    }
+
+    /// The last report of each host whose agent is connected.
+    fn hosts(self) -> impl Iterator<Item = &'a HostFacts> {
+        let enrolled = self.state.hosts_of(self.cluster).filter(|it| it.gone.is_none());
+        enrolled.filter_map(move |it| Some(&self.view.facts(&it.host, self.cluster)?.value))
+    }
+
+    fn rollout(self) -> Option<&'a Rollout> {
+        self.state.active_rollout(self.cluster).filter(|it| it.plan.kind().controls_nodes())
+    }
+
+    fn run(self, host: &HostId) -> Option<&'a HostRun> {
+        self.rollout()?.host(host)
+    }
+
+    fn input(self, rollout: &'a Rollout, host: Option<&'a HostId>) -> GateInput<'a> {
+        GateInput::for_rollout(self.state, self.view, rollout, GatePhase::After, host, self.now_ms)
+    }
+
+    /// The record of a host whose own nodes have crashed, or have failed queries or writes.
+    fn own_failure(self, facts: &HostFacts) -> Option<&'a FailedHost> {
+        self.state.failed_host(self.cluster, &facts.host).filter(|record| {
+            record.codes.iter().any(|code| verdict(*code).withdraws_host())
+                && facts.nodes.iter().any(|it| record.nodes.contains(&it.spec.alias))
+        })
+    }
+
+    /// The hook that must have run last on a host. `None` leaves it as it is.
+    fn verdict(self, facts: &'a HostFacts) -> Option<TrafficHook> {
+        let (host, failure) = (&facts.host, self.own_failure(facts));
+        if self.run(host).is_some_and(is_at_work) {
+            return None;
+        }
+        let judge = self.rollout().filter(|it| {
+            !matches!(it.state, RolloutState::Staging | RolloutState::Aborting)
+                && it.upgraded_hosts().any(|run| run.host == *host)
+        });
+        let Some(rollout) = judge else {
+            let is_held = self.state.failed_host(self.cluster, host).is_some()
+                || self.run(host).is_some_and(HostRun::is_current);
+            let may_serve = !is_held && workers(facts).all(answers);
+            return failure
+                .map(|_| TrafficHook::Withdraw)
+                .or_else(|| may_serve.then_some(TrafficHook::Admit));
+        };
+        // A repair or a resume puts a failed host on probation: its record stays until the soak has passed.
+        let is_standing = |record: &FailedHost| {
+            rollout.state == RolloutState::Halted && record.failure.rollout == rollout.id
+                || facts.nodes.iter().any(|it| rollout.exits.contains_key(&it.spec.alias))
+        };
+        // What fails during a halt is recorded only at the abort.
+        let is_failing = |why: &Reason| {
+            verdict(why.code).fails_clients()
+                && facts.nodes.iter().any(|it| why.is_about(&it.spec.alias))
+        };
+        if failure.is_some_and(is_standing)
+            || rollout.state == RolloutState::Halted && rollout.waiting.iter().any(is_failing)
+        {
+            return Some(TrafficHook::Withdraw);
+        }
+        (is_admitted(facts) || self.passes_probes(rollout, facts)).then_some(TrafficHook::Admit)
+    }
+
+    /// Whether a host's nodes are up, and have answered queries and accepted writes, as far as that is judged.
+    fn passes_probes(self, rollout: &'a Rollout, facts: &'a HostFacts) -> bool {
+        let input = self.input(rollout, Some(&facts.host));
+        let (Ok(live), down) = (input.live_nodes(), input.accepted_down()) else { return false };
+        // The probes begin with the canary's first row. Without them, only a new start speaks for a failed host.
+        let are_probes_due =
+            *input.canary != CanarySpec::Off && !input.is_overridden(Gate::Canary.name());
+        let is_restarted = rollout.host(&facts.host).is_some_and(|run| run.started_ms.is_some());
+        if !self.view.has_canary_rows(rollout)
+            && (are_probes_due || !is_restarted && self.own_failure(facts).is_some())
+        {
+            return false;
+        }
+        let is_up = |node: &NodeFacts| {
+            answers(node) && live.contains(&node.spec.alias) || down.contains(&node.spec.alias)
+        };
+        let others = || {
+            rollout.plan.hosts.iter().filter(|it| it.host != facts.host).flat_map(|it| &it.nodes)
+        };
+        let reasons =
+            gates::failures(&gates::evaluate_gates([Gate::Serves, Gate::AcceptsWrites], &input));
+        // A full list may leave reasons out.
+        workers(facts).all(is_up)
+            && reasons.len() < REASONS_MAX
+            && reasons.iter().all(|why| others().any(|node| why.is_about(&node.alias)))
+    }
+
+    /// Whether another admitted host has a data node that serves.
+    fn is_served_without(self, host: &HostId) -> bool {
+        let probes = self.rollout().and_then(|it| gates::snapshot(&self.input(it, None)).ok());
+        let serves = |node: &NodeFacts| {
+            let alias = &node.spec.alias;
+            let passes = probes.as_ref().is_none_or(|it| {
+                let results = it.upgraded.get(alias).or_else(|| it.old.get(alias));
+                results.is_some_and(|results| results.serves()) && !it.fails_clients(alias)
+            });
+            node.spec.role == NodeRole::DataNode && answers(node) && passes
+        };
+        self.hosts().filter(|it| it.host != *host).any(|it| {
+            is_admitted(it)
+                && self.verdict(it) != Some(TrafficHook::Withdraw)
+                && !self.run(&it.host).is_some_and(is_at_work)
+                && it.nodes.iter().any(serves)
+        })
+    }
+
+    /// The hook that a host agent is to run now.
+    pub(crate) fn request(self, host: &HostId) -> Option<TrafficRequest> {
+        let facts = &self.view.facts(host, self.cluster)?.value;
+        let traffic = facts.traffic.as_ref()?;
+        let hook = self.verdict(facts).filter(|hook| traffic.state != hook.final_state())?;
+        let may_run = match hook {
+            TrafficHook::Admit => true,
+            TrafficHook::Withdraw => traffic.has_withdraw_hook && self.is_served_without(host),
+        };
+        let failed_in =
+            self.own_failure(facts).and_then(|it| self.state.rollouts.get(&it.failure.rollout));
+        let subject = HookSubject {
+            nodes: facts.nodes.iter().map(|it| it.spec.clone()).collect(),
+            rollout: self.rollout().or(failed_in).map(|it| (it.id.clone(), it.plan.target.clone())),
+        };
+        may_run.then_some(TrafficRequest { hook, revision: traffic.revision, subject })
+    }
+
+    /// Names the hosts that are out, and the failed ones that are not.
+    pub(crate) fn notes(self) -> Vec<String> {
+        let hosts =
+            || self.state.hosts_of(self.cluster).filter(|it| it.gone.is_none()).map(|it| &it.host);
+        let last_state =
+            |host: &HostId| self.view.traffic.get(&(self.cluster.clone(), host.clone()));
+        if hosts().all(|host| last_state(host).is_none()) {
+            return Vec::new();
+        }
+        let note = |host: &HostId| {
+            let Some(facts) = self.view.facts(host, self.cluster).map(|it| &it.value) else {
+                let is_in_doubt = last_state(host) != Some(&TrafficState::Admitted)
+                    || self.state.failed_host(self.cluster, host).is_some()
+                    || self.run(host).is_some_and(HostRun::is_current);
+                return is_in_doubt.then(|| {
+                    format!(
+                        "whether {host} gets clients is unknown: its host agent does not report"
+                    )
+                });
+            };
+            self.note(facts).map(|it| it.evidence).or_else(|| {
+                let is_unjudged = facts.traffic.is_some()
+                    && self.rollout().is_none()
+                    && unfinished_soak(self.state, self.cluster, host).is_some();
+                is_unjudged.then(|| format!("{host} is admitted, but has not passed its soak"))
+            })
+        };
+        hosts().filter_map(note).collect()
+    }
+
+    pub(crate) fn note(self, facts: &'a HostFacts) -> Option<Reason> {
+        let (host, traffic) = (&facts.host, facts.traffic.as_ref()?);
+        let verdict = self.verdict(facts);
+        let next_step = || {
+            if verdict == Some(TrafficHook::Withdraw)
+                || self.state.failed_host(self.cluster, host).is_some()
+            {
+                format!("`{}`", repair_command(self.cluster))
+            } else {
+                "it is admitted automatically when its nodes answer".to_owned()
+            }
+        };
+        let note = |evidence: String, remedy| {
+            Some(Reason::new(Code::HostOut, host.as_str(), evidence, remedy))
+        };
+        match (traffic.state, verdict) {
+            (TrafficState::Withdrawn, None | Some(TrafficHook::Withdraw)) => {
+                note(format!("{host} is withdrawn from the load balancer"), next_step())
+            }
+            (
+                TrafficState::Admitted | TrafficState::Admitting | TrafficState::Withdrawing,
+                Some(TrafficHook::Withdraw),
+            ) => {
+                let why = self.why_not_withdrawn(host, traffic);
+                note(format!("{host} has failed, and may still get clients: {why}"), next_step())
+            }
+            (TrafficState::Admitted, None | Some(TrafficHook::Admit)) => {
+                let warning = grayfin_types::text::quoted(traffic.warning.as_ref()?);
+                note(
+                    format!("{host} is admitted, but its hook warns: {warning}"),
+                    "check the load balancer".to_owned(),
+                )
+            }
+            (_, None | Some(TrafficHook::Admit)) if traffic.error.is_some() => {
+                let why = admit_reason(host, traffic);
+                note(
+                    format!(
+                        "{host} is not admitted to the load balancer: {why}",
+                        why = why.evidence
+                    ),
+                    why.remedy,
+                )
+            }
+            (
+                TrafficState::Out
+                | TrafficState::Admitting
+                | TrafficState::Withdrawing
+                | TrafficState::Withdrawn,
+                _,
+            ) => note(format!("{host} is not admitted to the load balancer"), next_step()),
+        }
+    }
+
+    fn why_not_withdrawn(self, host: &HostId, traffic: &TrafficFacts) -> String {
+        let error = traffic.error.clone().filter(|_| traffic.state == TrafficState::Withdrawing);
+        error.unwrap_or_else(|| {
+            if !traffic.has_withdraw_hook {
+                "it has no hook `withdraw`"
+            } else if self.is_served_without(host) {
+                "the hook `withdraw` has not ended yet"
+            } else {
+                "no other admitted host serves"
+            }
+            .to_owned()
+        })
+    }
+}
+
+fn admit_reason(host: &HostId, traffic: &TrafficFacts) -> Reason {
+    match traffic.error.as_ref().filter(|_| traffic.state != TrafficState::Withdrawing) {
+        Some(error) => Reason::new(
+            Code::HookFailed,
+            host.as_str(),
+            error,
+            "repair the hook or the load balancer: the host agent retries it automatically",
+        ),
+        None => Reason::new(
+            Code::AwaitsAdmission,
+            host.as_str(),
+            "the hook `admit` has not ended yet",
+            "it continues automatically",
+        ),
+    }
+}
+
+pub(in crate::gates) fn has_hooks(input: &GateInput<'_>) -> bool {
+    Traffic::of(input).hosts().any(|facts| facts.traffic.is_some())
+}
+
+/// Every host that works is admitted, and the last admitted one is not stopped. A repair begins all the same.
+pub(in crate::gates) fn admitted(input: &GateInput<'_>) -> GateResult {
+    let next = input.host().filter(|_| input.phase == GatePhase::Grant);
+    if next.is_some_and(|host| input.is_repair(host)) {
+        return Ok(GateVerdict::excused());
+    }
+    let (traffic, mut verdict) = (Traffic::of(input), GateVerdict::default());
+    let others = || traffic.hosts().filter(|it| Some(&it.host) != next);
+    for facts in
+        others().filter(|it| !is_admitted(it) && traffic.verdict(it) == Some(TrafficHook::Admit))
+    {
+        verdict.waits.extend(facts.traffic.iter().map(|it| admit_reason(&facts.host, it)));
+    }
+    let with_workers = || others().filter(|it| workers(it).next().is_some());
+    if next.is_some() && verdict.waits.is_empty() && !with_workers().any(is_admitted) {
+        verdict.waits.extend(with_workers().filter_map(|facts| traffic.note(facts)));
+    }
+    Ok(verdict)
+}

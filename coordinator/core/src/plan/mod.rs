@@ -1,0 +1,685 @@
+//! Building a plan: what blocks it, the order of the hosts, and what stays up meanwhile.
+
+pub mod assess;
+mod notes;
+mod overrides;
+mod rollback;
+
+use std::collections::BTreeSet;
+
+use grayfin_types::{
+    Code, DdbVersion, HostId, NodeAlias,
+    cluster::Outage,
+    host::{BackupClass, HostFacts, MemoryObject},
+    ids::NodeRole,
+    plan::{
+        AcceptedFinding, HostPlan, MaintenanceTurn, Override, Package, Plan, PlanRequest,
+        PlanResponse, Policy, RecoveryPolicy, RemainingCapacity, UpgradeMode,
+    },
+    reason::{Decision, Finding, Observed, Reason},
+    rollback::RollbackConsent,
+    start_command::split_override,
+    status_view::Preflight,
+};
+
+use crate::{
+    Hasher,
+    apply::turns,
+    decide::next_host,
+    gates::{
+        self, Gate, GateInput, GatePhase, WITHOUT_SHOULD,
+        cluster::restart,
+        host_version, is_target,
+        new_version::serving,
+        package_of,
+        software::{known_problems, proofs},
+    },
+    packages,
+    state::State,
+    status_view::lists,
+    view::View,
+};
+
+/// The step after which there is no automatic rollback (S12).
+pub const POINT_OF_NO_RETURN: &str = "start: the new version rewrites the metadata. Before it every step is undone automatically, after it a host only goes forward";
+
+/// The version that a plan is for.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Target<'a> {
+    /// The one that follows from the request.
+    Requested,
+    /// A fix of this version, which has no name yet. No host runs it, and nothing is known of its package.
+    FixOf(&'a DdbVersion),
+}
+
+/// Builds a plan, or reports what blocks it. `policy` is the cluster's configured policy; the request overrides it.
+pub fn build(
+    state: &State,
+    view: &View,
+    request: &PlanRequest,
+    policy: &Policy,
+    hasher: Hasher<'_>,
+    now_ms: u64,
+) -> PlanResponse {
+    build_for(state, view, (request, Target::Requested), policy, hasher, now_ms)
+}
+
+/// A fix without a name gets findings, and no plan.
+pub(crate) fn build_for(
+    state: &State,
+    view: &View,
+    (request, target): (&PlanRequest, Target<'_>),
+    policy: &Policy,
+    hasher: Hasher<'_>,
+    now_ms: u64,
+) -> PlanResponse {
+    if request.kind().starts_known_version() && state.hosts_of(&request.cluster).next().is_none() {
+        return unknown_cluster(state, request);
+    }
+    let (resolved, is_named) = match target {
+        Target::Requested => (resolve_target(state, view, request), true),
+        Target::FixOf(version) => (Ok(version.clone()), false),
+    };
+    let target = match resolved {
+        Ok(target) => target,
+        Err(why) => return blocked_response("target", why),
+    };
+    if state.hosts_of(&request.cluster).next().is_none() {
+        return unknown_cluster(state, request);
+    }
+    let policy = effective_policy(policy, request, view);
+    let overrides = overrides::requested(request);
+    let (done, todo) = partition_hosts(state, view, request, is_named.then_some(&target));
+    let input = GateInput {
+        state,
+        view,
+        now_ms,
+        phase: GatePhase::Start,
+        cluster: &request.cluster,
+        policy: &policy,
+        target: &target,
+        hosts: &todo,
+        overrides: &overrides,
+        accepted_losses: &request.accept_losses,
+        compat_accepted: request.accept_compat_risk.as_deref(),
+        proof_accepted: request.accept_proof,
+        canary: &request.canary,
+        turn: request.turn.as_ref(),
+        kind: request.kind(),
+        rollback: request.rollback.as_ref(),
+        repair: &request.repair,
+        schedule: &request.schedule,
+        rollout: None,
+        request: Some(request),
+    };
+    let mut findings = gates::evaluate_all(&input);
+    let refuse_override = |why| blocking_finding("overrides", why);
+    findings.extend(overrides::invalid(request).map(refuse_override));
+    findings.extend(invalid_change(request));
+    if !is_named {
+        findings.retain(|it| Gate::OF_VERSION.iter().all(|gate| gate.name() != it.gate));
+        return PlanResponse {
+            plan: None,
+            findings,
+            ready: false,
+            assessment: None,
+            preflight: None,
+        };
+    }
+    let plan = assemble_plan(&input, request, &overrides, &done, hasher);
+    findings.extend(plan.as_ref().and_then(plugins_in_script_mode));
+    let widened = plan.iter().flat_map(|plan| overrides::widened(&input, request, plan));
+    findings.extend(widened.map(refuse_override));
+    findings.extend(plan.as_ref().and_then(coverage_finding));
+    let ready = plan.is_some() && findings.iter().all(gates::allows_start);
+    let assessment = input.kind.is_upgrade().then(|| assess::assess(&input));
+    let answer = PlanResponse { plan, findings, ready, assessment, preflight: None };
+    let preflight = Preflight {
+        notes: notes::describe(&input, answer.plan.as_ref()),
+        ..lists::preflight_with_forecast(state, &answer)
+    };
+    PlanResponse { preflight: Some(preflight), ..answer }
+}
+
+/// Adds what the coordinator has found outside the checks. It does not change whether a rollout can start.
+pub fn add_finding(response: &mut PlanResponse, finding: Finding) {
+    let note = finding.note.as_ref().map(|note| format!("{}: {note}", finding.gate));
+    response.findings.push(finding);
+    let Preflight { text, checks, .. } = lists::preflight_summary(response);
+    if let Some(preflight) = &mut response.preflight {
+        (preflight.text, preflight.checks) = (text, checks);
+        preflight.notes.extend(note);
+    }
+}
+
+/// Returns the requested version; for a turn or a restart, the running one; for a rollback, the previous one.
+pub fn resolve_target(
+    state: &State,
+    view: &View,
+    request: &PlanRequest,
+) -> Result<DdbVersion, Reason> {
+    check_named_hosts(state, request)?;
+    if request.kind().is_rollback() {
+        if !matches!((&request.turn, &request.restart, request.target.as_str()), (None, None, "")) {
+            let evidence = "a rollback has no `target`, `turn` or `restart`";
+            return Err(Reason::new(
+                Code::BadRequest,
+                request.cluster.as_str(),
+                evidence,
+                "leave them out",
+            ));
+        }
+        return Ok(gates::software::rollback::require_record(state, &request.cluster)?.previous);
+    }
+    match (&request.turn, &request.restart) {
+        (None, None) => request.target.parse::<DdbVersion>().map_err(|error| {
+            let remedy = suggest_version(state, view, request);
+            Reason::new(Code::UnknownVersion, &request.target, error.to_string(), remedy)
+        }),
+        (Some(MaintenanceTurn { host, .. }), None) => {
+            let seen =
+                view.facts(host, &request.cluster).ok_or_else(|| restart::unknown_host(host));
+            host_version(state, host, &seen?.value)
+        }
+        (None, Some(named)) if request.target.is_empty() => {
+            restart::running_version(state, view, &request.cluster, named)
+        }
+        (None | Some(_), Some(_)) => {
+            let (evidence, remedy) = ("a restart has no `target` and no `turn`", "leave them out");
+            Err(Reason::new(Code::BadRequest, request.cluster.as_str(), evidence, remedy))
+        }
+    }
+}
+
+fn check_named_hosts(state: &State, request: &PlanRequest) -> Result<(), Reason> {
+    let cluster = &request.cluster;
+    let named = request.turn.iter().map(|it| &it.host).chain(request.restart.iter().flatten());
+    for host in named.chain(&request.repair) {
+        if !state.hosts_of(cluster).any(|it| it.host == *host) {
+            let evidence = format!("it is no host of `{}`", request.cluster);
+            let remedy = "`grayfin hosts` shows the clusters of each host";
+            return Err(Reason::new(Code::BadRequest, host.as_str(), evidence, remedy));
+        }
+    }
+    let is_refused = |host: &&HostId| {
+        state.failed_host(cluster, host).is_none() || !request.kind().replaces_software()
+    };
+    request.repair.iter().find(is_refused).map_or(Ok(()), |host| {
+        let evidence = "only a failed host can be upgraded or rolled back alone";
+        let remedy = "leave `--host` out; `grayfin hosts` shows the failed hosts";
+        Err(Reason::new(Code::BadRequest, host.as_str(), evidence, remedy))
+    })
+}
+
+/// Computes a plan's hash. It excludes the hash itself, the sizes of the backup's parts, and directories that are
+/// listed only because they are not copied: these change while the cluster is in use, and are not decisions.
+pub fn hash(plan: &Plan, hasher: Hasher<'_>) -> String {
+    let mut bare = Plan { hash: String::new(), ..plan.clone() };
+    // The wording of a consent is no decision either: a plan needs none, and its start does.
+    if let Some(consent) = &mut bare.rollback {
+        *consent = RollbackConsent::template(consent.vendor_confirmation().is_some());
+    }
+    for host in &mut bare.hosts {
+        host.backup.retain(|part| part.class != BackupClass::Optional);
+    }
+    for part in bare.hosts.iter_mut().flat_map(|h| &mut h.backup) {
+        part.bytes = Observed::Known(None);
+    }
+    hasher(&serde_json::to_vec(&bare).expect("plain data types always serialise"))
+}
+
+fn effective_policy(policy: &Policy, request: &PlanRequest, view: &View) -> Policy {
+    let mut policy = policy.clone();
+    if let Some(soak_ms) = request.soak_ms {
+        policy.soak_ms = soak_ms;
+    }
+    if request.kind().is_turn() {
+        policy.recovery = RecoveryPolicy::Allow;
+    } else if let Some(recovery) = request.recovery {
+        policy.recovery = recovery;
+    } else if policy.recovery == RecoveryPolicy::Allow {
+        // In the configuration this is `auto`. Copying
+        // chunks needs `--recovery allow`. Where DolphinDB copies none, there is nothing to suspend.
+        let facts = view.clusters.get(&request.cluster).and_then(|cluster| cluster.facts.as_ref());
+        let off = facts.is_some_and(|seen| seen.value.recovery_wait_ms == Observed::Known(0));
+        policy.recovery = if off { RecoveryPolicy::Allow } else { RecoveryPolicy::Suspend };
+    }
+    policy.allow_kill |= request.allow_kill;
+    policy
+}
+
+/// Suggests a version: the newest one for which a host has a package.
+fn suggest_version(state: &State, view: &View, request: &PlanRequest) -> String {
+    // The second number has two digits.
+    let padded = request.target.replacen('.', ".0", 1);
+    if padded.parse::<DdbVersion>().is_ok() {
+        return format!("did you mean {padded}?");
+    }
+    let hosts = state.hosts_of(&request.cluster);
+    let packages = hosts.flat_map(|enrolment| {
+        let seen = view.facts(&enrolment.host, &request.cluster);
+        let versions = seen.into_iter().flat_map(|seen| &seen.value.packages);
+        versions.map(move |package| (&package.version, &enrolment.host))
+    });
+    match packages.max() {
+        Some((version, host)) => format!("name a version; {host} has the package of {version}"),
+        None => "name the version, such as 2.00.8.12".to_owned(),
+    }
+}
+
+/// Builds the response for an unknown cluster. One reason is enough: everything else is unknown because of it.
+fn unknown_cluster(state: &State, request: &PlanRequest) -> PlanResponse {
+    let known: BTreeSet<String> =
+        state.hosts.values().flat_map(|e| &e.clusters).map(|c| format!("`{c}`")).collect();
+    let known = if known.is_empty() {
+        "no host agent has ever connected".to_owned()
+    } else {
+        format!("there are host agents of {}", known.into_iter().collect::<Vec<_>>().join(", "))
+    };
+    let evidence = format!("no host agent has an installation of this cluster; {known}");
+    let clears = "name another cluster, or start a host agent on each of its hosts; \
+                  `grayfin hosts` shows what is known";
+    blocked_response(
+        Gate::AgentsConnected.name(),
+        Reason::new(Code::AgentMissing, request.cluster.as_str(), &evidence, clears),
+    )
+}
+
+fn blocking_finding(gate: &str, reason: Reason) -> Finding {
+    Finding {
+        gate: gate.to_owned(),
+        rule: Gate::from_name(gate).map_or("S9", Gate::rule).to_owned(),
+        decision: Decision::Block { reasons: vec![reason] },
+        overridden: None,
+        note: None,
+    }
+}
+
+/// So `preflight` and the event log say what the overrides of probes cover.
+fn coverage_finding(plan: &Plan) -> Option<Finding> {
+    let notes = overrides::coverage_notes(plan);
+    (!notes.is_empty()).then(|| Finding {
+        gate: "overrides".to_owned(),
+        rule: Gate::Serves.rule().to_owned(),
+        decision: Decision::Pass,
+        overridden: None,
+        note: Some(notes.join("; ")),
+    })
+}
+
+/// Builds a response with no plan and a single blocking reason.
+fn blocked_response(gate: &str, reason: Reason) -> PlanResponse {
+    let findings = vec![blocking_finding(gate, reason)];
+    let answer =
+        PlanResponse { plan: None, findings, ready: false, assessment: None, preflight: None };
+    PlanResponse { preflight: Some(lists::preflight_summary(&answer)), ..answer }
+}
+
+/// The most characters of a change ticket.
+const CHANGE_MAX: usize = 80;
+
+/// A ticket goes into titles and subjects.
+fn invalid_change(request: &PlanRequest) -> Option<Finding> {
+    let change = request.schedule.change.as_ref()?;
+    let is_line = !change.trim().is_empty() && !change.contains(char::is_control);
+    (!is_line || change.chars().count() > CHANGE_MAX).then(|| {
+        let evidence = format!("a change ticket is one line of 1 to {CHANGE_MAX} characters");
+        let why = Reason::new(Code::BadRequest, "--change", evidence, "give the ticket's number");
+        blocking_finding("change", why)
+    })
+}
+
+/// Splits the cluster's hosts into those that are on the target already and those that are not.
+fn partition_hosts(
+    state: &State,
+    view: &View,
+    request: &PlanRequest,
+    target: Option<&DdbVersion>,
+) -> (Vec<HostId>, Vec<HostId>) {
+    let done = |host: &HostId| match (&request.turn, &request.restart) {
+        (Some(turn), _) => turn.host != *host,
+        (None, Some(named)) => !named.is_empty() && !named.contains(host),
+        (None, None) if !request.repair.is_empty() && !request.repair.contains(host) => true,
+        // It has never finished its `join`, whatever runs there now.
+        (None, None) if state.is_left_down(&request.cluster, host) => false,
+        (None, None) => {
+            view.facts(host, &request.cluster).zip(target).is_some_and(|(seen, target)| {
+                is_done(&seen.value, target)
+                    || has_nothing_to_roll_back(state, request, &seen.value, target)
+            })
+        }
+    };
+    state.hosts_of(&request.cluster).map(|e| e.host.clone()).partition(done)
+}
+
+/// A host that still has the older version only needs its nodes started, unless an operator has accepted them as down.
+fn has_nothing_to_roll_back(
+    state: &State,
+    request: &PlanRequest,
+    facts: &HostFacts,
+    target: &DdbVersion,
+) -> bool {
+    request.kind().is_rollback()
+        && state.failed_host(&request.cluster, &facts.host).is_none()
+        && request.overrides.iter().all(|(name, _)| split_override(name).0 != Gate::NodesUp.name())
+        && !facts.has_software_drift()
+        && facts.installed.known().is_some_and(|it| is_target(it, target))
+        && host_version(state, &facts.host, facts).is_ok_and(|it| is_target(&it, target))
+}
+
+/// Returns whether a host needs no upgrade: every node reports the target version, and the installation on disk agrees.
+pub(crate) fn is_done(facts: &HostFacts, target: &DdbVersion) -> bool {
+    let answers =
+        |probe: &Observed<DdbVersion>| probe.known().is_some_and(|v| is_target(v, target));
+    !facts.nodes.is_empty()
+        && !facts.has_software_drift()
+        && facts.nodes.iter().all(|n| answers(&n.version))
+        && facts.installed.known().is_none_or(|v| is_target(v, target))
+}
+
+/// The order of a plan's hosts. Earlier fields count more, and `false` goes first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct HostOrder {
+    is_not_most_urgent: bool,
+    is_up: bool,
+    has_not_failed: bool,
+    is_not_chosen: bool,
+    answers_queries: bool,
+    has_leader: bool,
+}
+
+fn assemble_plan(
+    input: &GateInput<'_>,
+    request: &PlanRequest,
+    overrides: &[Override],
+    done: &[HostId],
+    hasher: Hasher<'_>,
+) -> Option<Plan> {
+    let topology = input.topology();
+    let leader = input.leader().ok();
+    let leads = leader.and_then(|alias| topology.host_of(alias)).cloned();
+    let mut todo: Vec<&HostId> = input.hosts.iter().collect();
+    let failing = serving::failing_old_nodes(input);
+    let fails = |host: &HostId| serving::has_any(input, host, &failing);
+    let first = gates::failures::repair::most_urgent(input, input.hosts);
+    todo.sort_by_cached_key(|host| HostOrder {
+        is_not_most_urgent: first != Some(host),
+        is_up: input.accepted_exited_nodes(host).is_empty(),
+        has_not_failed: !input.is_failed_host(host),
+        is_not_chosen: input.schedule.first.as_ref() != Some(host),
+        answers_queries: !fails(host),
+        has_leader: Some(*host) == leads.as_ref(),
+    });
+    let ordered: Vec<&HostId> = done.iter().chain(todo).collect();
+    let nodes: Vec<_> =
+        ordered.iter().map(|host| input.nodes_of(host).unwrap_or_default()).collect();
+    let alive = input.live_nodes().unwrap_or_default();
+    let kept =
+        input.chunks().map(|chunks| chunks.min_surviving_replicas(|n| alive.contains(n), &nodes));
+    let has_failed_replicas = input.has_failed_replicas();
+    let mut kept = kept.unwrap_or_default().into_iter();
+    let mut hosts = Vec::new();
+    for host in ordered {
+        let replicas = kept.next().flatten().and_then(|least| u32::try_from(least).ok());
+        let mut host = host_plan(input, host, leader, leads.as_ref(), done.contains(host))?;
+        if fails(&host.host)
+            && !input.is_failed_host(&host.host)
+            && input.accepted_exited_nodes(&host.host).is_empty()
+        {
+            host.reason = next_host::not_serving_reason(input, &host.host, &failing);
+        }
+        let is_own = request.mode_of_hosts && !input.kind.starts_known_version();
+        let mode = host.mode.filter(|mode| is_own && *mode != request.mode);
+        // The replicas of a failed node cannot be counted before its repair.
+        let replicas = replicas.filter(|_| {
+            input.is_repair(&host.host)
+                || input.has_exited_data_nodes(&host.host)
+                || !has_failed_replicas
+        });
+        let stays = RemainingCapacity { replicas_min: replicas, ..host.stays };
+        hosts.push(HostPlan { stays, mode, ..host });
+    }
+    if hosts.is_empty() {
+        return None;
+    }
+    let failure = input.state.newest_blocking_failure(input.cluster, input.target);
+    let failure = failure.filter(|_| input.is_overridden(Gate::FailedVersion.name()));
+    let mut plan = Plan {
+        hash: String::new(),
+        cluster: input.cluster.clone(),
+        target: input.target.clone(),
+        mode: if input.kind.is_restart() { UpgradeMode::Native } else { request.mode },
+        package: pinned_package(input, done)?,
+        plugins: pinned_plugins(input),
+        compatibility: known_problems::with_accepted_risk(
+            proofs::worst_compatibility(input),
+            request,
+        ),
+        hosts,
+        overrides: overrides.to_vec(),
+        down: accepted_down(input),
+        accepted_findings: accepted_findings(input, request),
+        accepted_losses: request.accept_losses.clone(),
+        policy: input.policy.clone(),
+        canary: request.canary.clone(),
+        windows: Vec::new(),
+        pause_after: request.pause_after,
+        point_of_no_return: if input.kind.is_restart() { "" } else { POINT_OF_NO_RETURN }
+            .to_owned(),
+        restart: input.kind.is_restart(),
+        rollback: request.rollback.clone(),
+        repair: request.repair.clone(),
+        changed_settings: notes::changed_settings(input),
+        agent_job_wait_ms: None,
+        host_boot_id: input.turn.and_then(|it| input.view.boot_id(&it.host)).map(str::to_owned),
+        schedule: request.schedule.clone(),
+        overridden_nodes: overrides::covered_nodes(input, request),
+        accepted_failure: failure.map(|it| it.rollout.clone()),
+        failed_hosts: input
+            .state
+            .failed_hosts(input.cluster)
+            .map(|it| it.failure.host.clone())
+            .collect(),
+        failed_nodes: input.failed_nodes(),
+        failed_versions: input
+            .state
+            .failed_versions(input.cluster)
+            .iter()
+            .map(|it| it.version.clone())
+            .collect(),
+        soak_first: gates::failures::hosts_to_soak(input, done),
+        requested: request.kind().controls_nodes().then(|| request.requested_options()),
+        site_check: request.site_check && request.kind().controls_nodes(),
+        turn: request.turn.as_ref().map(|turn| turns::planned_turn(input.view, turn)),
+    };
+    for host in plan.hosts.iter_mut().filter(|it| plan.soak_first.contains(&it.host)) {
+        host.reason =
+            format!("it is on {} already, and must pass a soak", input.target_of(&host.host));
+    }
+    if let Some(note) = notes::no_undo_note(&plan) {
+        plan.point_of_no_return = [POINT_OF_NO_RETURN, &note].join("; ");
+    }
+    rollback::add_precautions(input, &mut plan);
+    plan.hash = hash(&plan, hasher);
+    Some(plan)
+}
+
+/// Returns the nodes that an operator accepts as they are.
+fn accepted_down(input: &GateInput<'_>) -> Option<Vec<NodeAlias>> {
+    let word = input.is_overridden(Gate::NodesUp.name());
+    let down = gates::nodes_down(input).unwrap_or_default();
+    let names: BTreeSet<NodeAlias> = down.into_iter().map(|down| down.alias).collect();
+    word.then(|| names.into_iter().collect())
+}
+
+/// Returns the findings that an operator's override of `host-checks` covers; `None` if it covers any.
+fn accepted_findings(input: &GateInput<'_>, request: &PlanRequest) -> Option<Vec<AcceptedFinding>> {
+    if !gates::cluster::host_agents::is_host_checks_overridden(input)
+        || request.for_fleet
+        || request.kind().is_turn()
+    {
+        return None;
+    }
+    let found = gates::cluster::host_agents::host_findings(input).into_iter();
+    let accepted: BTreeSet<AcceptedFinding> = found
+        .map(|(host, it)| AcceptedFinding { host, code: it.code, subject: it.subject })
+        .collect();
+    Some(accepted.into_iter().collect())
+}
+
+/// Returns the package whose digest every host must match.
+fn pinned_package(input: &GateInput<'_>, done: &[HostId]) -> Option<Package> {
+    let none = Package { file: String::new(), sha256: String::new(), bytes: 0 };
+    if !input.kind.replaces_software() {
+        return Some(none);
+    }
+    let found =
+        input.hosts.iter().chain(done.iter().filter(|it| !input.keeps_version(it))).find_map(
+            |host| {
+                let facts = &input.view.facts(host, input.cluster)?.value;
+                let package = package_of(facts, input.target)?;
+                Some(Package {
+                    file: package.file.clone(),
+                    sha256: package.sha256.known().cloned().unwrap_or_default(),
+                    bytes: package.bytes,
+                })
+            },
+        );
+    if found.is_none() && input.hosts.is_empty() && !done.is_empty() {
+        // Everything is done: no package is needed to prove that.
+        return Some(none);
+    }
+    found.or_else(|| packages::incoming_package(input))
+}
+
+fn pinned_plugins(input: &GateInput<'_>) -> Vec<Package> {
+    if !input.kind.replaces_software() || input.hosts.is_empty() {
+        return Vec::new();
+    }
+    gates::software::plugins::archives(input).into_iter().map(|(_, package)| package).collect()
+}
+
+/// The vendor's script installs the package alone.
+fn plugins_in_script_mode(plan: &Plan) -> Option<Finding> {
+    let archive = &plan.plugins.first()?.file;
+    let mut todo = plan.hosts.iter().filter(|host| !host.already_done);
+    let host = todo.find(|host| host.mode.unwrap_or(plan.mode) == UpgradeMode::Script)?;
+    let evidence = format!("its upgrade script cannot install `{archive}`");
+    let remedy = format!("add `--mode native`, or `grayfin package remove {archive}`");
+    let why = Reason::new(Code::PluginMismatch, host.host.as_str(), evidence, remedy);
+    Some(blocking_finding("mode", why))
+}
+
+fn host_plan(
+    input: &GateInput<'_>,
+    host: &HostId,
+    leader: Option<&NodeAlias>,
+    leads: Option<&HostId>,
+    already_done: bool,
+) -> Option<HostPlan> {
+    let facts = &input.view.facts(host, input.cluster)?.value;
+    let has_leader = leads == Some(host);
+    let reason = match leader {
+        _ if already_done && (!input.kind.replaces_software() || input.keeps_version(host)) => {
+            "it stays up".to_owned()
+        }
+        _ if already_done => format!("it is on {} already: verified and skipped", input.target),
+        _ if !input.accepted_exited_nodes(host).is_empty() => goes_first_reason(input, host),
+        _ if input.kind.controls_nodes() && input.is_failed_host(host) => {
+            next_host::FAILED.to_owned()
+        }
+        _ if input.schedule.first.as_ref() == Some(host) => next_host::CHOSEN.to_owned(),
+        None => "which DolphinDB controller leads is not known now".to_owned(),
+        Some(leader) => {
+            let left = if has_leader { 1 } else { input.hosts.len() };
+            next_host::explain_position(has_leader, leader, left)
+        }
+    };
+    let backup_dir = facts
+        .volumes
+        .iter()
+        .find(|v| v.purpose == "backup")
+        .map_or_else(String::new, |v| v.path.clone());
+    let mut backup = facts.backup.clone();
+    if input.is_overridden(WITHOUT_SHOULD) {
+        // Host agents copy none of these.
+        for part in backup.iter_mut().filter(|it| it.class == BackupClass::Should) {
+            part.class = BackupClass::Optional;
+        }
+    }
+    Some(HostPlan {
+        host: host.clone(),
+        reason,
+        from: host_version(input.state, host, facts).ok().or_else(|| {
+            facts.installed.known().filter(|_| already_done && !input.repair.is_empty()).cloned()
+        }),
+        already_done,
+        nodes: facts.nodes.iter().map(|n| n.spec.clone()).collect(),
+        has_leader,
+        stays: remaining_capacity(input, host),
+        backup,
+        backup_dir,
+        memory: memory_objects(input, facts),
+        may_kill: gates::killable_controllers(input, host),
+        mode: match facts.upgrade_mode.as_str() {
+            "native" => Some(UpgradeMode::Native),
+            "script" => Some(UpgradeMode::Script),
+            _ => None,
+        },
+    })
+}
+
+/// Explains why a host that is upgraded as it is comes first, and what is at stake there.
+fn goes_first_reason(input: &GateInput<'_>, host: &HostId) -> String {
+    if input.has_exited_data_nodes(host) && gates::has_unavailable_chunks(input) {
+        format!(
+            "{}. {}",
+            next_host::urgent_reason(input, host),
+            gates::last_copy_warning(input, host)
+        )
+    } else {
+        next_host::urgent_reason(input, host).to_owned()
+    }
+}
+
+/// Counts what stays up while a host is down; 0 where that is unknown.
+fn remaining_capacity(input: &GateInput<'_>, host: &HostId) -> RemainingCapacity {
+    let nodes = input.nodes().unwrap_or_default();
+    let mut alive = input.live_nodes().unwrap_or_default();
+    if !input.is_repair(host) {
+        // They are up again before this host is stopped.
+        alive.extend(input.failed_nodes());
+    }
+    let own = input.nodes_of(host).unwrap_or_default();
+    let stays = |alias: &NodeAlias| alive.contains(alias) && !own.contains(alias);
+    let number = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
+    let count = |role: NodeRole| {
+        let of_role = nodes.iter().filter(|n| n.spec.role == role);
+        let all = of_role.clone().count();
+        (number(of_role.filter(|n| stays(&n.spec.alias)).count()), number(all))
+    };
+    let (controllers, controllers_of) = count(NodeRole::Controller);
+    let (data_nodes, data_nodes_of) = count(NodeRole::DataNode);
+    let groups = input.cluster_facts().ok().and_then(|facts| facts.raft_groups.known());
+    let groups = groups.into_iter().flatten().map(|group| {
+        let left = Outage { up: &alive, gone: &own }.raft_group_margin(group);
+        (format!("{} {}", group.kind, group.id), number(left.stay), number(left.of))
+    });
+    // Replicas are counted for all hosts at once.
+    RemainingCapacity {
+        controllers,
+        controllers_of,
+        data_nodes,
+        data_nodes_of,
+        replicas_min: None,
+        groups: groups.collect(),
+    }
+}
+
+/// What lives only in memory on a host. Another tool takes the nodes of all its clusters down.
+fn memory_objects(input: &GateInput<'_>, facts: &HostFacts) -> Vec<MemoryObject> {
+    match input.view.hosts.get(&facts.host).filter(|_| input.kind.is_turn()) {
+        Some(seen) => seen.facts.values().flat_map(|it| it.value.known_memory()).cloned().collect(),
+        None => facts.known_memory().to_vec(),
+    }
+}

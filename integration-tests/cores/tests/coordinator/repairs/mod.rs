@@ -1,0 +1,14 @@
+//! Failed hosts and versions, and the ways out.
+
+pub(crate) mod dead_ends;
+pub(crate) mod dead_host;
+pub(crate) mod failed_first;
+pub(crate) mod failures;
+pub(crate) mod halts;
+pub(crate) mod other_clusters;
+pub(crate) mod override_scope;
+pub(crate) mod repair;
+pub(crate) mod repair_alone;
+pub(crate) mod rollback;
+pub(crate) mod verdicts;
+pub(crate) mod ways_out;

@@ -1,0 +1,60 @@
+//! The table of verdicts, code by code.
+
+use grayfin_coordinator_core::state::verdicts::{Cause, FleetStop, Recording, Verdict, verdict};
+use grayfin_types::Code;
+
+use crate::repairs::halts::needs_consent;
+
+fn codes(matches: impl Fn(Verdict) -> bool) -> String {
+    let found = Code::ALL.iter().filter(|code| matches(verdict(**code)));
+    Vec::from_iter(found.map(|code| format!("{code:?}"))).join(" ")
+}
+
+/// The log of an earlier release is applied with these columns. A change must depend on the command's format.
+#[test]
+fn what_stored_commands_depend_on_stays() {
+    let recorded = |recording| codes(|it| it.is_recorded(recording));
+    assert_eq!(recorded(Recording::AtOnce), "NodeExited");
+    assert_eq!(
+        recorded(Recording::AtFailedStart),
+        "VersionNotReached StepTimeout StartFailed JoinFailed"
+    );
+    assert_eq!(recorded(Recording::AtHalt), "NotServing WritesRefused SiteCheckFailed");
+    assert_eq!(recorded(Recording::AtAbort), "NodeSlow NodeHung SubscriptionFails");
+    assert_eq!(codes(Verdict::fails_clients), "NotServing WritesRefused");
+    assert_eq!(
+        codes(|it| it.is_probe_result),
+        "NodeExited NotServing LastServing NodeSlow WritesRefused SiteCheckFailed SubscriptionFails"
+    );
+    assert_eq!(
+        codes(|it| it.fleet_stop == FleetStop::Always),
+        "StagingDisturbed VersionNotReached NodeExited NotServing LastServing NodeSlow WritesRefused \
+         SiteCheckFailed OldNodeFails SubscriptionFails StartFailed JoinFailed CanaryLoss Internal"
+    );
+    assert_eq!(
+        codes(|it| it.fleet_stop == FleetStop::Never),
+        "AgentMissing DiskTooSmall HostRestarted Aborted WrongAccount HookFailed StaleLedger LedgerCorrupt \
+         LockBroken PoweredOff BackupIncomplete BackupSourceChanged CanaryDown LossUnacknowledged"
+    );
+}
+
+#[test]
+fn after_any_halt_the_same_start_needs_consent_unless_the_row_names_another_cause() {
+    // An exit and lost rows are recorded when they are seen: `failures` and `halts` test them.
+    let is_seen = |code: &&Code| {
+        [Recording::AtOnce, Recording::AfterReadBack]
+            .iter()
+            .any(|it| verdict(**code).is_recorded(*it))
+    };
+    for code in Code::ALL.iter().filter(|code| !is_seen(code)) {
+        let row = verdict(*code);
+        let expected = match row.cause {
+            Cause::Node | Cause::Unknown => true,
+            Cause::Site | Cause::Own | Cause::Wait => false,
+        };
+        let [after_step, after_check] = needs_consent(*code);
+        assert_eq!(after_check, expected, "{code:?}");
+        // Only the coordinator probes nodes, and asks the site check.
+        assert!(after_step == expected || row.is_recorded(Recording::AtHalt), "{code:?}");
+    }
+}

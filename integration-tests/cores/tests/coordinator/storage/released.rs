@@ -1,0 +1,247 @@
+//! What a release has stored, and what its command line reads, keep working.
+//!
+//! `tests/released/format-N` has logs that the release of that format wrote. The first line of each is the digest of its
+//! replay then. Never write them anew: if a test here fails, keep the old effect in `legacy`.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
+
+use grayfin_coordinator_core::{
+    FORM, StampedCmd, State, apply, state::commands::ControlAction, ways_out,
+};
+use grayfin_types::{
+    Code,
+    rollout::RolloutState,
+    step::Step,
+    ways_out::{WayKind, WaysOut, WaysRequest},
+};
+
+use crate::{
+    new_version::serving::CANARY,
+    repairs::{
+        failures::{FIX, aborted_after, begin_in_fleet, launch_fleet},
+        halts::{fail_join, halted_in_join},
+        repair::halt,
+        ways_out::way,
+    },
+    support::{
+        agent::Fault,
+        model::{cluster, host},
+        typing::type_command,
+        world::{World, hasher},
+    },
+};
+
+/// Set at a release: the logs of its format are written, unless they exist.
+const PIN: &str = "GRAYFIN_PIN_RELEASE";
+
+/// The code of the log `failed-join`. `codes.txt` has the digests with each other code in its place.
+const JOIN_CODE: Code = Code::JoinFailed;
+
+fn released_dir() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released")
+}
+
+fn take(world: &mut World, kind: WayKind) {
+    for command in way(world, kind).unwrap().commands {
+        assert_eq!(type_command(world, &command, FIX), [], "{command}");
+        if !command.contains("package add") {
+            world.until("its end", |it| it.rollout_state().is_some_and(RolloutState::is_final));
+        }
+    }
+}
+
+fn scenarios() -> [(&'static str, World); 5] {
+    let mut failed_join = halted_in_join(JOIN_CODE);
+    failed_join.control(ControlAction::LeaveDown);
+    failed_join.finish(RolloutState::Aborted);
+
+    let mut failed_backup = World::started(3, CANARY);
+    failed_backup.agents.get_mut(&host(2)).unwrap().fault = Some(Fault::Fail(Step::Backup));
+    failed_backup.until_halted();
+    failed_backup.agents.get_mut(&host(2)).unwrap().fault = None;
+    failed_backup.abort();
+
+    let mut repaired = halt(World::new(3));
+    repaired.control(ControlAction::RollbackHost);
+    take(&mut repaired, WayKind::Fix);
+
+    let mut acknowledged = aborted_after(Code::NodeExited);
+    take(&mut acknowledged, WayKind::Acknowledge);
+
+    let mut fleet = World::new(3);
+    launch_fleet(&mut fleet);
+    assert!(begin_in_fleet(&mut fleet, false).ready);
+    fail_join(&mut fleet, 3, Code::StartFailed);
+    [
+        ("failed-join", failed_join),
+        ("failed-backup", failed_backup),
+        ("repaired", repaired),
+        ("acknowledged", acknowledged),
+        ("halted-fleet", fleet),
+    ]
+}
+
+/// The digest covers every response and event, and the last state.
+fn replay(log: &str) -> (String, State) {
+    let (mut state, mut effects) = (State::default(), String::new());
+    for line in log.lines() {
+        let command: StampedCmd = serde_json::from_str(line).unwrap();
+        let applied = apply(&mut state, &command, &hasher);
+        assert_eq!(applied.violations, []);
+        effects += &serde_json::to_string(&(applied.response, applied.events)).unwrap();
+    }
+    effects += &serde_json::to_string(&state).unwrap();
+    (hasher(effects.as_bytes()), state)
+}
+
+fn digest_with_code(log: &str, code: &str) -> String {
+    replay(&log.replace(JOIN_CODE.as_str(), code)).0
+}
+
+fn pin(dir: &Path) {
+    let scenarios = scenarios();
+    fs::create_dir_all(dir).unwrap();
+    for (name, world) in &scenarios {
+        let log = world.stored.join("\n");
+        let (digest, state) = replay(&log);
+        assert!(state == world.state, "{name}");
+        fs::write(dir.join(format!("{name}.jsonl")), format!("{digest}\n{log}\n")).unwrap();
+    }
+    let log = scenarios[0].1.stored.join("\n");
+    let line = |code: &Code| format!("{code} {}\n", digest_with_code(&log, code.as_str()));
+    fs::write(dir.join("codes.txt"), String::from_iter(Code::ALL.iter().map(line))).unwrap();
+}
+
+#[test]
+fn released_logs_keep_their_effect() {
+    let current = released_dir().join(format!("format-{FORM}"));
+    if std::env::var_os(PIN).is_some() && !current.exists() {
+        pin(&current);
+    }
+    let list = |dir: &Path| fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
+    for dir in list(&released_dir()) {
+        let mut states = Vec::new();
+        for file in list(&dir).filter(|it| it.extension().is_some_and(|it| it == "jsonl")) {
+            let text = fs::read_to_string(&file).unwrap();
+            let (expected, log) = text.split_once('\n').unwrap();
+            let (digest, state) = replay(log);
+            assert_eq!(digest, expected, "{}", file.display());
+            let snapshot = serde_json::to_string(&state).unwrap();
+            assert!(serde_json::from_str::<State>(&snapshot).unwrap() == state);
+            states.push(state);
+        }
+        assert!(states.iter().any(|it| !it.failures.is_empty()));
+        assert!(states.iter().any(|it| !it.fleet.fleet_rollouts.is_empty()));
+        assert!(states.iter().flat_map(|it| it.rollouts.values()).any(|it| it.halted.is_some()));
+
+        let text = fs::read_to_string(dir.join("failed-join.jsonl")).unwrap();
+        let log = text.split_once('\n').unwrap().1;
+        for line in fs::read_to_string(dir.join("codes.txt")).unwrap().lines() {
+            let (code, expected) = line.split_once(' ').unwrap();
+            assert_eq!(digest_with_code(log, code), expected, "the verdict of {code}");
+        }
+    }
+}
+
+/// What the command line of format 14 requires. It would mistake one unknown kind for another.
+#[expect(dead_code, reason = "reading them is the test")]
+mod format_14 {
+    use serde::Deserialize;
+
+    #[derive(Deserialize)]
+    pub(crate) struct WaysOut {
+        cluster: String,
+        rollout: Option<String>,
+        abort: Option<String>,
+        failed_hosts: Vec<String>,
+        failures: Vec<String>,
+        serves: String,
+        urgency: String,
+        ways: Vec<WayOut>,
+    }
+
+    #[derive(Deserialize)]
+    struct WayOut {
+        kind: WayKind,
+        title: String,
+        commands: Vec<String>,
+        #[serde(default)]
+        risks: Vec<Risk>,
+        #[serde(default)]
+        steps: Vec<WayStep>,
+    }
+
+    #[derive(Deserialize)]
+    #[serde(rename_all = "snake_case")]
+    enum WayKind {
+        Retry,
+        Fix,
+        Forward,
+        Rollback,
+        Restart,
+        Acknowledge,
+        Finish,
+    }
+
+    #[derive(Deserialize)]
+    struct Risk {
+        #[serde(flatten)]
+        consent: Consent,
+        text: String,
+    }
+
+    #[derive(Deserialize)]
+    #[serde(rename_all = "snake_case", tag = "consent", content = "name")]
+    enum Consent {
+        DiskRisk,
+        LostRows,
+        RollbackRisk,
+        Vendor,
+        CompatRisk,
+        Proof,
+        Loss(String),
+        Override(String),
+    }
+
+    /// It would drop a new field, and so send another command.
+    #[derive(Deserialize)]
+    #[serde(rename_all = "snake_case", deny_unknown_fields)]
+    enum WayStep {
+        AddPackage,
+        Continue { rollout: String, is_retry: bool },
+        Abort { rollout: String, leave_down: bool, accept_disk_risk: bool },
+        AcknowledgeLoss { rollout: String },
+        AcknowledgeHost { host: String, cluster: Option<String>, clears_version: bool },
+        Start(PlanRequest),
+    }
+
+    #[derive(Deserialize)]
+    struct PlanRequest {
+        cluster: String,
+        target: String,
+    }
+}
+
+/// Asks for the ways out as the command line of format 14 does, and reads them as it does.
+pub(crate) fn ways_for_format_14(world: &World) -> Option<WaysOut> {
+    let request =
+        serde_json::json!({ "cluster": cluster(), "probe": null, "fix": null, "overrides": [] });
+    let request: WaysRequest = serde_json::from_value(request).unwrap();
+    let ways = ways_out::find(&world.state, &world.view, &request, world.now_ms)?;
+    serde_json::from_value::<format_14::WaysOut>(serde_json::to_value(&ways).unwrap()).unwrap();
+    Some(ways)
+}
+
+#[test]
+fn the_released_command_line_reads_the_ways_out() {
+    let worlds = scenarios().into_iter().map(|(_, world)| world);
+    let worlds = worlds.chain([aborted_after(Code::WritesRefused)]);
+    let ways =
+        Vec::from_iter(worlds.filter_map(|it| ways_for_format_14(&it)).flat_map(|it| it.ways));
+    for name in ["retry", "fix", "rollback", "restart", "acknowledge", "finish"] {
+        assert!(ways.iter().any(|way| way.kind.name() == name && !way.steps.is_empty()), "{name}");
+    }
+}

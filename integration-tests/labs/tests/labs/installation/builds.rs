@@ -1,0 +1,351 @@
+//! Parts of two builds in one cluster: an older release is upgraded to this build, in the middle of a
+//! rollout too, and what this one wrote is met by the older one.
+//!
+//! `GRAYFIN_OLDER_BUILD` names the directory with the older `grayfin` and `grayfin-agent`, development
+//! builds. Without it there is nothing to meet, and the suite says that it is skipped. Could run on a
+//! real cluster. Two of its tests want a build with an older `FORM`, and fail with others.
+//!
+//! ```text
+//! git worktree add ../older COMMIT
+//! (cd ../older && cargo build --workspace --bin grayfin --bin grayfin-agent)
+//! GRAYFIN_OLDER_BUILD=$PWD/../older/target/debug cargo lab suite --part builds
+//! ```
+//!
+//! By hand: `cargo lab up --dir /tmp/lab --other-build DIR --other agent:2,coordinator:1`, and
+//! `cargo lab restart --dir /tmp/lab --build DIR agent:2` to replace a part. Without a lab, the tests `versions` of both
+//! programs play an older and a newer other side.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, bail, ensure};
+use grayfin_agent::{ledger::Ledger, testing::take_turn};
+use grayfin_agent_core::entries::VERSION as LEDGER_FORMAT;
+use grayfin_types::rollout::{HostPhase, RolloutState};
+use integration_tests::observer::Observer;
+use integration_tests::suite::{self, CANARY, FROM, NOTICE_LIMIT, RESTART_INTERVAL_S, TO};
+use integration_tests::{Lab, Options, Target, wait};
+use standin::{config::Role, package::Release};
+
+use crate::repairs::repair;
+
+/// Names the directory of the older build.
+const OLDER: &str = "GRAYFIN_OLDER_BUILD";
+/// In the middle of a host's turn: everything on it is down.
+const DOWN_AT: &str = "act.execute.upgrade.before";
+
+/// They write more than the 512 KiB after which a ledger is compacted.
+const TURNS_TO_COMPACT: usize = 100;
+
+/// The ledger format that came with `--leave-down`.
+const LEAVE_DOWN_FORMAT: u8 = 10;
+
+const AGENTS: [Target; 3] = [Target::Agent(1), Target::Agent(2), Target::Agent(3)];
+const COORDINATOR: Target = Target::Coordinator(1);
+const GROUP: [Target; 3] = [COORDINATOR, Target::Coordinator(2), Target::Coordinator(3)];
+
+/// Runs a test in a lab in which these parts are of the older build, with as many coordinators as are
+/// named, one at least. Changes to the cluster as a whole are made and undone in each turn.
+async fn in_mixed_lab(older: &[Target], test: impl AsyncFnOnce(&Lab, &Path) -> anyhow::Result<()>) {
+    let Some(build) = std::env::var_os(OLDER).map(PathBuf::from) else {
+        suite::skip(format!("{OLDER} names no directory with an older build"));
+        return;
+    };
+    let group = older.iter().filter(|part| GROUP.contains(part)).count();
+    let options = Options {
+        coordinators: u8::try_from(group.max(1)).expect("there are three"),
+        version: FROM.to_owned(),
+        controller_cfg: suite::restart_interval(),
+        other_build: Some(build.clone()),
+        other: older.to_vec(),
+        ..Options::default()
+    };
+    suite::in_lab(&options, async |lab| {
+        keep_only_the_server(lab)?;
+        test(lab, &build).await
+    })
+    .await;
+}
+
+/// Repacks the target's zip on each host: older host agents refuse one with files beside `server/`.
+fn keep_only_the_server(lab: &Lab) -> anyhow::Result<()> {
+    let name = Release::find(TO).context("the target is modelled")?.zip_name();
+    for host in &lab.topology().hosts {
+        let path = lab.paths().packages(&host.name).join(&name);
+        let mut shipped = zip::ZipArchive::new(fs::File::open(&path)?)?;
+        // It is a hard link into the cache of all labs.
+        fs::remove_file(&path)?;
+        let mut repacked = zip::ZipWriter::new(fs::File::create_new(&path)?);
+        for index in 0..shipped.len() {
+            let entry = shipped.by_index_raw(index)?;
+            if entry.name_raw().starts_with(b"server/") {
+                repacked.raw_copy_file(entry)?;
+            }
+        }
+        repacked.finish()?;
+    }
+    Ok(())
+}
+
+async fn start(lab: &Lab) -> anyhow::Result<String> {
+    let more = [&CANARY[..], &["--recovery", "suspend"]].concat();
+    lab.wait_ready(TO, &more).await?;
+    lab.start_rollout(TO, &more).await
+}
+
+/// The rollout succeeds, each node was restarted once, and every cluster-wide effect is undone.
+async fn ends_well(lab: &Lab, id: &str, observer: Observer) -> anyhow::Result<()> {
+    // A machine that is too busy for a fresh permit turns a host back before anything is stopped.
+    let seen = lab.ensure_eventual_success(id, TO, observer).await?;
+    lab.ensure_restarts(&seen, &[])?;
+    lab.ensure_controllers_restored(RESTART_INTERVAL_S).await
+}
+
+/// A whole rollout in which nothing is replaced.
+async fn rolls_out(older: &[Target]) {
+    in_mixed_lab(older, async |lab, _| {
+        let observer = lab.observer()?;
+        let id = start(lab).await?;
+        ends_well(lab, &id, observer).await
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn older_host_agents_under_this_coordinator() {
+    rolls_out(&AGENTS).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn an_older_coordinator_over_these_host_agents() {
+    rolls_out(&[COORDINATOR]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn host_agents_of_both_under_this_coordinator() {
+    rolls_out(&AGENTS[..1]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn host_agents_of_both_under_an_older_coordinator() {
+    rolls_out(&[COORDINATOR, Target::Agent(2)]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn the_turn_of_an_older_command_line_outlives_reboots_of_an_older_host_agent() {
+    in_mixed_lab(&AGENTS, async |lab, older| {
+        let playbook = crate::rollouts::other_tools::take_turn_with(lab, older, 2)?;
+        crate::rollouts::other_tools::outlives_reboots(lab, playbook).await
+    })
+    .await;
+}
+
+/// All parts are upgraded in this order while the first host is down, its lock open.
+async fn upgraded_under_an_open_lock(order: [&[Target]; 2]) {
+    in_mixed_lab(&order.concat(), async |lab, _| {
+        let hosts = lab.arm_stop_points(&[DOWN_AT]).await?;
+        let observer = lab.observer()?;
+        let id = start(lab).await?;
+        lab.wait_agent_stopped(hosts[0]).await?;
+        for part in order.concat() {
+            lab.replace(&part, &lab.paths().bin_dir()).await?;
+        }
+        ends_well(lab, &id, observer).await
+    })
+    .await;
+}
+
+/// All parts are upgraded in this order when the first host is done, the rollout paused.
+async fn upgraded_between_two_hosts(order: [&[Target]; 2]) {
+    in_mixed_lab(&order.concat(), async |lab, _| {
+        let hosts = lab.arm_stop_points(&[DOWN_AT]).await?;
+        let observer = lab.observer()?;
+        let id = start(lab).await?;
+        lab.wait_agent_stopped(hosts[0]).await?;
+        lab.steer("pause", &id).await?;
+        lab.resume_agent(hosts[0]).await?;
+        lab.wait_status(&id, "to be done with its first host", |status| {
+            status.state == RolloutState::Paused
+                && status.hosts.iter().any(|host| host.phase == HostPhase::Done)
+        })
+        .await?;
+        for part in order.concat() {
+            lab.replace(&part, &lab.paths().bin_dir()).await?;
+        }
+        lab.wait_hosts_connected().await?;
+        lab.steer("resume", &id).await?;
+        ends_well(lab, &id, observer).await
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn host_agents_then_the_coordinator_under_an_open_lock() {
+    upgraded_under_an_open_lock([&AGENTS, &[COORDINATOR]]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn the_coordinator_then_host_agents_under_an_open_lock() {
+    upgraded_under_an_open_lock([&[COORDINATOR], &AGENTS]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn host_agents_then_the_coordinator_between_two_hosts() {
+    upgraded_between_two_hosts([&AGENTS, &[COORDINATOR]]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn the_coordinator_then_host_agents_between_two_hosts() {
+    upgraded_between_two_hosts([&[COORDINATOR], &AGENTS]).await;
+}
+
+/// Coordinators of two builds do not speak with each other: the group stands still until a majority is of
+/// one of them.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn host_agents_then_a_group_of_coordinators_between_two_hosts() {
+    upgraded_between_two_hosts([&AGENTS, &GROUP]).await;
+}
+
+/// Where a part keeps what it knows, and its log.
+fn memory(lab: &Lab, part: &Target) -> anyhow::Result<(PathBuf, PathBuf)> {
+    let (folder, file, log) = match part {
+        Target::Agent(host) => {
+            (lab.paths().agent(&lab.host(*host)?.name), "ledger", "grayfin-agent.log")
+        }
+        Target::Coordinator(number) => {
+            (lab.paths().machine(&lab.coordinator(*number)?.name), "coordinator.db", "grayfin.log")
+        }
+        Target::Node(_) | Target::Host(_) => bail!("`{part}` is no part of Grayfin"),
+    };
+    Ok((folder.join("state").join(file), folder.join(log)))
+}
+
+/// Starts a part that does not run, from a build. Returns true if it ended and said these words, false if
+/// it works.
+async fn refuses(lab: &Lab, part: &Target, build: &Path, words: &str) -> anyhow::Result<bool> {
+    let (_, log) = memory(lab, part)?;
+    lab.install(part, build)?;
+    // It may have ended before anybody saw it run.
+    lab.restart(part).await.ok();
+    let refused = wait::until(&format!("{part} to end or to work"), NOTICE_LIMIT, || async {
+        let said = fs::read_to_string(&log).map_err(|error| error.to_string())?.contains(words);
+        let running = lab.processes_of(part).await.map_err(|error| format!("{error:#}"))?;
+        // Not for long: it may be about to end.
+        let works = tokio::time::timeout(Duration::from_secs(5), lab.wait_hosts_connected());
+        match (said, running.is_empty()) {
+            (true, true) => Ok(true),
+            (false, false) if matches!(works.await, Ok(Ok(()))) => Ok(false),
+            (said, ended) => Err(format!("said why: {said}, ended: {ended}")),
+        }
+    })
+    .await?;
+    suite::print_line(&format!("{part} from `{}` refuses: {refused}", build.display()));
+    Ok(refused)
+}
+
+/// Starts the older build in place of a part that has ended. Returns false if it can read what the newer one wrote;
+/// else it must leave that as it is.
+async fn older_refuses(lab: &Lab, part: &Target, older: &Path) -> anyhow::Result<bool> {
+    let (memory, _) = memory(lab, part)?;
+    let before = fs::read(&memory)?;
+    let refused = refuses(lab, part, older, "start the newer `grayfin").await?;
+    ensure!(!refused || fs::read(&memory)? == before, "{part} changed `{}`", memory.display());
+    Ok(refused)
+}
+
+/// The same, and then goes forward again.
+async fn refuses_to_go_back(lab: &Lab, part: &Target, older: &Path) -> anyhow::Result<bool> {
+    lab.stop_gracefully(part).await?;
+    let refused = older_refuses(lab, part, older).await?;
+    lab.replace(part, &lab.paths().bin_dir()).await?;
+    lab.wait_hosts_connected().await?;
+    Ok(refused)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn an_older_part_leaves_alone_what_it_cannot_read() {
+    in_mixed_lab(&[], async |lab, older| {
+        let (observer, plan) = (lab.observer()?, lab.plan(TO, &CANARY).await?);
+        let id = start(lab).await?;
+        ends_well(lab, &id, observer).await?;
+        lab.cli(&["turn", &lab.host(1)?.name, "--", "true"]).await?.ensure_answered()?;
+        let turn = lab.rollout_ids().await?.remove(0);
+        lab.wait_state(&turn, RolloutState::Succeeded).await?;
+        ensure!(refuses_to_go_back(lab, &COORDINATOR, older).await?, "it reads a newer state");
+        for agent in AGENTS {
+            refuses_to_go_back(lab, &agent, older).await?;
+        }
+
+        // A ledger is in the newest form once it has been compacted.
+        let (agent, host) = (Target::Agent(1), &lab.host(1)?.name);
+        lab.stop_gracefully(&agent).await?;
+        let ledger = Ledger::open(&lab.paths().agent(host).join("state"), &host.parse()?)?;
+        (0..TURNS_TO_COMPACT).try_for_each(|_| take_turn(&ledger, &plan))?;
+        drop(ledger);
+        let is_same_format = has_leave_down(older).await? && LEDGER_FORMAT == LEAVE_DOWN_FORMAT;
+        let is_refused = older_refuses(lab, &agent, older).await?;
+        ensure!(is_refused != is_same_format, "it refuses a compacted ledger: {is_refused}");
+        Ok(())
+    })
+    .await;
+}
+
+/// What an older coordinator decided last only that one may apply: if it was killed, it has to end in order
+/// before the newer one continues.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn a_newer_coordinator_does_not_go_on_where_an_older_one_was_killed() {
+    in_mixed_lab(&[COORDINATOR], async |lab, older| {
+        let observer = lab.observer()?;
+        let id = start(lab).await?;
+        lab.kill(&COORDINATOR).await?;
+        let newer = lab.paths().bin_dir();
+        let refused = refuses(lab, &COORDINATOR, &newer, "did not end cleanly").await?;
+        ensure!(refused, "it applied what the older one had decided");
+        lab.replace(&COORDINATOR, older).await?;
+        lab.wait_hosts_connected().await?;
+        lab.replace(&COORDINATOR, &newer).await?;
+        ends_well(lab, &id, observer).await
+    })
+    .await;
+}
+
+async fn has_leave_down(build: &Path) -> anyhow::Result<bool> {
+    let mut command = tokio::process::Command::new(build.join("grayfin"));
+    let output = command.args(["rollout", "abort", "--help"]).output().await?;
+    Ok(String::from_utf8(output.stdout)?.contains("--leave-down"))
+}
+
+/// A build without `--leave-down` says so. With any, this one ends the rollout that the older one has halted.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn a_host_that_an_older_build_has_trapped_is_freed() {
+    in_mixed_lab(&[&AGENTS[..], &[COORDINATOR]].concat(), async |lab, older| {
+        let (id, host) = repair::fail_to_start(lab, Role::DataNode).await?;
+        for (part, advice) in
+            [(COORDINATOR, "coordinators are too old"), (Target::Agent(host), "upgrade it")]
+        {
+            if !has_leave_down(older).await? {
+                ensure!(repair::leave_down(lab, &id, 1).await?.contains(advice));
+            }
+            lab.replace(&part, &lab.paths().bin_dir()).await?;
+            lab.wait_hosts_connected().await?;
+        }
+        repair::leave_down(lab, &id, 0).await?;
+        repair::roll_out_fix(lab).await?;
+        lab.ensure_controllers_restored(RESTART_INTERVAL_S).await
+    })
+    .await;
+}

@@ -1,0 +1,131 @@
+//! An operator at a terminal reaches a goal by its number, and accepts no risk to the data.
+
+use std::{fs, time::Duration};
+
+use anyhow::ensure;
+use grayfin_types::rollout::RolloutState;
+use integration_tests::{
+    Lab,
+    suite::{self, CANARY, FROM, TO},
+};
+use standin::{config::Role, faults::Kind};
+
+use crate::{
+    preflight::refusals::{credentials, failed_logins, wait_for_user},
+    repairs::repair::{fail_to_start, options, run},
+};
+
+/// Answers `rollout repair`, whose output must have these texts.
+async fn choose(lab: &Lab, answer: &str, texts: &[&str]) -> anyhow::Result<()> {
+    let answers = format!("{answer}\ntried\n");
+    let output =
+        lab.cli_at_terminal(&["rollout", "repair"], &answers, Duration::from_mins(5)).await?;
+    suite::print_line(&output.out);
+    ensure!(output.code == Some(0), "{:?}", output.code);
+    texts.iter().try_for_each(|text| {
+        ensure!(output.out.contains(text), "it does not say: {text}");
+        Ok(())
+    })
+}
+
+async fn ensure_healthy(lab: &Lab, version: &str) -> anyhow::Result<()> {
+    lab.wait_healthy().await?;
+    for host in &lab.topology().hosts {
+        lab.wait_host_version(host.number, version).await?;
+    }
+    let hosts = run(lab, &["hosts"], 0).await?;
+    ensure!(!hosts.contains("GF0") && !hosts.contains("rollout repair"));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn a_controller_that_never_starts_is_undone() {
+    suite::in_lab(&options(), async |lab| {
+        fail_to_start(lab, Role::Controller).await?;
+        let texts = ["2. go back (recommended)", "without risk", "The upgrade was undone"];
+        choose(lab, "2", &texts).await?;
+        ensure_healthy(lab, FROM).await?;
+        ensure!(run(lab, &["preflight", "--to", TO], 1).await?.contains("GF0333"));
+        ensure!(run(lab, &["rollout", "repair", "--json"], 0).await?.ends_with(" null"));
+        Ok(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn after_a_repair_by_hand_the_upgrade_is_finished() {
+    suite::in_lab(&options(), async |lab| {
+        fail_to_start(lab, Role::DataNode).await?;
+        choose(lab, "4", &["will stay down"]).await?;
+        lab.cluster()
+            .with_role(Role::DataNode)
+            .try_for_each(|node| lab.clear_fault(node.alias(), Kind::RefuseStartVersion))?;
+        choose(lab, "1", &["It can wait", "1 host restarted", "Not on "]).await?;
+        // A script's way is for failed hosts only.
+        run(lab, &["rollout", "repair", "--way", "rollback", "--yes"], 0).await?;
+        choose(lab, "1", &["1. continue (recommended)", "risk: ", "Nothing is left to do"]).await?;
+        ensure_healthy(lab, TO).await
+    })
+    .await;
+}
+
+/// Writes Grayfin's own account into every credentials file.
+fn configure_password(lab: &Lab, password: &str) -> anyhow::Result<()> {
+    let login = format!("user = \"upgrader\"\npassword = \"{password}\"\n");
+    for host in &lab.topology().hosts {
+        fs::write(credentials(lab, host.number)?, format!("[probe]\n{login}[operate]\n{login}"))?;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn a_changed_password_fails_neither_host_nor_version() {
+    suite::in_lab(&options(), async |lab| {
+        let create = |password: &str| format!("createUser(\"upgrader\", \"{password}\", , true)");
+        let order = lab.host_order().await?;
+        let client = lab.ddb(&lab.alias(order[2], Role::DataNode)?)?;
+        client.run(&create("first horse")).await?;
+        wait_for_user(lab, "upgrader").await?;
+        configure_password(lab, "first horse")?;
+        lab.wait_ready(TO, &CANARY).await?;
+        let controller = lab.alias(order[0], Role::Controller)?;
+        lab.inject_fault(&controller, Kind::SlowStop, "8000")?;
+        let id = lab.start_rollout(TO, &CANARY).await?;
+        let refusal = run(lab, &["rollout", "repair", "--way", "rollback"], 1).await?;
+        ensure!(refusal.contains("does not apply"));
+
+        wait_for_status(lab, " stopped").await?;
+        client.run("deleteUser(\"upgrader\")").await?;
+        // The node may not have learned of the deletion yet.
+        integration_tests::wait::until("the new password", suite::NOTICE_LIMIT, async || {
+            client.run(&create("second horse")).await.map_err(|error| format!("{error:#}"))
+        })
+        .await?;
+        ensure!(!wait_for_status(lab, "GF0201").await?.contains("halted"));
+        lab.wait_halted(&id, &["GF0201"]).await?;
+        ensure!(!run(lab, &["hosts"], 0).await?.contains("GF0437"));
+        ensure!(failed_logins(lab, "upgrader")? <= 3 * order.len());
+
+        configure_password(lab, "second horse")?;
+        choose(lab, "1", &["1. continue (recommended)", "Nothing is left to do"]).await?;
+        lab.wait_state(&id, RolloutState::Succeeded).await?;
+        ensure_healthy(lab, TO).await
+    })
+    .await;
+}
+
+async fn wait_for_status(lab: &Lab, text: &str) -> anyhow::Result<String> {
+    integration_tests::wait::until(text, Duration::from_mins(2), async || {
+        let output = lab.cli(&["rollout", "status"]).await.map_err(|it| it.to_string())?;
+        let screen = output.out;
+        if !screen.contains(text) {
+            return Err(screen);
+        }
+        suite::print_line(&screen);
+        Ok(screen)
+    })
+    .await
+}

@@ -1,0 +1,60 @@
+//! The shipped example of a site check finds what Grayfin's own probes do not ask for.
+
+use std::{fs, path::Path};
+
+use anyhow::ensure;
+use integration_tests::suite::{self, CANARY, FROM, TO};
+use integration_tests::{Options, Target};
+use standin::config::Role;
+use standin::faults::Kind;
+
+use crate::clients::official_client::python;
+
+const FUNCTION: &str = "getNodeAlias";
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn a_query_that_fails_in_the_new_version_halts_after_one_host() {
+    let Some(python) = python() else { return };
+    suite::in_lab(&Options { version: FROM.to_owned(), ..Options::default() }, async |lab| {
+        let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy/checks/query.py");
+        let login = lab.paths().root().join("check.login");
+        fs::write(&login, "admin:123456\n")?;
+        let [python, script, login] = [&python, &script, &login].map(|it| it.display().to_string());
+        // It fails if the function returns no text.
+        let query = format!("split({FUNCTION}(), ',')");
+        let command = [&*python, &script, "--login-file", &login, &query];
+        for coordinator in &lab.topology().coordinators {
+            let path = lab.paths().machine(&coordinator.name).join("coordinator.toml");
+            let text = fs::read_to_string(&path)?;
+            fs::write(
+                &path,
+                format!("{text}\n[check]\ncommand = {command:?}\ninterval_ms = 1000\n"),
+            )?;
+            lab.restart(&Target::Coordinator(coordinator.number)).await?;
+        }
+        lab.wait_hosts_connected().await?;
+        for node in lab.cluster().with_role(Role::DataNode) {
+            lab.inject_fault(node.alias(), Kind::StrangeAnswer, &format!("{FUNCTION}@{TO}"))?;
+        }
+
+        let (hosts, observer) = (lab.host_order().await?, lab.observer()?);
+        let id = lab.start_rollout(TO, &CANARY).await?;
+        lab.wait_halted(&id, &["GF0431", "the query fails through"]).await?;
+        for language in ["en", "zh"] {
+            suite::print_line(&lab.cli(&["explain", &id, "--lang", language]).await?.out);
+        }
+        for host in &hosts[1..] {
+            lab.check_host_version(*host, FROM).await.map_err(anyhow::Error::msg)?;
+        }
+        for node in lab.cluster().with_role(Role::DataNode) {
+            lab.clear_fault(node.alias(), Kind::StrangeAnswer)?;
+        }
+        lab.steer("resume", &id).await?;
+        lab.wait_succeeded(&id, TO, observer).await?;
+        let events = lab.cli(&["rollout", "watch", &id, "--from", "1"]).await?.out;
+        ensure!(events.contains("«the query works through 3 new and 0 old nodes»"), "{events}");
+        Ok(())
+    })
+    .await;
+}
