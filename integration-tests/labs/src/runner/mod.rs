@@ -9,7 +9,7 @@ mod ignored;
 mod selection;
 mod test_programs;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::fs::{self, File};
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -55,6 +55,7 @@ pub struct Arguments {
 /// The outcome of one run of a lab.
 #[derive(Debug)]
 struct LabRun {
+    test: String,
     name: String,
     log: PathBuf,
     seconds: u64,
@@ -104,10 +105,13 @@ pub async fn run(arguments: &Arguments) -> anyhow::Result<()> {
     let part = arguments.part.as_deref();
     let left_out = IgnoredTests::for_part(part);
     let has_labs = left_out.iter().all(|tests| part != Some(tests.name()));
-    let mut names = Vec::new();
+    let (mut names, mut tests) = (Vec::new(), Vec::new());
     let program = tokio::task::spawn_blocking(build_test_binary).await??;
     if has_labs {
-        names = selection::choose(&list_labs(&program).await?, part)?;
+        let all = list_tests(&program).await?.into_iter();
+        let mut by_name = BTreeMap::from_iter(all.map(|test| (lab_name(&test).to_owned(), test)));
+        names = selection::choose(&Vec::from_iter(by_name.keys().cloned()), part)?;
+        tests.extend(names.iter().filter_map(|name| by_name.remove(name)));
     }
     if arguments.list {
         let others = left_out.into_iter().map(|tests| tests.name().to_owned());
@@ -130,7 +134,7 @@ pub async fn run(arguments: &Arguments) -> anyhow::Result<()> {
         summary.skipped.extend(names);
     } else if has_labs {
         let binaries = tokio::task::spawn_blocking(Binaries::ensure).await??;
-        run_labs(program, names, binaries.folder.join("labs"), &mut summary).await?;
+        run_labs(program, tests, binaries.folder.join("labs"), &mut summary).await?;
     }
     print(&summary.render())?;
     summary.ensure_success(arguments.allow_skipped)
@@ -148,36 +152,36 @@ fn ensure_none_skipped(skipped: &[String], is_allowed: bool) -> anyhow::Result<(
 /// Runs labs in parallel, and retries those that were late once.
 async fn run_labs(
     program: PathBuf,
-    names: Vec<String>,
+    tests: Vec<String>,
     logs: PathBuf,
     summary: &mut Summary,
 ) -> anyhow::Result<()> {
     fs::create_dir_all(&logs).with_context(|| format!("make `{}`", logs.display()))?;
     let mut again = Vec::new();
-    let mut waiting: VecDeque<String> = names.into();
+    let mut waiting: VecDeque<String> = tests.into();
     let mut running = JoinSet::new();
     let mut busy = 0;
     loop {
         while busy < max_concurrent_labs()
-            && let Some(name) = waiting.pop_front()
+            && let Some(test) = waiting.pop_front()
         {
-            busy += usize::from(name != IDLE_LAB);
-            running.spawn(run_lab(program.clone(), name, logs.clone(), FIRST));
+            busy += usize::from(lab_name(&test) != IDLE_LAB);
+            running.spawn(run_lab(program.clone(), test, logs.clone(), FIRST));
         }
         let Some(ended) = running.join_next().await else { break };
         let run = ended??;
         busy -= usize::from(run.name != IDLE_LAB);
         print_outcome(&run)?;
         if let Some(Verdict::Late(why)) = run.failed {
-            again.push((run.name, why));
+            again.push((run.test, run.name, why));
         } else {
             print_failure(&run)?;
             summary.record(&run);
         }
     }
     // Alone on the machine, so that only the lab itself can be late.
-    for (name, why) in again {
-        let run = run_lab(program.clone(), name.clone(), logs.clone(), SECOND).await?;
+    for (test, name, why) in again {
+        let run = run_lab(program.clone(), test, logs.clone(), SECOND).await?;
         print_outcome(&run)?;
         print_failure(&run)?;
         summary.record(&run);
@@ -213,14 +217,7 @@ fn build_test_binary() -> anyhow::Result<PathBuf> {
     Ok(test_programs::build(&["labs"])?.remove(0).path)
 }
 
-/// The labs in a test binary, by their names without the topic: `PART::LAB`.
-async fn list_labs(program: &Path) -> anyhow::Result<Vec<String>> {
-    let mut names =
-        Vec::from_iter(list_tests(program).await?.iter().map(|it| lab_name(it).to_owned()));
-    names.sort();
-    Ok(names)
-}
-
+/// A test is `TOPIC::PART::LAB`. Labs are chosen and reported without their topic.
 fn lab_name(test: &str) -> &str {
     test.split_once("::").map_or(test, |(_, name)| name)
 }
@@ -237,12 +234,11 @@ async fn list_tests(program: &Path) -> anyhow::Result<Vec<String>> {
 /// Runs one lab to its end.
 async fn run_lab(
     program: PathBuf,
-    name: String,
+    test: String,
     logs: PathBuf,
     run: &'static str,
 ) -> anyhow::Result<LabRun> {
-    let test = list_tests(&program).await?.into_iter().find(|it| lab_name(it) == name);
-    let test = test.with_context(|| format!("there is no lab `{name}`"))?;
+    let name = lab_name(&test).to_owned();
     let log = log_path(&logs, &name, run);
     let verdict = log.with_extension("verdict");
     fs::remove_file(&verdict).ok();
@@ -265,7 +261,7 @@ async fn run_lab(
     let failed = (!status.success()).then(|| Verdict::read(&verdict));
     let said = fs::read(&log).unwrap_or_default();
     let skipped = skip_reason(&String::from_utf8_lossy(&said));
-    Ok(LabRun { name, log, seconds, failed, skipped })
+    Ok(LabRun { test, name, log, seconds, failed, skipped })
 }
 
 /// Why a lab could not run, as its log says.
