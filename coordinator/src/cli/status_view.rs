@@ -26,6 +26,8 @@ use crate::event_text::rollout_title;
 use crate::legacy::coordinators::{fallback_note, fallback_preflight, fallback_status};
 use crate::legacy::text::is_watch;
 
+pub(super) const STALE: &str = "This may be old: the leading coordinator does not answer.";
+
 /// Wide enough for most steps with their progress.
 const STEP_WIDTH: usize = 30;
 
@@ -85,8 +87,7 @@ pub(crate) fn draw_rollout(status: &RolloutStatus, layout: StatusLayout) -> Text
         out.line(Tone::Plain, lasts);
     }
     if status.stale {
-        let text = "This may be old: the leading coordinator does not answer.";
-        out.paragraph(Tone::Wait, "", text, layout.width);
+        out.paragraph(Tone::Wait, "", STALE, layout.width);
     }
     out.blank_line();
     draw_host_table(&mut out, now, now_ms, layout);

@@ -273,8 +273,8 @@ impl EventReader<'_> {
         let asked = timeout(NEWS_MAX, show::fetch_rollout(self.client, Some(&self.id))).await;
         // A status that is ahead of the events shown so far would mislead.
         let status = asked.ok().and_then(Result::ok);
-        let status = status.filter(|status| status.last_seq.next().0 == self.next && !status.stale);
-        if ends && status.as_ref().is_some_and(is_halted) {
+        let status = status.filter(|status| status.last_seq.next().0 == self.next);
+        if ends && status.as_ref().is_some_and(|it| is_halted(it) && !it.stale) {
             return Ok(true);
         }
         if self.shown.is_reminder_due() {
@@ -387,8 +387,11 @@ impl EventFormat {
         let now = status_view::from_status(status);
         match &mut self.short_log {
             Some(log) => log.on_reminder(now.at_ms),
-            None if now.waits.is_empty() => return Ok(()),
+            None if now.waits.is_empty() || status.stale => return Ok(()),
             None => {}
+        }
+        if status.stale {
+            self.output.print_note(status_view::STALE);
         }
         self.output.print_result(&format!("{}\n", reminder_line(status, &now, &self.zone)))
     }

@@ -2,7 +2,7 @@
 
 use grayfin_language::Language;
 use grayfin_types::{
-    Code, Seq,
+    Code, Seq, Token,
     events::{Event, EventBody},
     host_sequence::{Report, ReportKind},
     reason::Reason,
@@ -175,4 +175,21 @@ fn a_long_step_says_each_minute_what_it_does() {
             .len(),
         3
     );
+}
+
+#[test]
+fn the_same_warning_about_another_host_shows_too() {
+    let reasons = |host| vec![Reason::new(Code::AgentMissing, host, "it is not connected", "")];
+    let wait = |host| EventBody::Waiting { reasons: reasons(host) };
+    let denial = |host| EventBody::Permit {
+        host: "db3".parse().unwrap(),
+        token: Token(7),
+        action: "node3".to_owned(),
+        allowed: false,
+        reasons: reasons(host),
+    };
+    for bodies in [["db1", "db1", "db2"].map(wait), ["db1", "db1", "db2"].map(denial)] {
+        let lines = short_log(&timeline((0..).zip(bodies).collect()));
+        assert!(lines.len() == 2 && lines[1].contains("db2"), "{lines:#?}");
+    }
 }

@@ -14,6 +14,8 @@ use grayfin_types::{
     step::Step,
 };
 
+use crate::event_text::describe_event;
+
 /// A wait shows once it has lasted this long.
 const WAIT_MS: u64 = 10_000;
 
@@ -31,10 +33,19 @@ pub(crate) enum Line {
     },
 }
 
+type ReasonKey = (Code, String);
+
+/// The chunks that a wait names are examples, which change while it lasts.
+fn reason_key(why: &Reason) -> ReasonKey {
+    let names_chunk =
+        matches!(why.code, Code::ChunksRecovering | Code::ReplicasMissing | Code::ReplicaAtRisk);
+    (why.code, if names_chunk { String::new() } else { why.subject.clone() })
+}
+
 /// What may end by itself within seconds.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum WaitKind {
-    Check(Code),
+    Check(ReasonKey),
     Permit,
     /// A write fails whenever the canary's node is stopped.
     Canary,
@@ -51,15 +62,18 @@ struct OpenWait {
 #[derive(Debug, Default)]
 pub(crate) struct ShortLog {
     waits: BTreeMap<WaitKind, OpenWait>,
-    /// The newest event that was printed, and the time of the last line.
+    /// The newest event that was printed, and the time and text of the last line.
     last_seq: Seq,
     last_line_ms: u64,
+    last_text: String,
     /// The rollout is halted or paused.
     is_standing: bool,
     has_leader: bool,
+    /// The reasons of the newest permit that was denied.
+    denial: Vec<ReasonKey>,
     canary: CanaryStatus,
     site_check: Option<(Option<HostId>, Finding)>,
-    /// When a node's remark was last printed, by its text up to the first digit.
+    /// When a node's remark was last printed, by its text up to the first number.
     remarks: BTreeMap<(NodeAlias, String), u64>,
 }
 
@@ -99,7 +113,7 @@ impl ShortLog {
         let is_overtaken =
             event.seq < self.last_seq || (event.at_ms + 1..=now_ms).contains(&self.last_line_ms);
         self.last_seq = self.last_seq.max(event.seq);
-        self.last_line_ms = now_ms;
+        (self.last_line_ms, self.last_text) = (now_ms, describe_event(&event));
         if is_overtaken { Line::Delayed { event, at_ms: now_ms } } else { Line::Event(event) }
     }
 
@@ -110,7 +124,7 @@ impl ShortLog {
             matches!(state, RolloutState::Halted | RolloutState::Failed | RolloutState::Incomplete);
         let (_, wait) = self.waits.iter().find(|(kind, _)| matches!(kind, WaitKind::Check(_)))?;
         let event = wait.event.clone();
-        (has_reason && event.seq != self.last_seq).then(|| self.line(event, now_ms))
+        (has_reason && describe_event(&event) != self.last_text).then(|| self.line(event, now_ms))
     }
 
     /// Opens a wait, or updates its event. Returns whether it has not been shown yet.
@@ -124,8 +138,8 @@ impl ShortLog {
     }
 
     /// Ends a wait. Returns whether it was shown.
-    fn release(&mut self, kind: WaitKind) -> bool {
-        self.waits.remove(&kind).is_some_and(|it| it.due_ms.is_none())
+    fn release(&mut self, kind: &WaitKind) -> bool {
+        self.waits.remove(kind).is_some_and(|it| it.due_ms.is_none())
     }
 
     fn is_shown(&mut self, event: &Event) -> bool {
@@ -149,8 +163,12 @@ impl ShortLog {
                 None => findings.iter().any(|it| it.overridden.is_some() || it.is_unjudged()),
             },
             EventBody::Baseline { chunks, kept } => !chunks.is_empty() || *kept > 0,
-            EventBody::Permit { allowed: true, .. } => self.release(WaitKind::Permit),
+            EventBody::Permit { allowed: true, .. } => self.release(&WaitKind::Permit),
             EventBody::Permit { allowed: false, reasons, .. } => {
+                let keys = reasons.iter().map(reason_key).collect();
+                if std::mem::replace(&mut self.denial, keys) != self.denial {
+                    self.release(&WaitKind::Permit);
+                }
                 self.hold(WaitKind::Permit, event) && reasons.iter().any(is_warning)
             }
             EventBody::Reported { report } => self.is_report_shown(report, event.at_ms),
@@ -168,11 +186,11 @@ impl ShortLog {
     /// Returns whether a reason must be shown at once.
     fn update_checks(&mut self, reasons: &[Reason], event: &Event) -> bool {
         self.waits.retain(|kind, _| {
-            !matches!(kind, WaitKind::Check(code) if reasons.iter().all(|why| why.code != *code))
+            !matches!(kind, WaitKind::Check(key) if reasons.iter().all(|why| reason_key(why) != *key))
         });
         let mut is_urgent = false;
         for why in reasons {
-            let is_new = self.hold(WaitKind::Check(why.code), event);
+            let is_new = self.hold(WaitKind::Check(reason_key(why)), event);
             is_urgent |= is_new && is_warning(why) || self.is_standing;
         }
         is_urgent
@@ -185,7 +203,7 @@ impl ShortLog {
             || canary.duplicates > previous.duplicates
             || canary.state == "off" && previous.state != "off";
         let (failing, was_failing) = (failing_writes(canary), failing_writes(&previous));
-        let was_shown = failing != was_failing && self.release(WaitKind::Canary);
+        let was_shown = failing != was_failing && self.release(&WaitKind::Canary);
         if failing > 0 {
             self.hold(WaitKind::Canary, event);
         }
@@ -194,13 +212,13 @@ impl ShortLog {
 
     fn is_report_shown(&mut self, report: &Report, at_ms: u64) -> bool {
         match &report.happened {
-            ReportKind::Started => report.undo,
+            ReportKind::Started => report.undo || !report.seen.is_empty(),
             ReportKind::Progress { .. } => at_ms.saturating_sub(self.last_line_ms) >= PROGRESS_MS,
-            ReportKind::Finished { .. } => report.undo || is_milestone(report.step),
+            ReportKind::Finished { .. } => report.undo || is_milestone(report),
             ReportKind::Failed { .. } | ReportKind::LeftDown { .. } => true,
             ReportKind::Node { alias, state } => self.is_remark_due(alias, state, at_ms),
             ReportKind::State { state } => {
-                self.release(WaitKind::Permit);
+                self.release(&WaitKind::Permit);
                 match state {
                     SequenceState::Running { .. } => false,
                     SequenceState::Closed => !report.seen.is_empty(),
@@ -220,7 +238,10 @@ impl ShortLog {
         if matches!(state, STOPPING | STOPPED | STARTING | STARTED | READY) {
             return false;
         }
-        let key = (alias.clone(), state.chars().take_while(|it| !it.is_ascii_digit()).collect());
+        let key = (
+            alias.clone(),
+            state.split(' ').take_while(|word| !word.starts_with(char::is_numeric)).collect(),
+        );
         let is_due = self
             .remarks
             .get(&key)
@@ -233,10 +254,12 @@ impl ShortLog {
 }
 
 /// The summaries of `quiesce` and `join` name cut queries, accepted losses, the output of hooks and unapplied settings.
-const fn is_milestone(step: Step) -> bool {
-    match step {
+const fn is_milestone(report: &Report) -> bool {
+    match report.step {
         Step::Quiesce | Step::Stop | Step::Backup | Step::Upgrade | Step::Join => true,
-        Step::Stage | Step::Guard | Step::Start => false,
+        // Its summary names the files that are left as they are. Under the lock it is only repeated.
+        Step::Stage => report.token.0 == 0,
+        Step::Guard | Step::Start => false,
     }
 }
 

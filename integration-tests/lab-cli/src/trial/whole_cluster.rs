@@ -118,7 +118,7 @@ async fn upgrade(lab: &Lab, trial: &mut Trial, is_alone: bool) -> anyhow::Result
     let id = lab.start_rollout(&to, &terms).await?;
     trial.overrides.insert("--accept-compat-risk 'a trial'".to_owned());
     let mut events = Vec::new();
-    let watch = ["rollout", "watch", &id, "--until-halt"];
+    let watch = ["rollout", "watch", &id, "--until-halt", "--from", "1"];
     let watching = lab.stream(&watch, ROLLOUT_LIMIT, |line| {
         print_line(&format!("   | {line}"));
         events.push(line.to_owned());
