@@ -30,6 +30,14 @@ body:
     validations:
       required: true
   - type: textarea
+    id: replication
+    attributes:
+      label: If you replicate, does `lastFinishedTaskId` lag on a master without writes? / 如使用集群间复制，主集群无写入时该值是否滞后？
+      description: >-
+        Wait until the master has had no writes for two minutes, and the standby has no open task. On the master's leading
+        controller, read `lastFinishedTaskId` of `getRecentSlaveReplicationInfo()` and the highest `taskId` of
+        `getMasterReplicationStatus()`. Give both numbers and the DolphinDB version.
+  - type: textarea
     id: files
     attributes:
       label: Files / 文件
