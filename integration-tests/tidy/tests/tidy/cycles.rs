@@ -23,7 +23,7 @@ const CRATES: [&str; 7] = [
     "agent",
 ];
 
-type ModulePath = Vec<String>;
+pub(crate) type ModulePath = Vec<String>;
 
 /// What one file declares and names, without its tests.
 #[derive(Default)]
@@ -129,10 +129,10 @@ impl Visit<'_> for Module {
     }
 }
 
-struct Crate(BTreeMap<ModulePath, Module>);
+pub(crate) struct Crate(BTreeMap<ModulePath, Module>);
 
 impl Crate {
-    fn read(src: &Path) -> Self {
+    pub(crate) fn read(src: &Path) -> Self {
         let (mut modules, mut pending) = (BTreeMap::new(), vec![(Vec::new(), src.join("lib.rs"))]);
         while let Some((path, file)) = pending.pop() {
             let module = Module::parse(&fs::read_to_string(&file).expect("it is readable"));
@@ -164,17 +164,18 @@ impl Crate {
         }
     }
 
+    /// Each module, with the modules that it imports from.
+    pub(crate) fn imports(&self) -> impl Iterator<Item = (&ModulePath, BTreeSet<ModulePath>)> {
+        self.0.iter().map(|(own, module)| {
+            (own, module.paths.iter().map(|path| self.resolve(own, path)).collect())
+        })
+    }
+
     /// The imports that are part of a cycle.
     fn cyclic_imports(&self) -> Vec<String> {
-        let mut graph = BTreeMap::new();
-        for (own, module) in &self.0 {
-            let targets = module.paths.iter().map(|path| self.resolve(own, path));
-            graph.insert(
-                own,
-                BTreeSet::from_iter(
-                    targets.filter(|it| !it.starts_with(own) && !own.starts_with(it)),
-                ),
-            );
+        let mut graph = BTreeMap::from_iter(self.imports());
+        for (own, targets) in &mut graph {
+            targets.retain(|it| !it.starts_with(own) && !own.starts_with(it));
         }
         let mut cyclic = Vec::new();
         for start in self.0.keys() {

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, fs, path::Path};
 
-use crate::{every_source, is_for_tests, product_part, root};
+use crate::{cycles::Crate, root};
 
 const STEPS: &str = "Inside `agent/src/steps`";
 
@@ -13,96 +13,46 @@ fn part(heading: &str) -> String {
     page.split("\n## ").find(|part| part.starts_with(heading)).expect("it is there").to_owned()
 }
 
-/// The word with which a text begins.
-fn word(text: &str) -> &str {
-    let text = text.trim_start();
-    text.split(|letter: char| !letter.is_alphanumeric() && letter != '_').next().unwrap_or(text)
-}
-
-/// The first word of the path, or of each path in the braces, with which a text begins.
-fn first_words(paths: &str) -> Vec<&str> {
-    let Some(inside) = paths.strip_prefix('{') else { return vec![word(paths)] };
-    let (mut words, mut depth) = (vec![word(inside)], 0);
-    for (at, letter) in inside.char_indices() {
-        match letter {
-            '{' => depth += 1,
-            '}' if depth == 0 => break,
-            '}' => depth -= 1,
-            ',' if depth == 0 => words.extend(inside.get(at + 1..).map(word)),
-            _ => {}
-        }
-    }
-    words
-}
-
-/// What a source takes from the root of its crate, from which it is `depth` modules away.
-fn taken_from_root(text: &str, depth: usize) -> BTreeSet<String> {
-    let lines = product_part(text).lines().filter(|line| !line.trim_start().starts_with("//"));
-    let code = lines.collect::<Vec<_>>().join("\n");
-    let ways = ["crate::".to_owned(), "super::".repeat(depth)];
-    let paths = ways.iter().flat_map(|way| code.split(way.as_str()).skip(1));
-    paths.flat_map(first_words).filter(|word| !word.is_empty()).map(str::to_owned).collect()
-}
-
-/// The module behind a name in the root of a crate: the name itself, unless `lib.rs` hands it on.
-fn module_of<'a>(name: &'a str, lib: &'a str) -> &'a str {
-    let handed_on = lib.split("pub use ").skip(1).filter_map(|rest| rest.split_once("::"));
-    let mut homes = handed_on.filter(|(_, names)| first_words(names).contains(&name));
-    homes.next().map_or(name, |(module, _)| module)
-}
-
-#[test]
-fn imports_are_found_however_they_are_written() {
-    let text = "use crate::{\n    a::{b, c},\n    D,\n};\n// crate::e\nfn f() { crate::g::h(super::i, super::super::j) }";
-    assert_eq!(Vec::from_iter(taken_from_root(text, 2)), ["D", "a", "g", "j"]);
-    let lib = "pub use one::{A, D};\npub use two::E;";
-    assert_eq!(["D", "E", "a"].map(|name| module_of(name, lib)), ["one", "two", "a"]);
-}
-
 #[test]
 fn each_module_imports_only_from_those_before_it() {
-    let (part, sources) = (part("Who may use whom"), every_source());
+    let part = part("Who may use whom");
     let (part, _) = part.split_once(STEPS).expect("the steps have a rule of their own");
     let crates: Vec<_> = part.split("\n- `").skip(1).filter_map(|it| it.split_once("`:")).collect();
     assert_eq!(crates.len(), 6);
     let mut wrong = Vec::new();
     for (folder, order) in crates {
         let order: Vec<&str> = order.split_whitespace().collect();
+        let rank =
+            |path: &[String]| path.first().and_then(|top| order.iter().position(|it| it == top));
         let src = root().join(folder).join("src");
-        let lib = fs::read_to_string(src.join("lib.rs")).expect("it is readable");
-        let mut seen = BTreeSet::new();
-        for (path, text) in &sources {
-            let Ok(inside) = path.strip_prefix(&src) else { continue };
-            let own = word(inside.to_str().expect("names are UTF-8"));
-            if ["lib", "main", "legacy"].contains(&own) {
-                continue;
-            }
-            seen.insert(own);
-            let depth = inside.components().count() - usize::from(inside.ends_with("mod.rs"));
-            let later: Vec<_> = order.iter().skip_while(|it| **it != own).skip(1).collect();
-            for name in taken_from_root(text, depth).iter().filter(|_| !is_for_tests(path)) {
-                if later.contains(&&module_of(name, &lib)) {
-                    wrong.push(format!("{folder}/src/{} uses `{name}`", inside.display()));
-                }
+        for (own, targets) in Crate::read(&src).imports().filter(|(own, _)| rank(own).is_some()) {
+            for target in targets.iter().filter(|it| rank(it) > rank(own)) {
+                wrong.push(format!("{folder}: {} uses {}", own.join("::"), target.join("::")));
             }
         }
-        assert_eq!(seen, order.into_iter().collect(), "modules of {folder}, and those on the page");
+        let files: Vec<_> = fs::read_dir(src).unwrap().map(|it| it.unwrap().path()).collect();
+        let sources = files.iter().filter(|it| it.extension().is_none_or(|it| it == "rs"));
+        let names = sources.filter_map(|it| it.file_stem()?.to_str());
+        let modules: BTreeSet<_> =
+            names.filter(|it| !["lib", "main", "legacy"].contains(it)).collect();
+        assert_eq!(
+            modules,
+            order.into_iter().collect(),
+            "modules of {folder}, and those on the page"
+        );
     }
     assert!(wrong.is_empty(), "move what is shared further down:\n{}", wrong.join("\n"));
 }
 
 #[test]
 fn steps_import_only_what_they_share() {
-    let (steps, mut imports) = (root().join("agent/src/steps"), 0);
-    for (path, text) in every_source().iter().filter(|(path, _)| !is_for_tests(path)) {
-        let Some(inside) = path.strip_prefix(&steps).ok().and_then(Path::to_str) else { continue };
-        let own = word(inside);
-        let code = product_part(text).lines().filter(|line| !line.trim_start().starts_with("//"));
-        let depth = inside.trim_end_matches("/mod.rs").split('/').count();
-        let code = code.collect::<Vec<_>>().join("\n").replace(&"super::".repeat(depth), "steps::");
-        for name in code.split("steps::").skip(1).flat_map(first_words) {
+    let step = |path: &[String]| path.get(1).filter(|_| path[0] == "steps").cloned();
+    let mut imports = 0;
+    for (module, targets) in Crate::read(&root().join("agent/src")).imports() {
+        let Some(own) = step(module) else { continue };
+        for name in targets.iter().filter_map(|it| step(it)).filter(|it| *it != own) {
             imports += 1;
-            assert!(["", "legacy", "support", own].contains(&name), "{inside} uses `{name}`");
+            assert!(["legacy", "support"].contains(&&*name), "{} uses `{name}`", module.join("::"));
         }
     }
     assert!(imports > 25, "only {imports} imports were found");
