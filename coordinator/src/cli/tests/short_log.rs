@@ -193,3 +193,25 @@ fn the_same_warning_about_another_host_shows_too() {
         assert!(lines.len() == 2 && lines[1].contains("db2"), "{lines:#?}");
     }
 }
+
+#[test]
+fn a_retried_step_shows_and_a_first_attempt_does_not() {
+    let lines = |is_retry: bool| {
+        let EventBody::Reported { mut report } = reports(Step::Start, ReportKind::Started) else {
+            panic!("it is a report")
+        };
+        report.undo = false;
+        report.seen = if is_retry { "attempt 2".to_owned() } else { String::new() };
+        short_log(&timeline(vec![(0, EventBody::Reported { report })])).len()
+    };
+    assert_eq!([lines(false), lines(true)], [0, 1]);
+}
+
+#[test]
+fn a_remark_about_a_node_hides_no_other() {
+    let remarks = ["ctl1 is still starting, 5 s", "ctl1 refuses the login"].map(|state| {
+        let alias = "node1".parse().unwrap();
+        reports(Step::Start, ReportKind::Node { alias, state: state.to_owned() })
+    });
+    assert_eq!(short_log(&timeline((0..).zip(remarks).collect())).len(), 2);
+}
