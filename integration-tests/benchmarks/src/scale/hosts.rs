@@ -54,11 +54,11 @@ pub(super) async fn measure(
             .with_baseline(&beside, Some(few))
     };
     let memory = row("resident", kib(few.memory.resident), kib(many.memory.resident));
-    record_row(&mut rows, memory.with_goal(Goal::AtMost(kib(800 << 10))));
+    record_row(&mut rows, memory.with_goal(Goal::AtMost(kib(400 << 10))));
     let (few, many) = (Figure::Percent(few.cpu_percent), Figure::Percent(many.cpu_percent));
     let busy = row("part of one processor while nothing happens", few, many);
     let busy = busy.with_baseline("the played hosts", Some(Figure::Percent(played.cpu_percent)));
-    record_row(&mut rows, busy.with_goal(Goal::AtMost(Figure::Percent(20.0))));
+    record_row(&mut rows, busy.with_goal(Goal::AtMost(Figure::Percent(10.0))));
     let none = Goal::AtMost(Figure::Count(0.0));
     record_row(&mut rows, Row::new(LOST, Figure::Count(f64::from(ended))).with_goal(none));
     all_there?;

@@ -51,7 +51,7 @@ pub(super) async fn measure(
         after.0.saturating_sub(before.0),
         after.1.saturating_sub(before.1)
     );
-    record_row(&mut rows, row.with_goal(Goal::Below(ms(50))).with_note(note));
+    record_row(&mut rows, row.with_goal(Goal::Times(2.0)).with_note(note));
     Ok(rows)
 }
 
