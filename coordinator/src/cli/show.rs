@@ -25,6 +25,7 @@ use crate::cli::{
         self, StatusLayout, describe_elapsed, draw_advice, draw_failed_notifications, draw_waits,
     },
     text::{TableRow, Text, Tone, format_day_time},
+    ways_out,
 };
 use crate::event_text::format_timestamp;
 use crate::legacy::coordinators::fallback_explanation;
@@ -336,6 +337,9 @@ pub(crate) fn draw_explanation(explained: &Explanation, width: usize) -> Text {
     }
     draw_waits(&mut out, &now.waits, StatusLayout::full(width));
     status_view::draw_traffic(&mut out, now, width);
+    if let Some(found) = &explained.ways_out {
+        ways_out::draw_impact(&mut out, found, width);
+    }
     draw_failed_notifications(&mut out, now, width);
     out.blank_line();
     status_view::draw_comparison(&mut out, now, width);
@@ -446,7 +450,7 @@ pub(crate) fn draw_hosts(hosts: &[HostLine], width: usize) -> Text {
     }
     draw_disconnected(&mut out, hosts, width);
     for found in hosts.iter().flat_map(|host| &host.ways_out) {
-        super::ways_out::append(&mut out, found, width);
+        ways_out::append(&mut out, found, width);
     }
     out
 }

@@ -32,14 +32,21 @@ fn draw_goals(
     found.notes.iter().for_each(|note| out.paragraph(Tone::Faint, "", note, width));
 }
 
+/// Draws whether the database serves after a failure, and whether that can wait.
+pub(super) fn draw_impact(out: &mut Text, found: &WaysOut, width: usize) {
+    let lines = [&found.serves, &found.urgency].into_iter();
+    for line in lines.filter(|it| found.is_repair() && !it.is_empty()) {
+        out.paragraph(Tone::Plain, "", line, width);
+    }
+}
+
 /// Draws what `rollout repair` asks about.
 pub(super) fn draw_menu(found: &WaysOut, width: usize) -> Text {
     let mut out = Text::default();
     found.failures.iter().for_each(|failure| out.paragraph(Tone::Bad, "", failure, width));
-    // The urgency is that of a failure.
-    let impact = [&found.serves, &found.urgency].into_iter().filter(|_| found.is_repair());
-    for line in impact.chain([&found.progress]).filter(|it| !it.is_empty()) {
-        out.paragraph(Tone::Plain, "", line, width);
+    draw_impact(&mut out, found, width);
+    if !found.progress.is_empty() {
+        out.paragraph(Tone::Plain, "", &found.progress, width);
     }
     out.blank_line();
     draw_goals(&mut out, found, width, |out, way| {

@@ -341,7 +341,7 @@ pub(crate) fn end_turn_command(host: &HostId) -> String {
 /// Describes how to recover a host whose agent has an unknown lock open (S8).
 pub fn unknown_lock_remedy(cluster: &ClusterId, host: &HostId) -> String {
     format!(
-        "wait: the agent of `{host}` finishes or undoes its work automatically, or its log says that the sequence needs a person: then put the host in order by hand. When every node there is up, and no command of `grayfin turn` works on it, `grayfin host readmit {cluster}/{host}`"
+        "the agent of `{host}` finishes or undoes its work automatically, or its log says that the sequence needs a person: then put the host in order by hand. When every node there is up, and no command of `grayfin turn` works on it, `grayfin host readmit {cluster}/{host}`"
     )
 }
 
@@ -418,7 +418,7 @@ pub fn may_have_started_new(run: &HostRun) -> bool {
 
 /// Describes what remains possible after the first start, node by node (S12).
 pub fn fix_forward_advice(rollout: &Rollout, run: &HostRun) -> Vec<String> {
-    repair_advice(rollout, run, &|_, _| true)
+    advise_nodes(rollout, run, &|_, _| true, |advice| format!("fix the cause and retry; {advice}"))
 }
 
 /// Describes how to fix forward only the nodes that are down and will not come up automatically, so that healthy nodes
@@ -428,6 +428,16 @@ pub fn repair_advice(
     run: &HostRun,
     is_down: &dyn Fn(&HostId, &NodeAlias) -> bool,
 ) -> Vec<String> {
+    // The ways out say whether to retry.
+    advise_nodes(rollout, run, is_down, str::to_owned)
+}
+
+fn advise_nodes(
+    rollout: &Rollout,
+    run: &HostRun,
+    is_down: &dyn Fn(&HostId, &NodeAlias) -> bool,
+    phrase: fn(&str) -> String,
+) -> Vec<String> {
     let planned = rollout.plan.host(&run.host);
     let goes_on = !matches!(run.sequence(), Some(SequenceState::Failed { .. }))
         && rollout.state != RolloutState::Halted;
@@ -435,7 +445,7 @@ pub fn repair_advice(
         .iter()
         .flat_map(|host| &host.nodes)
         .filter(|node| !goes_on && is_down(&run.host, &node.alias))
-        .map(|node| format!("{} `{}`: {}", node.role, node.alias, role_advice(node.role)))
+        .map(|node| format!("{} `{}`: {}", node.role, node.alias, phrase(role_advice(node.role))))
         .collect();
     let backup = run.backup.as_ref().filter(|(name, _)| !name.is_empty() && !lines.is_empty());
     if let Some((name, _)) = backup {
@@ -449,14 +459,12 @@ pub fn repair_advice(
 const fn role_advice(role: NodeRole) -> &'static str {
     match role {
         NodeRole::Controller => {
-            "fix the cause and retry; if its metadata cannot be read, `grayfin help backups` has the vendor's steps to rebuild it from the leader (never tried on a real server)"
+            "if its metadata cannot be read, `grayfin help backups` has the vendor's steps to rebuild it from the leader (never tried on a real server)"
         }
         NodeRole::DataNode => {
-            "fix the cause and retry; if its storage cannot be read, it can be filled again from the replicas on other hosts (never tried on a real server)"
+            "if its storage cannot be read, it can be filled again from the replicas on other hosts (never tried on a real server)"
         }
-        NodeRole::DdbAgent | NodeRole::ComputeNode => {
-            "fix the cause and retry; it keeps no data and can be installed again"
-        }
+        NodeRole::DdbAgent | NodeRole::ComputeNode => "it keeps no data and can be installed again",
     }
 }
 

@@ -241,10 +241,10 @@ impl<'a> RolloutDecider<'a> {
                     run.host,
                     first.evidence
                 ),
-                remedy: self.timeout_remedy(&first),
                 ..first
             },
         );
+        let why = Reason { remedy: self.timeout_remedy(&why), ..why };
         let rollout = self.rollout.id.clone();
         self.commands.push(Cmd::Halt { rollout, reason: why });
     }
@@ -253,11 +253,16 @@ impl<'a> RolloutDecider<'a> {
         if self.rollout.plan.kind().is_turn() {
             return format!("{}; then `grayfin rollout resume {}`", why.remedy, self.rollout.id);
         }
+        let repair = halt_remedy(&self.rollout.cluster);
+        // These need a person before any way out works. Other checks advise a rollout that still waits.
+        if !matches!(why.code, Code::NodeDown | Code::CredentialsRefused | Code::AgentMissing) {
+            return repair;
+        }
         let mut exited = self.exited_nodes().into_iter();
         let old_node = exited
             .find(|(_, node)| why.is_about(&node.spec.alias) && self.rollout.is_old_node_down(why));
         let start = old_node.map(|(host, node)| operator_actions::start_now_remedy(host, node));
-        format!("{}; {}", start.as_ref().unwrap_or(&why.remedy), halt_remedy(&self.rollout.cluster))
+        format!("{}; {repair}", start.as_ref().unwrap_or(&why.remedy))
     }
 
     /// Brings the held host up, stops the canary, reads its rows back, and ends the rollout.

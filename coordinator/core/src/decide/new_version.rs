@@ -85,8 +85,7 @@ impl RolloutDecider<'_> {
         if verdict(why.code).fails_clients() {
             return Some(self.with_halt_remedy(why));
         }
-        let remedy = format!("{}; {}", why.remedy, halt_remedy(&self.rollout.cluster));
-        Some(Reason { remedy, ..why.clone() })
+        Some(Reason { remedy: halt_remedy(&self.rollout.cluster), ..why.clone() })
     }
 
     fn old_node_halt_reason(&self) -> Option<Reason> {

@@ -1,5 +1,7 @@
 //! The ways to each goal, best first, or the reason why there is none.
 
+use std::collections::BTreeSet;
+
 use grayfin_types::{
     Code, DdbVersion, HostId,
     host::ProcessState,
@@ -28,6 +30,23 @@ use crate::{
 type Ways = Result<Vec<WayOut>, String>;
 
 const UNKNOWN_VERSION: &str = "the installed version is not known";
+
+/// The checks that judge the site's own workload as a whole, by the codes with which they halt.
+const WORKLOAD_CHECKS: [(Code, Gate); 5] = [
+    (Code::SiteCheckFailed, Gate::SiteCheck),
+    (Code::SiteCheckWaits, Gate::SiteCheck),
+    (Code::SiteCheckBroken, Gate::SiteCheck),
+    (Code::ReplicationStopped, Gate::Replication),
+    (Code::GraphStopped, Gate::StreamGraphs),
+];
+
+/// A way's overrides of those checks. An abort ends the halt that offers them, so whoever takes the way must name them.
+pub fn workload_overrides(way: &WayOut) -> BTreeSet<String> {
+    let checks = WORKLOAD_CHECKS.iter().map(|(_, check)| check.name().to_owned());
+    checks
+        .filter(|check| way.risks.iter().any(|it| it.consent == Consent::Override(check.clone())))
+        .collect()
+}
 
 /// The consents that a repeated request has. Whoever repeats it gives them anew.
 fn repeated_consents(request: &PlanRequest) -> Vec<Risk> {
@@ -105,10 +124,21 @@ impl Situation<'_> {
         checks.filter(|(check, _)| Gate::PROBES.contains(check)).collect()
     }
 
+    /// What continuing would override: those probes, and a check of the site's own workload that has caused the halt.
+    fn failing_checks(&self) -> Vec<(Gate, Reason)> {
+        let halt = self.active.and_then(|it| it.halted.as_ref());
+        let check = halt.and_then(|why| WORKLOAD_CHECKS.iter().find(|(code, _)| *code == why.code));
+        let mut checks = self.failing_probes();
+        checks.extend(check.map(|(_, check)| *check).zip(halt.cloned()));
+        checks
+    }
+
     fn ways_to_continue(&self) -> Ways {
         let (retry, restart) = (self.retry(), self.restart());
         let fails_probes = !self.failing_probes().is_empty();
-        let finish = if !self.is_rollback_requested() && (retry.is_none() || fails_probes) {
+        let finish = if !self.is_rollback_requested()
+            && (retry.is_none() || !self.failing_checks().is_empty())
+        {
             self.finish()
         } else {
             None
@@ -189,9 +219,9 @@ impl Situation<'_> {
         ))
     }
 
-    /// What is left of the request. It overrides the probes that still fail.
+    /// What is left of the request. It overrides the checks that still fail.
     fn finish(&self) -> Option<WayOut> {
-        let failing = self.failing_probes();
+        let failing = self.failing_checks();
         let (mut title, mut request) = match unrestarted_hosts(self.state, self.cluster) {
             _ if self.is_only_restart() && !self.failed_hosts.is_empty() && failing.is_empty() => {
                 return None;
@@ -242,7 +272,7 @@ impl Situation<'_> {
             let owes_soak = self.hosts().any(|it| owes_soak(self.state, self.cluster, it));
             let is_due = (can_prove || owes_soak || !self.failed_hosts.is_empty())
                 && self.hosts().all(|host| self.needs_no_stop(host, &target))
-                && self.failing_probes().is_empty();
+                && self.failing_checks().is_empty();
             let request = if can_prove { plain.with_override(FAILED_VERSION) } else { plain };
             return is_due.then(|| (format!("check {target} again, without a stop"), request));
         }

@@ -20,6 +20,7 @@ use grayfin_types::{
     ways_out::{Consent, Goal, Outcome, WayKind, WayOut, WaysOut, WaysRequest},
 };
 
+pub use self::goals::workload_overrides;
 pub use self::screens::{
     add_to_explanation, add_to_fleet, add_to_hosts, add_to_status, for_cluster, for_fleet,
 };

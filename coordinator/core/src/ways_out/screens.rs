@@ -6,7 +6,7 @@ use grayfin_types::{
     reason::Reason,
     rollout::{Explanation, HostLine, RolloutState, RolloutStatus},
     status_view::{OperatorAction, StatusView},
-    ways_out::{Outcome, WayKind, WaysOut, WaysRequest, repair_command},
+    ways_out::{Outcome, WayKind, WaysOut, WaysRequest, halt_remedy, repair_command},
 };
 
 use crate::{
@@ -57,7 +57,7 @@ pub fn add_to_status(state: &State, view: &View, status: &mut RolloutStatus, now
     let Some(rollout) = state.rollouts.get(&status.id) else { return };
     status.ways_out = for_rollout(state, view, rollout, now_ms);
     if let Some((found, now)) = status.ways_out.as_ref().zip(status.situation.as_mut()) {
-        align_actions(rollout, found, now);
+        align_advice(rollout, found, now);
     }
 }
 
@@ -65,7 +65,7 @@ pub fn add_to_explanation(state: &State, view: &View, explained: &mut Explanatio
     let Some(rollout) = state.rollouts.get(&explained.rollout) else { return };
     explained.ways_out = for_rollout(state, view, rollout, now_ms);
     if let Some((found, now)) = explained.ways_out.as_ref().zip(explained.situation.as_mut()) {
-        align_actions(rollout, found, now);
+        align_advice(rollout, found, now);
         let rollback =
             found.ways.iter().find(|way| way.kind == WayKind::Rollback && way.lacks.is_empty());
         explained.waiting.extend(
@@ -84,8 +84,11 @@ pub fn add_to_explanation(state: &State, view: &View, explained: &mut Explanatio
     }
 }
 
-/// Makes the actions agree with the ways out.
-fn align_actions(rollout: &Rollout, found: &WaysOut, now: &mut StatusView) {
+/// Makes the remedy and the actions agree with the ways out.
+fn align_advice(rollout: &Rollout, found: &WaysOut, now: &mut StatusView) {
+    for wait in now.waits.iter_mut().filter(|it| rollout.former_halt_remedy() == Some(&it.remedy)) {
+        wait.remedy = halt_remedy(&rollout.cluster);
+    }
     if rollout.state.is_final() && found.rollout.is_none() {
         let starts = found.ways.iter().filter(|way| way.kind != WayKind::Retry);
         let action = |command: &String, effect: &String| OperatorAction {

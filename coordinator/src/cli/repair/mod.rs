@@ -7,7 +7,9 @@ mod consents;
 use std::time::Duration;
 
 use clap::{Args, builder::TypedValueParser};
-use grayfin_coordinator_core::apply::operator_actions::start_agent_remedy;
+use grayfin_coordinator_core::{
+    apply::operator_actions::start_agent_remedy, ways_out::workload_overrides,
+};
 use grayfin_proto::{
     documents,
     v1::{ControlAction, ControlRequest},
@@ -246,6 +248,7 @@ impl Repair<'_> {
             match step {
                 WayStep::Continue { rollout, .. } => return Ok(Some(rollout.clone())),
                 WayStep::Abort { rollout, .. } => {
+                    self.request.overrides.extend(workload_overrides(way));
                     self.wait_for_abort(rollout).await?;
                     deadline = Instant::now() + WAIT_MAX;
                 }

@@ -86,7 +86,7 @@ pub(in crate::gates) fn controllers_caught_up(input: &GateInput<'_>) -> GateResu
                     verdict.wait(not_caught_up(
                         alias,
                         format!(
-                            "it has followed `{leader}` for {}",
+                            "it has named `{leader}` as the leader for {}",
                             format_time_progress(settled_ms, needed_ms)
                         ),
                     ));

@@ -19,7 +19,7 @@ use crate::{
     support::{
         model::{Node, alias, host},
         probes::{FAST, ReadProber},
-        world::{Dice, World, request},
+        world::{Dice, REPAIR, World, request},
     },
 };
 
@@ -73,6 +73,7 @@ fn a_wait_beyond_the_recovery_timeout_halts_and_blames_the_version() {
     assert!(world.start(&request(CANARY)).ready);
     let why = world.until_halted();
     assert_eq!((why.code, verdict(why.code).stops_fleet_rollout(false)), (Code::NodeSlow, true));
+    assert_eq!(why.remedy, REPAIR);
 }
 
 #[test]

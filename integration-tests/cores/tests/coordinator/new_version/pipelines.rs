@@ -21,7 +21,7 @@ use crate::{
         bench::Bench,
         model::{alias, host, version},
         typing::type_command,
-        world::{World, request},
+        world::{REPAIR, World, request},
     },
 };
 
@@ -249,5 +249,18 @@ fn an_upgrade_that_switches_orca_off_is_blocked_while_a_graph_runs() {
             let parts = ["`enableORCA=true`", "controller.cfg", "--override stream-graphs="];
             assert!(parts.iter().all(|it| why.remedy.contains(it)), "{why:?}");
         }
+    }
+}
+
+#[test]
+fn after_the_recovery_timeout_the_repair_offers_the_override() {
+    for (id, code) in ids() {
+        let mut world = broken_by(2, &id, Some(stopped()));
+        world.until_waiting(code);
+        world.state.rollouts.get_mut(&world.id).unwrap().plan.policy.recover_timeout_ms = 20_000;
+        let why = world.until_halted();
+        assert_eq!((why.code, why.remedy.as_str()), (code, REPAIR));
+        world.follow_override(&why);
+        world.finish(RolloutState::Succeeded);
     }
 }

@@ -9,11 +9,15 @@ use grayfin_types::{
     Code,
     plan::{CanarySpec, PlanRequest, Schedule, StartTime},
     rollout::{HostPhase, RolloutState},
+    ways_out::WayKind,
 };
 
-use crate::support::{
-    model::host,
-    world::{World, request},
+use crate::{
+    repairs::ways_out::way,
+    support::{
+        model::host,
+        world::{REPAIR, World, request},
+    },
 };
 
 fn checked() -> PlanRequest {
@@ -138,4 +142,23 @@ fn it_does_not_run_if_it_is_overridden_or_the_rollout_is_postponed() {
     });
     world.until_waiting(Code::WindowClosed);
     assert_eq!((due(&world.state), wait_codes(&world)), (vec![], vec![Code::WindowClosed]));
+}
+
+#[test]
+fn its_halt_names_only_the_repair_which_offers_the_override() {
+    for verdict in [CheckVerdict::Halt, CheckVerdict::Wait, CheckVerdict::Broken] {
+        let mut world = World::new(3);
+        world.policy.recover_timeout_ms = 20_000;
+        assert!(world.start(&checked()).ready);
+        play(&mut world, 600, after_a_host(verdict));
+        let why = world.until_halted();
+        assert_eq!(why.remedy, REPAIR);
+        let first = world.status().ways_out.unwrap().ways.remove(0);
+        assert!(!first.commands.concat().contains("site-check"), "it is not recommended");
+        let finish = way(&world, WayKind::Finish).unwrap();
+        assert!(finish.risks.iter().any(|it| it.consent.flag().contains("site-check")));
+        assert!(finish.commands.concat().contains("--override site-check=REASON"));
+        world.follow_override(&why);
+        world.finish(RolloutState::Succeeded);
+    }
 }

@@ -30,7 +30,7 @@ use crate::{
         agent::Fault,
         model::{cluster, host},
         typing::type_command,
-        world::{World, hasher},
+        world::{REPAIR, World, hasher},
     },
 };
 
@@ -144,6 +144,18 @@ fn released_logs_keep_their_effect() {
             assert_eq!(digest_with_code(log, code), expected, "the verdict of {code}");
         }
     }
+}
+
+#[test]
+fn a_halt_of_format_14_shows_the_repair_instead_of_its_stored_advice() {
+    let text = fs::read_to_string(released_dir().join("format-14/halted-fleet.jsonl")).unwrap();
+    let mut world = World::new(3);
+    world.state = replay(text.split_once('\n').unwrap().1).1;
+    let halted = world.state.active_rollout(&cluster()).unwrap();
+    assert!(halted.halted.as_ref().unwrap().remedy.contains("rollout retry"));
+    world.id = halted.id.clone();
+    let wait = world.screen().waits.into_iter().find(|it| it.code == Code::StartFailed);
+    assert_eq!(wait.unwrap().remedy, REPAIR);
 }
 
 /// What the command line of format 14 requires. It would mistake one unknown kind for another.

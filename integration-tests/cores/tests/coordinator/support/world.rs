@@ -39,6 +39,9 @@ use crate::{
     },
 };
 
+/// The whole advice of a halt.
+pub(crate) const REPAIR: &str = "choose a way out with `grayfin rollout repair trade`";
+
 /// One step of virtual time.
 pub(crate) const STEP_MS: u64 = 100;
 /// Host agents look this often.

@@ -26,9 +26,9 @@ use grayfin_types::rollout::{HostPhase, RolloutState};
 use integration_tests::observer::Observer;
 use integration_tests::suite::{self, CANARY, FROM, NOTICE_LIMIT, RESTART_INTERVAL_S, TO};
 use integration_tests::{Lab, Options, Target, wait};
-use standin::{config::Role, package::Release};
+use standin::{config::Role, faults::Kind, package::Release};
 
-use crate::repairs::repair;
+use crate::repairs::{goals, repair};
 
 /// Names the directory of the older build.
 const OLDER: &str = "GRAYFIN_OLDER_BUILD";
@@ -346,6 +346,46 @@ async fn a_host_that_an_older_build_has_trapped_is_freed() {
         repair::leave_down(lab, &id, 0).await?;
         repair::roll_out_fix(lab).await?;
         lab.ensure_controllers_restored(RESTART_INTERVAL_S).await
+    })
+    .await;
+}
+
+/// The older build halts at a node of this role, and then every part of Grayfin is upgraded.
+async fn after_an_older_halt(role: Role, test: impl AsyncFnOnce(&Lab) -> anyhow::Result<()>) {
+    let parts = [&AGENTS[..], &[COORDINATOR]].concat();
+    in_mixed_lab(&parts, async |lab, _| {
+        repair::fail_to_start(lab, role).await?;
+        for part in &parts {
+            lab.replace(part, &lab.paths().bin_dir()).await?;
+        }
+        lab.wait_hosts_connected().await?;
+        let output = repair::run(lab, &["explain"], 0).await?;
+        ensure!(output.contains("choose a way out") && !output.contains("fix the cause"));
+        test(lab).await?;
+        lab.ensure_controllers_restored(RESTART_INTERVAL_S).await
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn the_halt_of_an_older_build_is_undone() {
+    after_an_older_halt(Role::Controller, async |lab| {
+        goals::choose(lab, "2", &["2. go back (recommended)", "The upgrade was undone"]).await?;
+        goals::ensure_healthy(lab, FROM).await
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn the_halt_of_an_older_build_is_continued() {
+    after_an_older_halt(Role::DataNode, async |lab| {
+        lab.cluster()
+            .with_role(Role::DataNode)
+            .try_for_each(|node| lab.clear_fault(node.alias(), Kind::RefuseStartVersion))?;
+        goals::choose(lab, "1", &["Nothing is left to do"]).await?;
+        goals::ensure_healthy(lab, TO).await
     })
     .await;
 }

@@ -12,11 +12,11 @@ use standin::{config::Role, faults::Kind};
 
 use crate::{
     preflight::refusals::{credentials, failed_logins, wait_for_user},
-    repairs::repair::{fail_to_start, options, run},
+    repairs::repair::{FIX, fail_to_start, options, run},
 };
 
 /// Answers `rollout repair`, whose output must have these texts.
-async fn choose(lab: &Lab, answer: &str, texts: &[&str]) -> anyhow::Result<()> {
+pub(crate) async fn choose(lab: &Lab, answer: &str, texts: &[&str]) -> anyhow::Result<()> {
     let answers = format!("{answer}\ntried\n");
     let output =
         lab.cli_at_terminal(&["rollout", "repair"], &answers, Duration::from_mins(5)).await?;
@@ -28,7 +28,7 @@ async fn choose(lab: &Lab, answer: &str, texts: &[&str]) -> anyhow::Result<()> {
     })
 }
 
-async fn ensure_healthy(lab: &Lab, version: &str) -> anyhow::Result<()> {
+pub(crate) async fn ensure_healthy(lab: &Lab, version: &str) -> anyhow::Result<()> {
     lab.wait_healthy().await?;
     for host in &lab.topology().hosts {
         lab.wait_host_version(host.number, version).await?;
@@ -67,6 +67,21 @@ async fn after_a_repair_by_hand_the_upgrade_is_finished() {
         run(lab, &["rollout", "repair", "--way", "rollback", "--yes"], 0).await?;
         choose(lab, "1", &["1. continue (recommended)", "risk: ", "Nothing is left to do"]).await?;
         ensure_healthy(lab, TO).await
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn a_controller_that_never_starts_gets_the_fix() {
+    suite::in_lab(&options(), async |lab| {
+        fail_to_start(lab, Role::Controller).await?;
+        ensure!(run(lab, &["explain"], 0).await?.contains("It can"), "it says how urgent it is");
+        let command = ["rollout", "repair", "--to", FIX];
+        let output = lab.cli_at_terminal(&command, "3\ntried\n", suite::ROLLOUT_LIMIT).await?;
+        ensure!(output.code == Some(0), "{}", output.out);
+        choose(lab, "1", &["Nothing is left to do"]).await?;
+        ensure_healthy(lab, FIX).await
     })
     .await;
 }

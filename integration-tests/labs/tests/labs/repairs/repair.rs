@@ -16,7 +16,7 @@ use crate::{
     rollouts::units,
 };
 
-const FIX: &str = "2.00.9.4";
+pub(crate) const FIX: &str = "2.00.9.4";
 
 /// Starts that are given up soon.
 pub(crate) fn options() -> Options {

@@ -3,14 +3,27 @@
 use std::{fs, path::Path};
 
 use anyhow::ensure;
-use integration_tests::suite::{self, CANARY, FROM, TO};
-use integration_tests::{Options, Target};
+use integration_tests::{
+    Lab,
+    suite::{self, CANARY, FROM, TO},
+};
+use integration_tests::{Options, Target, wait};
 use standin::config::Role;
 use standin::faults::Kind;
 
-use crate::clients::official_client::python;
+use crate::{clients::official_client::python, repairs::goals::choose};
 
 const FUNCTION: &str = "getNodeAlias";
+
+async fn configure_check(lab: &Lab, command: &[&str]) -> anyhow::Result<()> {
+    for coordinator in &lab.topology().coordinators {
+        let path = lab.paths().machine(&coordinator.name).join("coordinator.toml");
+        let text = fs::read_to_string(&path)?;
+        fs::write(&path, format!("{text}\n[check]\ncommand = {command:?}\ninterval_ms = 1000\n"))?;
+        lab.restart(&Target::Coordinator(coordinator.number)).await?;
+    }
+    lab.wait_hosts_connected().await
+}
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a whole lab: `cargo lab suite` runs it"]
@@ -24,16 +37,7 @@ async fn a_query_that_fails_in_the_new_version_halts_after_one_host() {
         // It fails if the function returns no text.
         let query = format!("split({FUNCTION}(), ',')");
         let command = [&*python, &script, "--login-file", &login, &query];
-        for coordinator in &lab.topology().coordinators {
-            let path = lab.paths().machine(&coordinator.name).join("coordinator.toml");
-            let text = fs::read_to_string(&path)?;
-            fs::write(
-                &path,
-                format!("{text}\n[check]\ncommand = {command:?}\ninterval_ms = 1000\n"),
-            )?;
-            lab.restart(&Target::Coordinator(coordinator.number)).await?;
-        }
-        lab.wait_hosts_connected().await?;
+        configure_check(lab, &command).await?;
         for node in lab.cluster().with_role(Role::DataNode) {
             lab.inject_fault(node.alias(), Kind::StrangeAnswer, &format!("{FUNCTION}@{TO}"))?;
         }
@@ -54,6 +58,33 @@ async fn a_query_that_fails_in_the_new_version_halts_after_one_host() {
         lab.wait_succeeded(&id, TO, observer).await?;
         let events = lab.cli(&["rollout", "watch", &id, "--from", "1"]).await?.out;
         ensure!(events.contains("«the query works through 3 new and 0 old nodes»"), "{events}");
+        Ok(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn the_repair_finishes_without_a_check_that_is_wrong() {
+    suite::in_lab(&Options { version: FROM.to_owned(), ..Options::default() }, async |lab| {
+        let trigger = lab.paths().root().join("check-fails");
+        let script = format!("[ ! -e '{}' ] || exit 100", trigger.display());
+        configure_check(lab, &["/bin/sh", "-c", &script]).await?;
+        let first = lab.arm_stop_points(&["step.backup.locked"]).await?[0];
+        let id = lab.start_rollout(TO, &CANARY).await?;
+        lab.wait_agent_stopped(first).await?;
+        fs::write(trigger, "")?;
+        lab.resume_agent(first).await?;
+        lab.wait_halted(&id, &["GF0431"]).await?;
+        wait::until("the replicas to catch up", suite::NOTICE_LIMIT, async || {
+            let screen = lab.cli(&["explain"]).await.map_err(|it| it.to_string())?.out;
+            if screen.contains("GF040") { Err(screen) } else { Ok(()) }
+        })
+        .await?;
+        choose(lab, "finish", &["although a check fails", "risk: trade: the site check"]).await?;
+        for host in &lab.topology().hosts {
+            lab.wait_host_version(host.number, TO).await?;
+        }
         Ok(())
     })
     .await;

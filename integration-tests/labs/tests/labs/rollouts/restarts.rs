@@ -10,7 +10,10 @@ use integration_tests::suite::{self, CANARY, FROM, TO, combined_output, print_li
 use integration_tests::{Lab, Options};
 use standin::{config::Role, faults::Kind, quirks::Quirk};
 
-use crate::clients::official_client::{Client, python};
+use crate::{
+    clients::official_client::{Client, python},
+    repairs::goals::choose,
+};
 
 pub(crate) fn options() -> Options {
     Options { version: FROM.to_owned(), ..Options::default() }
@@ -115,7 +118,7 @@ async fn a_setting_that_keeps_a_node_from_starting_meets_one_host() {
         for (path, before) in files {
             fs::write(path, before)?;
         }
-        lab.steer("retry", &id).await?;
+        choose(lab, "1", &["1. continue (recommended)", "Nothing is left to do"]).await?;
         lab.wait_state(&id, RolloutState::Succeeded).await.map(drop)
     })
     .await;
