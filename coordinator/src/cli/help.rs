@@ -51,6 +51,7 @@ const PAGES: &[(&str, &str)] = &[
     ("site-check", include_str!("../../../docs/operate/site-check.md")),
     ("trial", include_str!("../../../docs/operate/trial.md")),
     ("upgrade", include_str!("../../../docs/operate/upgrade.md")),
+    ("walkthrough", include_str!("../../../docs/operate/walkthrough.md")),
     ("web", include_str!("../../../docs/operate/web.md")),
     ("when-it-waits", include_str!("../../../docs/operate/when-it-waits.md")),
 ];
@@ -109,6 +110,7 @@ const CHINESE: &[(&str, &str)] = &[
     ("rollback", include_str!("../../../docs/zh/operate/rollback.md")),
     ("site-check", include_str!("../../../docs/zh/operate/site-check.md")),
     ("upgrade", include_str!("../../../docs/zh/operate/upgrade.md")),
+    ("walkthrough", include_str!("../../../docs/zh/operate/walkthrough.md")),
     ("when-it-waits", include_str!("../../../docs/zh/operate/when-it-waits.md")),
 ];
 

@@ -2,4 +2,5 @@
 
 pub(crate) mod api;
 pub(crate) mod language;
+pub(crate) mod walkthrough;
 pub(crate) mod web;
