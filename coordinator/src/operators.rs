@@ -1,6 +1,6 @@
 //! The service that operators and viewers call.
 
-use std::{pin::pin, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use grayfin_coordinator_core::{
     Cmd, Response as CmdResponse, State,
@@ -612,19 +612,6 @@ struct Watcher {
 
 impl Watcher {
     async fn run(mut self) -> Result<(), Status> {
-        // Created once: all watchers share the wait lists of these futures, and each event wakes them together.
-        let (ctx, out) = (Arc::clone(&self.ctx), self.out.clone());
-        let mut interrupted = pin!(async {
-            tokio::select! {
-                () = out.closed() => Ok(()),
-                () = wait_until_leaderless(&ctx) => {
-                    Err(Status::unavailable("cut off: nobody is known to lead here"))
-                }
-                () = ctx.stopped() => {
-                    Err(Status::unavailable("the coordinator stops: watch on another one"))
-                }
-            }
-        });
         loop {
             self.subscriber.mark_seen();
             if !self.send_new().await? {
@@ -632,7 +619,13 @@ impl Watcher {
             }
             tokio::select! {
                 () = self.subscriber.changed() => {}
-                result = &mut interrupted => return result,
+                () = self.out.closed() => return Ok(()),
+                () = wait_until_leaderless(&self.ctx) => {
+                    return Err(Status::unavailable("cut off: nobody is known to lead here"));
+                }
+                () = self.ctx.stopped() => {
+                    return Err(Status::unavailable("the coordinator stops: watch on another one"));
+                }
             }
         }
     }
