@@ -33,7 +33,7 @@ const LOOK_MAX: Duration = Duration::from_secs(45);
 /// How long deep probes continue after the response: a start often follows.
 const STAYS_WANTED_MS: u64 = 30_000;
 
-/// A deep probe names the version whose package it verifies. This one has none.
+/// On the wire, a probe is deep only if it names a package's version. No package has this one, and no plan sees it.
 const NO_PACKAGE: &str = "1.00.0";
 
 /// Builds a plan, or reports what blocks it.

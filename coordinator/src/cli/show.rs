@@ -476,7 +476,8 @@ fn draw_disconnected(out: &mut Text, hosts: &[HostLine], width: usize) {
 
 fn draw_host_notes(out: &mut Text, host: &HostLine, width: usize) {
     let name = host.host.as_str();
-    if let Some(token) = host.open_lock {
+    let is_unknown = host.problems.iter().any(|problem| problem.code == Code::LockOpen);
+    if let Some(token) = host.open_lock.filter(|_| !is_unknown) {
         let text = match &host.lent_to {
             Some(tool) => {
                 format!("is lent to `{tool}`, fencing token {token}; that command may still run")

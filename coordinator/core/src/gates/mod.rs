@@ -510,7 +510,7 @@ gates! {
     AgentsConnected: "every host agent is connected"
         => row("agents-connected", "S2", &[Start, Grant], host_agents::agents_connected),
     LocksClosed: "no other host is locked"
-        => row("holds-closed", "S3", &[Start, Grant, FirstPermit], host_agents::locks_closed),
+        => row("holds-closed", "S3", &[Start, Grant, FirstPermit], cluster::open_locks::locks_closed),
     DebtsPaid: "every temporary setting is restored"
         => row("debts-paid", "S10", &[After, End], start_options::settings_restored),
     FactsFresh: "what is known of hosts and cluster is new enough"

@@ -17,7 +17,7 @@ use crate::{
     apply::{data_loss, dead_hosts, failures},
     decide::{are_same_reasons, decide},
     forecast::Forecast,
-    gates::{Gate, software::same_software::describe_drift},
+    gates::{Gate, cluster::open_locks::unknown_lock, software::same_software::describe_drift},
     state::{HostRun, LockStage, Rollout, rollout::is_emergency},
     status_view::{self, hosts::explain, join_alike},
     view::{
@@ -264,6 +264,8 @@ pub fn enrolled_hosts(state: &State, view: &View, now_ms: u64) -> Vec<HostLine> 
                 .first()
                 .and_then(|it| dead_hosts::dead_host_reason(state, it, &enrolment.host));
             problems.extend(dead.map(to_problem));
+            let lock = clusters.iter().find_map(|it| unknown_lock(state, view, it, enrolment));
+            problems.extend(lock.map(to_problem));
             for cluster in &enrolment.clusters {
                 let record = state.failed_host(cluster, &enrolment.host);
                 problems.extend(
@@ -389,6 +391,8 @@ pub fn preflight_summary(answer: &PlanResponse) -> Preflight {
         && hosts.clone().all(|host| host.already_done);
     let many = |result| checks.iter().filter(|check| check.result == result).count();
     let (blocks, waits) = (many(CheckResult::Block), many(CheckResult::Wait));
+    let waits_for_site_check =
+        checks.iter().any(|it| it.name == Gate::SiteCheck.name() && it.result == CheckResult::Wait);
     let (outcome, text) = match &answer.plan {
         Some(plan) if is_done => {
             let nodes = hosts.map(|host| host.nodes.len()).sum();
@@ -399,9 +403,10 @@ pub fn preflight_summary(answer: &PlanResponse) -> Preflight {
         _ if answer.ready && waits == 0 => {
             (PreflightOutcome::Ready, "Ready: a rollout can start now".to_owned())
         }
-_ if answer.ready && checks.iter().any(|it| it.name == Gate::SiteCheck.name() && it.result == CheckResult::Wait) => {
-(PreflightOutcome::Ready, "The site check does not pass. A rollout can start, but stops no host until it does".to_owned())
-}
+        _ if answer.ready && waits_for_site_check => {
+            let text = "The site check does not pass. A rollout can start, but stops no host until it does";
+            (PreflightOutcome::Ready, text.to_owned())
+        }
         _ if answer.ready => {
             let text =
                 "Ready: a rollout can start now; it stops no host until the waiting checks pass";
@@ -416,12 +421,31 @@ _ if answer.ready && checks.iter().any(|it| it.name == Gate::SiteCheck.name() &&
         }
         _ => {
             let verb = if waits == 1 { "waits" } else { "wait" };
-            let text =
-                format!("Not yet: {} {verb}, and may pass without help", pluralize(waits, "check"));
+            let standing = answer.findings.iter().filter(|it| it.overridden.is_none());
+            let mut reasons = standing.flat_map(|it| it.decision.reasons());
+            let text = if reasons.all(|why| is_transient(why.code)) {
+                format!("Not yet: {} {verb}, and may pass without help", pluralize(waits, "check"))
+            } else {
+                format!("Not yet: {} {verb}, and may need your help", pluralize(waits, "check"))
+            };
             (PreflightOutcome::Wait, text)
         }
     };
     Preflight { outcome, text, checks, time: None, hosts: Vec::new(), notes: Vec::new() }
+}
+
+/// Whether a wait is known to end without a person. An unknown fact or a neighbour's rollout may last.
+const fn is_transient(code: Code) -> bool {
+    matches!(
+        code,
+        Code::PackageTravels
+            | Code::ChunksRecovering
+            | Code::RecoveryRunning
+            | Code::NotCaughtUp
+            | Code::NodeProbed
+            | Code::WindowClosed
+            | Code::JobDue
+    )
 }
 
 /// Describes the results of the checks, those that block or wait first.

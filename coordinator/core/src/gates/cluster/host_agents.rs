@@ -3,7 +3,7 @@
 use std::{cell::LazyCell, collections::BTreeSet};
 
 use grayfin_types::{
-    ClusterId, Code, HostId, NodeAlias, RolloutKind, Token,
+    Code, HostId, NodeAlias, RolloutKind,
     host::{Problem, ProcessState},
     ids::NodeRole,
     packages::parse_name,
@@ -18,7 +18,6 @@ use grayfin_types::{
 use crate::{
     apply::{
         dead_hosts::removed_host_remedy,
-        locks,
         operator_actions::{self, start_agent_remedy},
         turns,
     },
@@ -28,7 +27,7 @@ use crate::{
         has_unavailable_chunks, last_copy_warning,
     },
     legacy,
-    state::{Enrolment, HostRun, Rollout, StagingProgress},
+    state::{HostRun, Rollout, StagingProgress},
 };
 
 pub(in crate::gates) fn cluster_free(input: &GateInput<'_>) -> GateResult {
@@ -112,100 +111,6 @@ pub(crate) fn duplicates(input: &GateInput<'_>) -> impl Iterator<Item = Reason> 
         let remedy = "it continues automatically a minute after the copy is gone";
         Some(Reason::new(Code::BadIdentity, enrolment.host.as_str(), &problem.detail, remedy))
     })
-}
-
-pub(in crate::gates) fn locks_closed(input: &GateInput<'_>) -> GateResult {
-    let mut verdict = GateVerdict::default();
-    let rollout_lock = input
-        .rollout
-        .and_then(|r| input.state.lock_of(&r.id))
-        .map(|lock| (lock.host.clone(), lock.token));
-    // Only clusters of the hosts in question count. Other machines may be held for their own clusters.
-    let hosts = input.hosts.iter();
-    let mut covered: BTreeSet<_> =
-        hosts.flat_map(|host| locks::covered_clusters(input.state, host, input.cluster)).collect();
-    covered.insert(input.cluster.clone());
-    for cluster in &covered {
-        for enrolment in input.state.hosts_of(cluster) {
-            let Some(token) = input.view.open_lock(&enrolment.host, cluster) else { continue };
-            let is_rollout_lock = rollout_lock
-                .as_ref()
-                .is_some_and(|(host, lock_token)| *host == enrolment.host && *lock_token == token);
-            if is_rollout_lock {
-                continue;
-            }
-            for why in open_lock_reasons(input, cluster, enrolment, token) {
-                verdict.wait(why);
-            }
-        }
-    }
-    for (cluster, record) in input.state.left_down_hosts(&covered) {
-        let is_next = input.hosts.contains(&record.failure.host)
-            && (cluster == input.cluster || input.hosts.len() == 1);
-        if !is_next && !mutant_active("left-down-host-first") {
-            let mut why =
-                crate::apply::failures::left_down_reason(input.state, cluster, &record.failure);
-            if let Some(rollout) = input.rollout.filter(|it| it.cluster == *cluster) {
-                why.remedy = format!("`grayfin rollout abort {}`; {}", rollout.id, why.remedy);
-            }
-            verdict.block_at_start(input, why);
-        }
-    }
-    if let Some(other) = locks::conflicting_lock(input.state, input.cluster, &covered)
-        && input.phase != GatePhase::Start
-    {
-        let shared = covered.intersection(&other.covers).next().unwrap_or(input.cluster);
-        verdict.wait(Reason::new(
-            Code::LockOpen,
-            other.host.to_string(),
-            format!(
-                "rollout {} works on this host. It and the next one serve `{shared}`, and two hosts of a cluster are never down at once",
-                other.rollout
-            ),
-            format!("it continues when that host is done: `grayfin rollout watch {}`", other.rollout),
-        ));
-    }
-    Ok(verdict)
-}
-
-/// Explains why a host agent reports a lock as open, and what closes it.
-fn open_lock_reasons(
-    input: &GateInput<'_>,
-    cluster: &ClusterId,
-    enrolment: &Enrolment,
-    token: Token,
-) -> Vec<Reason> {
-    let host = &enrolment.host;
-    let why = |evidence, remedy| vec![Reason::new(Code::LockOpen, host.as_str(), evidence, remedy)];
-    let lock_evidence =
-        format!("its host agent still works for {cluster} under fencing token {token}");
-    if input.state.knows_lock(host, token) {
-        if let Some(turn) = turns::find_lent_turn(input.state, token) {
-            return turns::taken_reasons(input.view, turn, input.now_ms);
-        }
-        let remedy =
-            "it ends automatically when the host is up and checked; `grayfin lock show` says more";
-        return why(lock_evidence, remedy.to_owned());
-    }
-    // The close is reported immediately, but the facts show it only after the next probe.
-    let observed_position =
-        input.view.facts(host, cluster).map(|it| it.value.standing.ledger_position);
-    let is_outdated = observed_position.is_none_or(|position| position < enrolment.ledger_position);
-    if token == enrolment.allotted && is_outdated && enrolment.stale_ledger.is_none() {
-        let evidence =
-            format!("its host agent has just closed the lock with fencing token {token}");
-        return why(evidence, operator_actions::reprobe_remedy(Some(host)));
-    }
-    if let Some(tool) =
-        input.view.facts(host, cluster).and_then(|it| it.value.standing.lent_to.as_ref())
-    {
-        let evidence = format!(
-            "it is lent to `{tool}` under fencing token {token}, which the coordinators do not know"
-        );
-        return why(evidence, operator_actions::unknown_turn_remedy(cluster, host));
-    }
-    let remedy = operator_actions::unknown_lock_remedy(cluster, host);
-    why(format!("{works}, which the coordinators do not know", works = lock_evidence), remedy)
 }
 
 /// The host agents that cannot log in to DolphinDB. Before the start, `host-checks` names them.
@@ -444,7 +349,10 @@ pub(in crate::gates) fn nodes_up(input: &GateInput<'_>) -> GateResult {
         Some(host) => input.nodes_of(host)?,
         None => BTreeSet::new(),
     };
-    let down = unaccepted_down_nodes(input)?;
+    let down = match unaccepted_down_nodes(input) {
+        Ok(down) => down,
+        Err(why) => return stopped_controllers(input).ok_or(why),
+    };
     let owners = input.node_owners();
     // Lazy, because it scans all chunk placements.
     let copies_down = LazyCell::new(|| has_unavailable_chunks(input));
@@ -477,6 +385,30 @@ pub(in crate::gates) fn nodes_up(input: &GateInput<'_>) -> GateResult {
         verdict.block_at_start(input, Reason::new(Code::NodeDown, subject, evidence, remedy));
     }
     Ok(verdict)
+}
+
+/// Without a leading controller nobody lists the nodes. The host agents still see which controllers have no process.
+fn stopped_controllers(input: &GateInput<'_>) -> Option<GateVerdict> {
+    if input.phase != GatePhase::Start {
+        return None;
+    }
+    let (mut verdict, accepted) = (GateVerdict::default(), input.accepted_down());
+    let facts =
+        input.state.hosts_of(input.cluster).filter_map(|it| input.host_facts(&it.host).ok());
+    for node in facts.flat_map(|it| &it.nodes).filter(|it| it.process == ProcessState::Absent) {
+        let (alias, role) = (&node.spec.alias, node.spec.role);
+        if role == NodeRole::Controller && !accepted.contains(alias) {
+            let evidence = format!("has {}", node.no_process_message());
+            let evidence = format!("this {role} {evidence}");
+            verdict.block(Reason::new(
+                Code::NodeDown,
+                alias.as_str(),
+                evidence,
+                start_node_remedy(alias),
+            ));
+        }
+    }
+    Some(verdict).filter(|it| it.first_reason().is_some())
 }
 
 /// Lists the nodes that are not proven to be up, except those that an operator accepted as down.

@@ -21,7 +21,7 @@ use grayfin_types::{
 use crate::{
     apply::rollback::is_same_release,
     gates::{
-        GateInput, GateResult, GateVerdict, check_each_host, host_version, is_target,
+        Gate, GateInput, GateResult, GateVerdict, check_each_host, host_version, is_target,
         software::{known_problems::is_major_change, proofs::PathEvidence},
     },
     state::{PackageRecord, State},
@@ -470,6 +470,14 @@ pub(super) fn licence(input: &GateInput<'_>) -> GateResult {
                 return Err(GateInput::unknown_host_fact(host, "the licence", why));
             }
         };
+        // The node has answered, and will answer the same again.
+        let unreadable = |what: &str, why: &str| {
+            let commands = input.override_commands(Gate::Licence);
+            let remedy = format!(
+                "read `license()` on its nodes. Only if that is valid for the target: {commands}"
+            );
+            Reason { remedy, ..GateInput::unknown_host_fact(host, what, why) }
+        };
         match &licence.days_left {
             Observed::Known(days) if *days > 0 => {}
             Observed::Known(days) => verdict.block(Reason::new(
@@ -482,7 +490,7 @@ pub(super) fn licence(input: &GateInput<'_>) -> GateResult {
                 "put a new dolphindb.lic in place first (`updateLicense()` on each node)",
             )),
             Observed::Unknown(why) => {
-                verdict.wait(GateInput::unknown_host_fact(host, "the licence's expiry", why));
+                verdict.block_at_start(input, unreadable("the licence's expiry", why));
             }
         }
         match &licence.version_cap {
@@ -500,19 +508,12 @@ pub(super) fn licence(input: &GateInput<'_>) -> GateResult {
                 )),
                 None => {
                     let why = format!("`{cap}` is not a version");
-                    verdict.wait(GateInput::unknown_host_fact(
-                        host,
-                        "the licence's highest version",
-                        &why,
-                    ));
+                    verdict
+                        .block_at_start(input, unreadable("the licence's highest version", &why));
                 }
             },
             Observed::Unknown(why) => {
-                verdict.wait(GateInput::unknown_host_fact(
-                    host,
-                    "the licence's highest version",
-                    why,
-                ));
+                verdict.block_at_start(input, unreadable("the licence's highest version", why));
             }
         }
         Ok(())

@@ -7,7 +7,7 @@ use grayfin_coordinator_core::{
     status_view::lists::hosts,
 };
 use grayfin_types::{
-    Code, Token,
+    Code,
     cluster::{UnderReplicatedChunks, ZoneFacts},
     host::{Problem, ProcessState},
     plan::Override,
@@ -108,13 +108,6 @@ fn agents_connected_wants_every_agent_and_no_stale_ledger() {
     bench.stops(Gate::AgentsConnected, Code::StaleLedger, "db2");
     bench.world.state.hosts.clear();
     bench.stops(Gate::AgentsConnected, Code::AgentMissing, "trade");
-}
-
-#[test]
-fn locks_closed_sees_a_lock_that_nobody_gave() {
-    let mut bench = Bench::new(3);
-    bench.host(3).standing.open_lock = Some(Token(9));
-    bench.holds(Gate::LocksClosed, Code::LockOpen, "db3");
 }
 
 #[test]

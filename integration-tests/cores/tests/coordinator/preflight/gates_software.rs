@@ -252,8 +252,12 @@ fn licence_wants_days_left_and_a_cap_that_covers() {
         bench.stops(Gate::Licence, Code::LicenceCap, "db2");
     }
     bench.host(2).licence = licence(Observed::Known(30), Some("any"));
-    bench.holds(Gate::Licence, Code::FactUnknown, "db2");
+    bench.stops(Gate::Licence, Code::FactUnknown, "db2");
     bench.host(2).licence = licence(unknown(), None);
+    bench.stops(Gate::Licence, Code::FactUnknown, "db2");
+    assert!(bench.ask(Gate::Licence).reasons()[0].remedy.contains("--override licence=REASON"));
+    // A node that has not answered may do so next time.
+    bench.host(2).licence = unknown();
     bench.holds(Gate::Licence, Code::FactUnknown, "db2");
 }
 

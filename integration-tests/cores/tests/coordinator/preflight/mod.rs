@@ -6,6 +6,7 @@ pub(crate) mod consent;
 pub(crate) mod copies;
 pub(crate) mod gates;
 pub(crate) mod gates_software;
+pub(crate) mod lasting_causes;
 pub(crate) mod packages;
 pub(crate) mod plans;
 pub(crate) mod proofs;

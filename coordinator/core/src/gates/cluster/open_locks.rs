@@ -1,0 +1,128 @@
+//! The check that no other host of a cluster is locked, or was left down.
+
+use std::collections::BTreeSet;
+
+use grayfin_types::{ClusterId, Code, HostId, Token, reason::Reason, rule::mutant_active};
+
+use crate::{
+    apply::{locks, operator_actions, turns},
+    gates::{GateInput, GatePhase, GateResult, GateVerdict},
+    state::{Enrolment, State},
+    view::View,
+};
+
+#[expect(clippy::unnecessary_wraps, reason = "the signature of all checks")]
+pub(in crate::gates) fn locks_closed(input: &GateInput<'_>) -> GateResult {
+    let mut verdict = GateVerdict::default();
+    let rollout_lock = input
+        .rollout
+        .and_then(|r| input.state.lock_of(&r.id))
+        .map(|lock| (lock.host.clone(), lock.token));
+    // Only clusters of the hosts in question count. Other machines may be held for their own clusters.
+    let hosts = input.hosts.iter();
+    let mut covered: BTreeSet<_> =
+        hosts.flat_map(|host| locks::covered_clusters(input.state, host, input.cluster)).collect();
+    covered.insert(input.cluster.clone());
+    for cluster in &covered {
+        for enrolment in input.state.hosts_of(cluster) {
+            let Some(token) = input.view.open_lock(&enrolment.host, cluster) else { continue };
+            let is_rollout_lock = rollout_lock
+                .as_ref()
+                .is_some_and(|(host, lock_token)| *host == enrolment.host && *lock_token == token);
+            if is_rollout_lock {
+                continue;
+            }
+            match unknown_lock(input.state, input.view, cluster, enrolment) {
+                // A readmission closes it.
+                Some(why) if enrolment.readmission.is_some() => verdict.wait(why),
+                Some(why) => verdict.block_at_start(input, why),
+                None => {
+                    for why in known_lock_reasons(input, cluster, &enrolment.host, token) {
+                        verdict.wait(why);
+                    }
+                }
+            }
+        }
+    }
+    for (cluster, record) in input.state.left_down_hosts(&covered) {
+        let is_next = input.hosts.contains(&record.failure.host)
+            && (cluster == input.cluster || input.hosts.len() == 1);
+        if !is_next && !mutant_active("left-down-host-first") {
+            let mut why =
+                crate::apply::failures::left_down_reason(input.state, cluster, &record.failure);
+            if let Some(rollout) = input.rollout.filter(|it| it.cluster == *cluster) {
+                why.remedy = format!("`grayfin rollout abort {}`; {}", rollout.id, why.remedy);
+            }
+            verdict.block_at_start(input, why);
+        }
+    }
+    if let Some(other) = locks::conflicting_lock(input.state, input.cluster, &covered)
+        && input.phase != GatePhase::Start
+    {
+        let shared = covered.intersection(&other.covers).next().unwrap_or(input.cluster);
+        verdict.wait(Reason::new(
+            Code::LockOpen,
+            other.host.to_string(),
+            format!(
+                "rollout {} works on this host. It and the next one serve `{shared}`, and two hosts of a cluster are never down at once",
+                other.rollout
+            ),
+            format!("it continues when that host is done: `grayfin rollout watch {}`", other.rollout),
+        ));
+    }
+    Ok(verdict)
+}
+
+fn describe_lock(cluster: &ClusterId, token: Token) -> String {
+    format!("its host agent still works for {cluster} under fencing token {token}")
+}
+
+/// Explains a lock that the coordinators hold or have just seen closed.
+fn known_lock_reasons(
+    input: &GateInput<'_>,
+    cluster: &ClusterId,
+    host: &HostId,
+    token: Token,
+) -> Vec<Reason> {
+    let why = |evidence, remedy| vec![Reason::new(Code::LockOpen, host.as_str(), evidence, remedy)];
+    if !input.state.knows_lock(host, token) {
+        let evidence =
+            format!("its host agent has just closed the lock with fencing token {token}");
+        return why(evidence, operator_actions::reprobe_remedy(Some(host)));
+    }
+    if let Some(turn) = turns::find_lent_turn(input.state, token) {
+        return turns::taken_reasons(input.view, turn, input.now_ms);
+    }
+    let remedy =
+        "it ends automatically when the host is up and checked; `grayfin lock show` says more";
+    why(describe_lock(cluster, token), remedy.to_owned())
+}
+
+/// Explains an open lock that the coordinators do not know, as after a restore. Only an operator can close it.
+pub(crate) fn unknown_lock(
+    state: &State,
+    view: &View,
+    cluster: &ClusterId,
+    enrolment: &Enrolment,
+) -> Option<Reason> {
+    let host = &enrolment.host;
+    let token = view.open_lock(host, cluster).filter(|token| !state.knows_lock(host, *token))?;
+    let standing = view.facts(host, cluster).map(|it| &it.value.standing);
+    // The close is reported immediately, but the facts show it only after the next probe.
+    let is_outdated = standing.is_none_or(|it| it.ledger_position < enrolment.ledger_position);
+    if token == enrolment.allotted && is_outdated && enrolment.stale_ledger.is_none() {
+        return None;
+    }
+    let why = |evidence, remedy| Some(Reason::new(Code::LockOpen, host.as_str(), evidence, remedy));
+    if let Some(tool) = standing.and_then(|it| it.lent_to.as_ref()) {
+        let evidence = format!(
+            "it is lent to `{tool}` under fencing token {token}, which the coordinators do not know"
+        );
+        return why(evidence, operator_actions::unknown_turn_remedy(cluster, host));
+    }
+    let evidence = format!(
+        "{works}, which the coordinators do not know",
+        works = describe_lock(cluster, token)
+    );
+    why(evidence, operator_actions::unknown_lock_remedy(cluster, host))
+}

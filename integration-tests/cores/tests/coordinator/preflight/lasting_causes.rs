@@ -1,0 +1,82 @@
+//! Preflight never tells an operator to wait for what only a person can end.
+
+use grayfin_coordinator_core::{
+    gates::{Gate, GatePhase},
+    status_view::lists::{hosts, preflight_summary},
+};
+use grayfin_types::{
+    Code, Token,
+    host::ProcessState,
+    plan::CanarySpec,
+    reason::{Decision, Reason},
+};
+
+use crate::support::{
+    bench::{Bench, unknown},
+    model::host,
+    world::request,
+};
+
+fn host_problems(bench: &Bench) -> String {
+    let lines = hosts(&bench.world.state, &bench.world.view, bench.world.now_ms);
+    lines.into_iter().flat_map(|line| line.problems).map(|problem| problem.detail).collect()
+}
+
+#[test]
+fn a_lock_that_the_coordinators_have_forgotten_blocks_and_is_a_problem_of_its_host() {
+    for tool in [None, Some("yum".to_owned())] {
+        let mut bench = Bench::new(3);
+        let standing = &mut bench.host(3).standing;
+        (standing.open_lock, standing.lent_to) = (Some(Token(9)), tool);
+        bench.stops(Gate::LocksClosed, Code::LockOpen, "db3");
+        assert!(host_problems(&bench).contains("`grayfin host readmit trade/db3`"));
+        bench.moment = GatePhase::Grant;
+        bench.holds(Gate::LocksClosed, Code::LockOpen, "db3");
+    }
+}
+
+#[test]
+fn a_lock_that_was_just_closed_only_waits() {
+    let mut bench = Bench::new(3);
+    let enrolment = bench.world.state.hosts.get_mut(&host(3)).unwrap();
+    (enrolment.allotted, enrolment.ledger_position) = (Token(9), 20);
+    let standing = &mut bench.host(3).standing;
+    (standing.open_lock, standing.ledger_position) = (Some(Token(9)), 19);
+    bench.holds(Gate::LocksClosed, Code::LockOpen, "db3");
+    assert_eq!(host_problems(&bench), "");
+}
+
+#[test]
+fn stopped_controllers_block_but_an_election_waits() {
+    let mut bench = Bench::new(3);
+    bench.cluster().nodes = unknown();
+    bench.holds(Gate::NodesUp, Code::FactUnknown, "trade");
+    for number in [1, 2] {
+        bench.host(number).nodes.iter_mut().for_each(|node| node.process = ProcessState::Absent);
+    }
+    bench.stops(Gate::NodesUp, Code::NodeDown, "ctl1");
+    bench.stops(Gate::NodesUp, Code::NodeDown, "ctl2");
+}
+
+#[test]
+fn only_work_in_progress_may_pass_without_help() {
+    let mut response = Bench::new(3).world.plan(&request(CanarySpec::Off));
+    response.ready = false;
+    let mut is_promised = |codes: &[Code]| {
+        let reasons = codes.iter().map(|code| Reason::new(*code, "db1", "a cause", "a remedy"));
+        response.findings[0].decision = Decision::Wait { reasons: reasons.collect() };
+        preflight_summary(&response).text.contains("without help")
+    };
+    assert!(is_promised(&[Code::RecoveryRunning, Code::PackageTravels]));
+    // An unreadable file, an old host agent, an abandoned turn, and a halted or damaged neighbour.
+    for code in [
+        Code::FactUnknown,
+        Code::AgentMissing,
+        Code::TurnInDoubt,
+        Code::PartnerBusy,
+        Code::LockOpen,
+        Code::HostLeftDown,
+    ] {
+        assert!(!is_promised(&[Code::RecoveryRunning, code]), "{code}");
+    }
+}
