@@ -282,15 +282,14 @@ impl Link {
         nodes: &[NodeAlias],
         deadline: Instant,
     ) -> Result<(), PermitDenied> {
-        let nobody = || PermitDenied {
-            reasons: Vec::new(),
-            why: "no leading coordinator answered in time".to_owned(),
-        };
+        // A coordinator that waits for facts is silent too.
+        let why = "no permit came in time: no leading coordinator is reachable, or it lacks fresh facts of the cluster";
+        let timed_out = || PermitDenied { reasons: Vec::new(), why: why.to_owned() };
         let mut sessions = self.watch_session();
         loop {
             let session = match timeout_at(deadline, sessions.wait_for(Option::is_some)).await {
                 Ok(Ok(now)) => now.clone(),
-                Ok(Err(_)) | Err(_) => return Err(nobody()),
+                Ok(Err(_)) | Err(_) => return Err(timed_out()),
             };
             let Some(session) = session else { continue };
             let (request, mut answer) = self.register_permit_request();
@@ -315,7 +314,7 @@ impl Link {
             self.remove_permit_request(request);
             match answered.and_then(|answer| self.evaluate_permit(work, request, answer)) {
                 Some(verdict) => return verdict,
-                None if Instant::now() >= deadline => return Err(nobody()),
+                None if Instant::now() >= deadline => return Err(timed_out()),
                 None => tokio::time::sleep(ASK_AGAIN).await,
             }
         }

@@ -647,7 +647,7 @@ fn no_local_nodes_problem(server_dir: &Path) -> Problem {
     Problem {
         code: Code::NodeUnclaimed,
         subject: server_dir.display().to_string(),
-        detail: "no node of the cluster is this host's: no process of the installation runs, and no configured node has the address of its `controller.cfg` or `agent.cfg`. Start DolphinDB here, or correct these files".to_owned(),
+        detail: "no node of the cluster is this host's: no process of the installation runs, and no configured node has the address of its `controller.cfg` or `agent.cfg`. Start DolphinDB here, or correct these files. If this machine is retired: `sudo grayfin-agent leave`".to_owned(),
     }
 }
 
