@@ -18,7 +18,9 @@ static ESCAPE: LazyLock<Regex> = LazyLock::new(|| regex(r"\x1b\[[0-9;?]*[a-zA-Z]
 
 /// A version, which must match; or an id or a number with its unit, which differ between runs.
 static NUMBER: LazyLock<Regex> = LazyLock::new(|| {
-    regex(r"(\d\.00\.\d+\.\d+|GF\d{4})|[0-9a-f]{8,}|\d[\d.,]*(\s*(ms\b|s\b|[KMG]iB|毫秒|秒))?")
+    regex(
+        r"(\d\.00\.\d+\.\d+|GF\d{4})|[0-9a-f]{8,}|(\d+(m|\s*分)\s+)?\d[\d.,]*(\s*(ms\b|s\b|[KMG]iB|毫秒|秒))?",
+    )
 });
 
 fn regex(pattern: &str) -> Regex {
@@ -90,6 +92,9 @@ fn an_excerpt_may_differ_only_in_numbers_and_line_breaks() {
     let screen = "Start? rollout 933f2e6c to 2.00.8.12: host44 failed\nafter 950 ms (GF0505)";
     let excerpt = "Start? ‹y›\nrollout 0a1b2c3d to 2.00.8.12: host43 … after 1.2 s (GF0505)";
     assert_eq!(first_mismatch(excerpt, screen), None);
+    for slower in ["after 1m 15s (GF0505)", "after 1 分 30 秒 (GF0505)"] {
+        assert_eq!(first_mismatch("after 45 s (GF0505)", slower), None);
+    }
     for outdated in ["to 2.00.8.10", "GF0506", "host44 halted", "failed … rollout", "Start? to"] {
         assert!(first_mismatch(outdated, screen).is_some(), "{outdated}");
     }

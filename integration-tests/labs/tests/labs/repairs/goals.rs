@@ -95,39 +95,62 @@ fn configure_password(lab: &Lab, password: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Changes the password while the first host stands at a fail point. Corrects the files after the halt.
+async fn halt_by_password(lab: &Lab, fail_point: &str) -> anyhow::Result<String> {
+    let create = |password: &str| format!("createUser(\"upgrader\", \"{password}\", , true)");
+    let order = lab.arm_stop_points(&[fail_point]).await?;
+    let [first, _, last] = order[..] else { anyhow::bail!("three hosts") };
+    let client = lab.ddb(&lab.alias(last, Role::DataNode)?)?;
+    client.run(&create("first horse")).await?;
+    wait_for_user(lab, "upgrader").await?;
+    configure_password(lab, "first horse")?;
+    lab.wait_ready(TO, &CANARY).await?;
+    let id = lab.start_in_order(&order, TO, &CANARY).await?;
+    let refusal = run(lab, &["rollout", "repair", "--way", "rollback"], 1).await?;
+    ensure!(refusal.contains("does not apply"));
+
+    lab.wait_agent_stopped(first).await?;
+    client.run("deleteUser(\"upgrader\")").await?;
+    // The node may not have learned of the deletion yet.
+    integration_tests::wait::until("the new password", suite::NOTICE_LIMIT, async || {
+        client.run(&create("second horse")).await.map_err(|error| format!("{error:#}"))
+    })
+    .await?;
+    lab.resume_agent(first).await?;
+    ensure!(!wait_for_status(lab, "GF0201").await?.contains("halted"));
+    lab.wait_halted(&id, &["GF0201"]).await?;
+    ensure!(!run(lab, &["hosts"], 0).await?.contains("GF0437"));
+    ensure!(failed_logins(lab, "upgrader")? <= 3 * order.len());
+    configure_password(lab, "second horse")?;
+    Ok(id)
+}
+
+async fn continue_to_the_end(lab: &Lab, id: &str) -> anyhow::Result<()> {
+    choose(lab, "1", &["1. continue (recommended)", "Nothing is left to do"]).await?;
+    lab.wait_state(id, RolloutState::Succeeded).await?;
+    ensure_healthy(lab, TO).await
+}
+
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a whole lab: `cargo lab suite` runs it"]
 async fn a_changed_password_fails_neither_host_nor_version() {
     suite::in_lab(&options(), async |lab| {
-        let create = |password: &str| format!("createUser(\"upgrader\", \"{password}\", , true)");
-        let order = lab.host_order().await?;
-        let client = lab.ddb(&lab.alias(order[2], Role::DataNode)?)?;
-        client.run(&create("first horse")).await?;
-        wait_for_user(lab, "upgrader").await?;
-        configure_password(lab, "first horse")?;
-        lab.wait_ready(TO, &CANARY).await?;
-        let controller = lab.alias(order[0], Role::Controller)?;
-        lab.inject_fault(&controller, Kind::SlowStop, "8000")?;
-        let id = lab.start_rollout(TO, &CANARY).await?;
-        let refusal = run(lab, &["rollout", "repair", "--way", "rollback"], 1).await?;
-        ensure!(refusal.contains("does not apply"));
+        continue_to_the_end(lab, &halt_by_password(lab, "step.backup.locked").await?).await
+    })
+    .await;
+}
 
-        wait_for_status(lab, " stopped").await?;
-        client.run("deleteUser(\"upgrader\")").await?;
-        // The node may not have learned of the deletion yet.
-        integration_tests::wait::until("the new password", suite::NOTICE_LIMIT, async || {
-            client.run(&create("second horse")).await.map_err(|error| format!("{error:#}"))
-        })
-        .await?;
-        ensure!(!wait_for_status(lab, "GF0201").await?.contains("halted"));
-        lab.wait_halted(&id, &["GF0201"]).await?;
-        ensure!(!run(lab, &["hosts"], 0).await?.contains("GF0437"));
-        ensure!(failed_logins(lab, "upgrader")? <= 3 * order.len());
-
-        configure_password(lab, "second horse")?;
-        choose(lab, "1", &["1. continue (recommended)", "Nothing is left to do"]).await?;
-        lab.wait_state(&id, RolloutState::Succeeded).await?;
-        ensure_healthy(lab, TO).await
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn a_changed_password_between_two_stops_brings_the_old_version_up_first() {
+    suite::in_lab(&options(), async |lab| {
+        let id = halt_by_password(lab, "ledger.finished.quiesce.after").await?;
+        // The undo could not start the data node. The first retry does only that.
+        let command = ["rollout", "repair"];
+        let output = lab.cli_at_terminal(&command, "1\ntried\n", suite::ROLLOUT_LIMIT).await?;
+        ensure!(output.code == Some(5) && output.out.contains("GF0207"), "{}", output.out);
+        lab.wait_healthy().await?;
+        continue_to_the_end(lab, &id).await
     })
     .await;
 }

@@ -7,7 +7,7 @@ use std::{fs, path::PathBuf};
 use anyhow::{Context, ensure};
 use grayfin_types::rollout::RolloutState;
 use integration_tests::suite::{self, CANARY, FROM, TO, combined_output, print_line};
-use integration_tests::{Lab, Options};
+use integration_tests::{Lab, Options, wait};
 use standin::{config::Role, faults::Kind, quirks::Quirk};
 
 use crate::{
@@ -33,10 +33,16 @@ pub(crate) fn configure(lab: &Lab, host: u8, line: &str) -> anyhow::Result<Strin
 
 /// Saves the live `cluster.cfg` with one more line, as the controller's web page does.
 pub(crate) async fn save_live(lab: &Lab, line: &str) -> anyhow::Result<()> {
-    let leader = lab.ddb(lab.leader(lab.cluster()).await?.alias())?;
-    let mut lines = leader.texts("loadClusterNodesConfigs()").await?;
+    let leader = async || lab.ddb(lab.leader(lab.cluster()).await?.alias());
+    let mut lines = leader().await?.texts("loadClusterNodesConfigs()").await?;
     lines.push(line.to_owned());
-    leader.run(&format!("saveClusterNodesConfigs({lines:?})")).await.map(drop)
+    let script = format!("saveClusterNodesConfigs({lines:?})");
+    let save = async || leader().await?.run(&script).await.map(drop);
+    // On a busy machine the leader may lose its term before the commit.
+    wait::until("the settings to be saved", suite::NOTICE_LIMIT, async || {
+        save().await.map_err(|error| format!("{error:#}"))
+    })
+    .await
 }
 
 pub(crate) async fn show(lab: &Lab, arguments: &[&str]) -> anyhow::Result<String> {
