@@ -277,7 +277,9 @@ fn a_marker_that_was_found_stays_found_for_its_process() {
     log.rename("away");
     let alias = NodeAlias::new("c1").unwrap();
     assert_eq!(log.markers.scan(&alias, &process(1), &log.path), Observed::Known(true));
-    assert!(log.markers.scan(&alias, &process(2), &log.path).why_unknown().is_some());
+    // A made-up process is as old as the machine's boot, and after a day it needs no marker.
+    let recent = process::identify(std::process::id()).unwrap().unwrap();
+    assert!(log.markers.scan(&alias, &recent, &log.path).why_unknown().is_some());
 }
 
 #[test]
