@@ -1,11 +1,13 @@
 //! Preflight never tells an operator to wait for what only a person can end.
 
 use grayfin_coordinator_core::{
+    Response,
     gates::{Gate, GatePhase},
+    state::commands::ControlAction,
     status_view::lists::{hosts, preflight_summary},
 };
 use grayfin_types::{
-    Code, Token,
+    Code, LedgerId, Token,
     host::ProcessState,
     plan::CanarySpec,
     reason::{Decision, Reason},
@@ -33,6 +35,21 @@ fn a_lock_that_the_coordinators_have_forgotten_blocks_and_is_a_problem_of_its_ho
         bench.moment = GatePhase::Grant;
         bench.holds(Gate::LocksClosed, Code::LockOpen, "db3");
     }
+}
+
+#[test]
+fn a_forgotten_lock_only_waits_once_its_host_is_readmitted() {
+    let mut bench = Bench::new(3);
+    bench.host(3).standing.open_lock = Some(Token(9));
+    bench.stops(Gate::LocksClosed, Code::LockOpen, "db3");
+    let readmit = ControlAction::Readmit {
+        host: host(3),
+        ledger: LedgerId::new("ledger-db3").unwrap(),
+        floor: Token(9),
+        closes: Some(Token(9)),
+    };
+    assert_eq!(bench.world.control(readmit), Response::Done);
+    bench.holds(Gate::LocksClosed, Code::LockOpen, "db3");
 }
 
 #[test]
