@@ -153,6 +153,33 @@ async fn upgrade(lab: &Lab, trial: &mut Trial, is_alone: bool) -> anyhow::Result
         "data, jobs and stream tables are there again",
         demo::site::verify_contents(lab).await,
     );
-    ensure!(verdict.failed.is_empty(), "it is not so that {}", verdict.failed.join("; "));
+    ensure_proven(&verdict)?;
     Ok(format!("canary rows: {}", demo::checks::check_canary(&status)?))
+}
+
+/// The report needs the evidence: a check also fails when the machine was too busy to measure.
+fn ensure_proven(verdict: &Verdict) -> anyhow::Result<()> {
+    let failed: Vec<&str> = verdict.failed.iter().map(|it| it.message.as_str()).collect();
+    ensure!(failed.is_empty(), "not proven: {}", failed.join("; "));
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use anyhow::anyhow;
+
+    use super::*;
+
+    #[test]
+    fn the_report_has_the_evidence_of_every_failed_check() {
+        let mut verdict = Verdict::default();
+        verdict.claim("the rollout succeeded", Ok("3 hosts".to_owned()));
+        ensure_proven(&verdict).unwrap();
+        verdict.claim("never two hosts down", Err(anyhow!("too few samples")));
+        verdict.claim("no row was lost", Err(anyhow!("2 of 9 are missing")));
+        assert_eq!(
+            ensure_proven(&verdict).unwrap_err().to_string(),
+            "not proven: never two hosts down: too few samples; no row was lost: 2 of 9 are missing"
+        );
+    }
 }

@@ -88,12 +88,18 @@ pub struct Arguments {
 /// Collects what held and what did not, and prints it as it comes.
 #[derive(Debug, Default)]
 pub struct Verdict {
-    pub failed: Vec<String>,
+    pub failed: Vec<FailedClaim>,
     held: usize,
-    /// Why the first one failed.
-    why: String,
     /// Something failed that no busy machine excuses.
     wrong: bool,
+}
+
+/// A claim that is false, or could not be checked.
+#[derive(Debug)]
+pub struct FailedClaim {
+    claim: String,
+    /// The claim and the evidence.
+    pub message: String,
 }
 
 impl Verdict {
@@ -108,13 +114,10 @@ impl Verdict {
                 ));
             }
             Err(error) => {
-                self.failed.push(claim.to_owned());
                 self.wrong |= !verdict::Verdict::from_error(&error).is_late();
                 let line = format!("{claim}: {error:#}");
                 print_line(&format!("  FAIL  {line}"));
-                if self.why.is_empty() {
-                    self.why = line;
-                }
+                self.failed.push(FailedClaim { claim: claim.to_owned(), message: line });
             }
         }
     }
@@ -192,7 +195,10 @@ async fn run_once(arguments: &Arguments) -> anyhow::Result<Outcome> {
     let _kept_folder = temporary.keep();
     print_line(&format!("the lab's files are kept: {}", kept.display()));
     print_tally(&verdict);
-    Ok(if verdict.wrong { Outcome::Failed } else { Outcome::Late(verdict.why) })
+    Ok(match verdict.failed.into_iter().next() {
+        Some(first) if !verdict.wrong => Outcome::Late(first.message),
+        Some(_) | None => Outcome::Failed,
+    })
 }
 
 /// Turns an error that an overloaded machine can explain into an outcome.
@@ -265,7 +271,7 @@ async fn wait_for_enter(then: &str) {
 /// Prints how many claims held, and which did not.
 fn print_tally(verdict: &Verdict) {
     print_line(&format!("{} claims held, {} failed", verdict.held, verdict.failed.len()));
-    for claim in &verdict.failed {
+    for FailedClaim { claim, .. } in &verdict.failed {
         print_line(&format!("  failed: {claim}"));
     }
 }
