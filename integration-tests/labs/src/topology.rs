@@ -56,6 +56,7 @@ pub struct Options {
     pub compute_groups: bool,
     /// Installed version.
     #[arg(long, default_value = "2.00.8.10", conflicts_with = "server")]
+    #[arg(default_value_if("lived_in", "true", crate::lab::lived_in::FROM))]
     pub version: String,
     /// Grayfin coordinators.
     #[arg(long, default_value_t = 1)]
@@ -120,6 +121,10 @@ pub struct Options {
     #[arg(long, default_value = "en", value_name = "en|zh")]
     #[serde(default)]
     pub language: Language,
+    /// A site that has been in use: a feed in its startup script, a scheduled job, edited files, and no zips on its hosts.
+    #[arg(long, conflicts_with = "server")]
+    #[serde(default)]
+    pub lived_in: bool,
     /// Bring up the database's side only.
     #[arg(long)]
     pub no_grayfin: bool,
@@ -176,6 +181,7 @@ impl Default for Options {
             other: Vec::new(),
             web: false,
             language: Language::English,
+            lived_in: false,
             no_grayfin: false,
             no_namespaces: false,
             vendor: Vendor::default(),

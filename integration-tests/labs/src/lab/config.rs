@@ -53,6 +53,9 @@ pub(super) fn cluster(options: &Options) -> String {
     text.push_str(
         "maxConnections=512\nOLAPCacheEngineSize=1\nTSDBCacheEngineSize=1\nlanCluster=0\n",
     );
+    if options.lived_in {
+        text.push_str("maxPubConnections=64\n");
+    }
     push_lines(&mut text, &options.cluster_cfg, options);
     text
 }

@@ -14,6 +14,7 @@ mod fresh_hosts;
 pub(crate) mod grayfin;
 mod health;
 mod hostnames;
+pub mod lived_in;
 pub mod net;
 mod paths;
 mod programs;

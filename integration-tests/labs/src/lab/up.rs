@@ -9,7 +9,7 @@ use anyhow::Context;
 use standin::config::Role;
 use standin::package::Release;
 
-use super::{Lab, Paths, Spec, config, net};
+use super::{Lab, Paths, Spec, config, lived_in, net};
 use crate::address_range::{self, Claim};
 use crate::binaries::Binaries;
 use crate::hostns::Isolation;
@@ -94,6 +94,9 @@ pub(super) async fn bring_up(
     start_data_nodes(&lab).await?;
     tracing::info!(elapsed = ?started.elapsed(), "nodes are started");
     lab.wait_healthy().await?;
+    if options.lived_in {
+        lived_in::schedule_jobs(&lab).await?;
+    }
     if !options.no_grayfin {
         lab.wait_hosts_connected().await?;
     }
@@ -192,11 +195,18 @@ fn install_host(lab: &Lab, software: &Software, host: &Host) -> anyhow::Result<(
             Software::Vendor([old, _]) => lab.spec.options.vendor.install(old, &folder)?,
         }
         write_configuration(lab, cluster, host)?;
+        if lab.spec.options.lived_in {
+            lived_in::write_files(&lab.paths.server(&host.name, cluster))?;
+        }
         installations.push(folder);
     }
     lab.set_up_account(host, &installations)?;
     let folder = lab.paths.packages(&host.name);
     match software {
+        Software::StandIn(packages, _) if lab.spec.options.lived_in => {
+            // The operator has one copy, on no host.
+            if host.number == 1 { packages.link_all(&lived_in::downloads(lab)) } else { Ok(()) }
+        }
         Software::StandIn(packages, _) => packages.link_all(&folder),
         Software::Vendor(both) => both.iter().try_for_each(|it| vendor::link_package(it, &folder)),
     }

@@ -63,6 +63,8 @@ pub enum Kind {
     ReadNewerPatch,
     /// A data node loses its list of chunks at the start if its version is the argument.
     LoseChunks,
+    /// `subscribeTable` does nothing if its version is the argument.
+    DropSubscriptions,
     /// Subscriptions are idle unless the argument lists them, as `ACTION=TRAFFIC` or `ACTION=TRAFFIC@VERSION`. The
     /// traffic is `flowing`, `replaying`, `failing` or `stuck`; the first match counts. A stuck one holds up its worker.
     StreamTraffic,
@@ -77,7 +79,7 @@ pub enum Kind {
 
 impl Kind {
     /// All kinds.
-    pub const ALL: [Self; 22] = [
+    pub const ALL: [Self; 23] = [
         Self::Hang,
         Self::SlowStop,
         Self::IgnoreSigterm,
@@ -96,6 +98,7 @@ impl Kind {
         Self::SlowCatchUp,
         Self::ReadNewerPatch,
         Self::LoseChunks,
+        Self::DropSubscriptions,
         Self::StreamTraffic,
         Self::Replication,
         Self::StreamGraphs,
@@ -124,6 +127,7 @@ impl Kind {
             Self::SlowCatchUp => "slow_catch_up",
             Self::ReadNewerPatch => "read_newer_patch",
             Self::LoseChunks => "lose_chunks",
+            Self::DropSubscriptions => "drop_subscriptions",
             Self::StreamTraffic => "stream_traffic",
             Self::Replication => "replication",
             Self::StreamGraphs => "stream_graphs",

@@ -307,6 +307,9 @@ impl Interpreter<'_> {
                         .is_some_and(|name| self.lookup(name).is_some() || self.is_function(name));
                     Ok(Value::bool(known))
                 }
+                "undef" if values.get(1) == Some(&Value::int(super::interpreter::SHARED)) => {
+                    self.host_call("standinUnshare", vec![first]).await
+                }
                 "undef" => self.undefine(&first),
                 "funcByName" => {
                     let name = first.as_str().unwrap_or("").to_owned();

@@ -32,6 +32,9 @@ impl From<String> for EvalError {
 
 pub(super) type Result<T> = std::result::Result<T, EvalError>;
 
+/// The object type with which `undef` removes a shared variable.
+pub(super) const SHARED: i32 = 1;
+
 /// Names that are values in every script. The partition types are DolphinDB's own numbers.
 const CONSTANTS: &[(&str, i32)] = &[
     ("SEQ", 0),
@@ -43,6 +46,8 @@ const CONSTANTS: &[(&str, i32)] = &[
     ("ALL", 0),
     ("LAST", 1),
     ("FIRST", 2),
+    ("VAR", 0),
+    ("SHARED", SHARED),
 ];
 
 /// What names mean besides session variables.

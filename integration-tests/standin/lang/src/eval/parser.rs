@@ -186,7 +186,8 @@ impl<'s> Parser<'s> {
     fn statements(&mut self) -> Result<Vec<Statement>> {
         let mut statements = Vec::new();
         loop {
-            while *self.peek() == Kind::Newline || self.is_op(";") {
+            // Names are resolved when they are used, so `go` only separates statements.
+            while *self.peek() == Kind::Newline || self.is_op(";") || self.is_word("go") {
                 self.advance();
             }
             if *self.peek() == Kind::End || self.is_op("}") {

@@ -16,6 +16,7 @@ use crate::quirks::Quirk;
 use crate::store::{self, lines};
 
 pub(super) const FUNCTIONS: &[Function] = &[
+    f("run", &["scriptFile"], AllowedNodes::Any, AllowedUsers::Users),
     f("submitJob", &["jobId", "jobDesc", "jobDef"], AllowedNodes::Any, AllowedUsers::Users),
     f("cancelJob", &["jobId"], AllowedNodes::Any, AllowedUsers::Users),
     f("getRecentJobs", &["top"], AllowedNodes::Any, AllowedUsers::Anybody),
@@ -70,6 +71,7 @@ pub(crate) struct Scheduled {
 
 pub(super) async fn call(call: &mut Call<'_>) -> Outcome {
     match call.name {
+        "run" => run_file(call).await,
         "submitJob" => submit(call),
         "cancelJob" => cancel(call),
         "getRecentJobs" => recent_jobs(call),
@@ -340,16 +342,28 @@ pub(crate) const STARTUP: Script =
 pub(crate) const POST_START: Script =
     Script { setting: "postStart", file: "postStart.dos", words: "post start script" };
 
-/// Runs a script of a data or compute node, if there is one; what goes wrong in it does not fail the start.
-pub(crate) async fn run_script(node: &Arc<Node>, script: &Script) {
+/// Returns a script's source, and where it was found.
+fn read_script(node: &Node, name: &str) -> Option<(String, PathBuf)> {
     let places = &node.shared.places;
-    let name = node.shared.setting(script.setting).unwrap_or(script.file);
-    let folders = [&places.home, &places.work, &places.server];
-    let read = |folder: &&PathBuf| {
+    [&places.home, &places.work, &places.server].into_iter().find_map(|folder| {
         let path = folder.join(name);
         Some((std::fs::read_to_string(&path).ok()?, path))
+    })
+}
+
+async fn run_file(call: &mut Call<'_>) -> Outcome {
+    let name = call.text(0)?;
+    let Some((source, _)) = read_script(call.node, &name) else {
+        return Err(CallError::Error(format!("Cannot open the script file [{name}].")));
     };
-    let Some((source, path)) = folders.iter().find_map(read) else { return };
+    eval::run_script(call.caller, call.session, &source).await.map_err(CallError::Error)?;
+    Ok(Value::Nothing)
+}
+
+/// Runs a script of a data or compute node, if there is one; what goes wrong in it does not fail the start.
+pub(crate) async fn run_script(node: &Arc<Node>, script: &Script) {
+    let name = node.shared.setting(script.setting).unwrap_or(script.file);
+    let Some((source, path)) = read_script(node, name) else { return };
     let (log, words, shown) = (&node.shared.log, script.words, path.display());
     let (begins, ends) = match node.shared.has(Quirk::RewordedScriptLines) {
         true => (format!("Loading {shown}"), format!("Loaded {shown}")),

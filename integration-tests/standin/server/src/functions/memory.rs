@@ -73,6 +73,10 @@ pub(crate) struct Subscriber {
 pub(crate) struct Memory {
     unmodelled: Mutex<(u64, VecDeque<String>)>,
     tables: Mutex<BTreeMap<String, SharedTable>>,
+    /// The owner of each shared dictionary.
+    dictionaries: Mutex<BTreeMap<String, String>>,
+    /// The type of each stream engine.
+    engines: Mutex<BTreeMap<String, &'static str>>,
     group_logs: Mutex<Logs>,
     /// Whoever writes into a Raft group that this node leads.
     pub(super) group_turn: tokio::sync::Mutex<()>,
@@ -138,6 +142,14 @@ impl Memory {
 
     pub(super) fn tables(&self) -> MutexGuard<'_, BTreeMap<String, SharedTable>> {
         locked(&self.tables)
+    }
+
+    pub(super) fn dictionaries(&self) -> MutexGuard<'_, BTreeMap<String, String>> {
+        locked(&self.dictionaries)
+    }
+
+    pub(super) fn engines(&self) -> MutexGuard<'_, BTreeMap<String, &'static str>> {
+        locked(&self.engines)
     }
 
     pub(super) fn group_logs(&self) -> MutexGuard<'_, Logs> {

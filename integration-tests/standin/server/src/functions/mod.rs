@@ -5,6 +5,7 @@ mod chunks;
 mod cluster;
 mod configuration;
 mod dfs;
+mod engines;
 mod identity;
 mod insert;
 pub(crate) mod jobs;
@@ -88,6 +89,7 @@ const GROUPS: &[&[Function]] = &[
     plugins::FUNCTIONS,
     calendars::FUNCTIONS,
     pipelines::FUNCTIONS,
+    engines::FUNCTIONS,
     stream_groups::FUNCTIONS,
 ];
 
@@ -273,6 +275,7 @@ impl Caller {
             11 => plugins::call(&mut call).await,
             12 => calendars::call(&call),
             13 => pipelines::call(&call),
+            14 => engines::call(&call),
             _ => stream_groups::call(&mut call).await,
         }
     }

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use standin_lang::eval::CallError;
-use standin_lang::value::Type;
+use standin_lang::value::{Type, Value};
 
 use super::table::{Rows, int, text};
 use super::{AllowedNodes, AllowedUsers, Call, Function, Outcome, f};
@@ -12,8 +12,10 @@ use crate::node::log::local_ms;
 use crate::node::shared::Shared;
 use crate::version::Version;
 
-pub(super) const FUNCTIONS: &[Function] =
-    &[f("getLoadedPlugins", &[], AllowedNodes::Any, AllowedUsers::Anybody)];
+pub(super) const FUNCTIONS: &[Function] = &[
+    f("getLoadedPlugins", &[], AllowedNodes::Any, AllowedUsers::Anybody),
+    f("loadPlugin", &["filepath"], AllowedNodes::Any, AllowedUsers::Users),
+];
 
 /// `getLoadedPlugins` came with this version.
 const LISTED_SINCE: [u32; 4] = [3, 0, 2, 0];
@@ -48,6 +50,7 @@ pub(super) async fn call(call: &mut Call<'_>) -> Outcome {
             }
             rows.into_outcome()
         }
+        "loadPlugin" => load(call),
         _ => Err(CallError::Unknown),
     }
 }
@@ -88,10 +91,7 @@ pub(super) fn preload(shared: &Shared) -> Result<Vec<Plugin>, String> {
     if shared.role == Role::DdbAgent {
         return Ok(Vec::new());
     }
-    let places = &shared.places;
-    let name = shared.setting("pluginDir").unwrap_or("plugins");
-    let folders = [&places.home, &places.work, &places.server];
-    let folder = folders.iter().map(|folder| folder.join(name)).find(|folder| folder.is_dir());
+    let folder = plugin_dir(shared);
     let modules = shared.setting("preloadModules").unwrap_or("").split(',').map(str::trim);
     modules
         .filter_map(|module| module.strip_prefix("plugins::"))
@@ -100,4 +100,29 @@ pub(super) fn preload(shared: &Shared) -> Result<Vec<Plugin>, String> {
             None => Err(format!("Failed to load the plugin [{plugin}]: no plugin folder")),
         })
         .collect()
+}
+
+fn plugin_dir(shared: &Shared) -> Option<PathBuf> {
+    let places = &shared.places;
+    let name = shared.setting("pluginDir").unwrap_or("plugins");
+    let folders = [&places.home, &places.work, &places.server];
+    folders.iter().map(|folder| folder.join(name)).find(|folder| folder.is_dir())
+}
+
+/// Takes a plugin's name, or the path of its description.
+fn load(call: &Call<'_>) -> Outcome {
+    let shared = &call.node.shared;
+    let argument = call.text(0)?;
+    let folder = match argument.rsplit_once('/') {
+        Some((parent, _)) => shared.places.server.join(parent),
+        None => plugin_dir(shared).unwrap_or_default().join(&argument),
+    };
+    let plugin = read(&folder, &shared.version).map_err(CallError::Error)?;
+
+    let mut plugins = call.node.memory.plugins();
+    if plugins.iter().any(|it| it.name == plugin.name) {
+        return Err(CallError::Error(format!("The module [{}] is already in use.", plugin.name)));
+    }
+    plugins.push(plugin);
+    Ok(Value::Nothing)
 }

@@ -7,11 +7,7 @@ use standin_lang::value::{Cell, Table, Type, Value};
 
 use super::memory::SharedTable;
 use super::table::{Rows, flag, int, text};
-use super::{
-    AllowedNodes, AllowedUsers, Call, Function, Outcome, f, stream_files, stream_groups,
-    subscriptions,
-};
-use crate::quirks::Quirk;
+use super::{AllowedNodes, AllowedUsers, Call, Function, Outcome, f, stream_files, stream_groups};
 
 pub(super) const FUNCTIONS: &[Function] = &[
     f("streamTable", &[], AllowedNodes::Any, AllowedUsers::Anybody),
@@ -33,7 +29,13 @@ pub(super) const FUNCTIONS: &[Function] = &[
     ),
     f("objByName", &["name", "sharedVar"], AllowedNodes::Any, AllowedUsers::Anybody),
     f("getPersistenceMeta", &["table"], AllowedNodes::Workers, AllowedUsers::Anybody),
-    f("getStreamEngineStat", &["name"], AllowedNodes::Workers, AllowedUsers::Anybody),
+    f(
+        "syncDict",
+        &["keyType", "valueType", "sharedName"],
+        AllowedNodes::Workers,
+        AllowedUsers::Anybody,
+    ),
+    f("standinUnshare", &["names"], AllowedNodes::Workers, AllowedUsers::Anybody),
 ];
 
 /// How a stream table is told from others until it is shared.
@@ -55,13 +57,8 @@ pub(super) async fn call(call: &mut Call<'_>) -> Outcome {
         "getPersistenceMeta" => persistence_meta(call),
         "getStreamTables" => stream_tables(call),
         "objs" => objects(call),
-        "getStreamEngineStat" if call.node.shared.has(Quirk::OrcaGraph) => {
-            let mut engines = Rows::new(&[("name", Type::String)]);
-            engines.push([text(format!("{}engine", subscriptions::ORCA))]);
-            Ok(Value::dictionary([("ReactiveStreamEngine", engines.into_outcome()?)]))
-        }
-        // No engine can be made here, so there is none.
-        "getStreamEngineStat" => Ok(Value::dictionary::<String>([])),
+        "syncDict" => share_dictionary(call),
+        "standinUnshare" => unshare(call),
         _ => Err(CallError::Unknown),
     }
 }
@@ -97,6 +94,23 @@ fn share(call: &Call<'_>, is_persisted: bool) -> Outcome {
     let (raft_group, log_number) = (None, -1);
     let shared = SharedTable { table, owner, is_stream, is_persisted, raft_group, log_number };
     tables.insert(name, shared);
+    Ok(Value::Nothing)
+}
+
+/// Only its name is kept.
+fn share_dictionary(call: &Call<'_>) -> Outcome {
+    if call.optional(2).is_some() {
+        call.node.memory.dictionaries().insert(call.text(2)?, call.session.user.clone());
+    }
+    Ok(Value::dictionary::<String>([]))
+}
+
+/// What `undef(names, SHARED)` does.
+fn unshare(call: &Call<'_>) -> Outcome {
+    for name in call.texts(0)? {
+        call.node.memory.tables().remove(&name);
+        call.node.memory.dictionaries().remove(&name);
+    }
     Ok(Value::Nothing)
 }
 
@@ -253,6 +267,10 @@ fn objects(call: &Call<'_>) -> Outcome {
                 text(""),
                 text(shared.owner.clone()),
             ]);
+        }
+        for (name, owner) in call.node.memory.dictionaries().iter() {
+            let shape = [text(name.clone()), text("ANY"), text("DICTIONARY"), int(0), int(1)];
+            rows.push(shape.into_iter().chain([int(0), flag(true), text(""), text(owner.clone())]));
         }
     }
     rows.into_outcome()

@@ -39,6 +39,18 @@ pub(super) const FUNCTIONS: &[Function] = &[
         AllowedNodes::Workers,
         AllowedUsers::Users,
     ),
+    f(
+        "unsubscribeTable",
+        &["server", "tableName", "actionName"],
+        AllowedNodes::Workers,
+        AllowedUsers::Users,
+    ),
+    f(
+        "standinUnsubscriber",
+        &["tableName", "site", "actionName"],
+        AllowedNodes::Workers,
+        AllowedUsers::Users,
+    ),
     f("getStreamingStat", &["stat"], AllowedNodes::Workers, AllowedUsers::Anybody),
     f("filterStreamingStat", &["stat", "option"], AllowedNodes::Workers, AllowedUsers::Anybody),
     f("filterEngineStat", &["stat", "option"], AllowedNodes::Workers, AllowedUsers::Anybody),
@@ -59,6 +71,8 @@ pub(super) async fn call(call: &mut Call<'_>) -> Outcome {
     match call.name {
         "subscribeTable" => subscribe(call).await,
         "standinSubscriber" => subscriber(call),
+        "unsubscribeTable" => unsubscribe(call).await,
+        "standinUnsubscriber" => remove_subscriber(call),
         "getStreamingStat" => streaming_stat(call),
         "filterStreamingStat" | "filterEngineStat" => filtered(call),
         _ => Err(CallError::Unknown),
@@ -118,6 +132,11 @@ async fn topic(
 }
 
 async fn subscribe(call: &mut Call<'_>) -> Outcome {
+    let shared = &call.node.shared;
+    if shared.faults.get(Kind::DropSubscriptions) == Some(shared.version.to_string()) {
+        return Ok(Value::Nothing);
+    }
+
     let (server, table) = (server(call)?, call.text(1)?);
     let action = call.arg(2).as_str().unwrap_or("").to_owned();
     let same = |s: &Subscription| (&s.server, &s.table, &s.action) == (&server, &table, &action);
@@ -145,6 +164,28 @@ async fn subscribe(call: &mut Call<'_>) -> Outcome {
     };
     call.node.memory.subscriptions().push(subscription);
     Ok(Value::string(topic))
+}
+
+async fn unsubscribe(call: &mut Call<'_>) -> Outcome {
+    let server = server(call)?;
+    let table = call.text(1)?;
+    let action = call.arg(2).as_str().unwrap_or("").to_owned();
+    call.node
+        .memory
+        .subscriptions()
+        .retain(|it| (&it.server, &it.table, &it.action) != (&server, &table, &action));
+
+    let site = call.node.shared.site.address();
+    let args = vec![Value::string(table), Value::string(site), Value::string(action)];
+    let function = standin_lang::value::Function::named("standinUnsubscriber");
+    remote::run_at(call, &server, &function, args).await
+}
+
+fn remove_subscriber(call: &Call<'_>) -> Outcome {
+    let subscriber =
+        Subscriber { table: call.text(0)?, site: call.text(1)?, action: call.text(2)? };
+    call.node.memory.subscribers().retain(|it| *it != subscriber);
+    Ok(Value::Nothing)
 }
 
 /// By `hash`; without one, the workers take turns.

@@ -88,7 +88,7 @@ fn add_libraries(release: &Release, add: &mut impl FnMut(&str, u32, Vec<u8>)) {
     add(&own, PLAIN, noise(version, &own, 4_000));
 }
 
-/// Modules, plugins, the web pages and the dictionaries.
+/// Modules, plugins, the web pages, the calendars and the dictionaries.
 fn add_content(release: &Release, add: &mut impl FnMut(&str, u32, Vec<u8>)) {
     let version = release.version.as_str();
     for module in ["mytt", "ta"] {
@@ -110,6 +110,12 @@ fn add_content(release: &Release, add: &mut impl FnMut(&str, u32, Vec<u8>)) {
         format!("<!doctype html><title>stand-in</title><script src=\"{script}\"></script>\n");
     add("web/index.html", PLAIN, page.into_bytes());
     add(&format!("web/{script}"), PLAIN, noise(version, "main.js", 3_000));
+    if version.parse::<Version>().is_ok_and(|it| it.is_at_least([2, 0, 9, 0])) {
+        for market in ["XSHE", "XSHG"] {
+            let holidays = b"date\n2025-01-01\n2026-01-01\n".to_vec();
+            add(&format!("marketHoliday/{market}.csv"), PLAIN, holidays);
+        }
+    }
     add("dict/jieba.dict.utf8", PLAIN, b"\xe5\xbc\x80\xe6\xba\x90 3 n\n".to_vec());
     add("dict/user.dict.utf8", PLAIN, b"\xe5\x88\x86\xe5\x8c\xba 5 n\n".to_vec());
 }
