@@ -15,6 +15,7 @@ use grayfin_types::{
     proofs::EvidenceKind,
     reason::{Finding, Reason},
     rollout::{RolloutState, RolloutStatus},
+    status_view::CheckResult,
     status_view::Wait,
     text::{format_duration, format_progress, pluralize, quoted},
 };
@@ -96,15 +97,23 @@ pub(crate) fn describe_event(event: &Event) -> String {
             Vec::from_iter(findings.iter().filter_map(describe)).join("; ")
         }
         EventBody::Gates { host, findings } => {
-            let pass = findings.iter().filter(|f| f.decision.is_pass() && !f.is_unjudged()).count();
-            let aside = findings.iter().filter(|f| f.overridden.is_some()).count();
+            let checks_with = |result| {
+                let matching = findings.iter().filter(|it| it.outcome(findings) == result);
+                Vec::from_iter(matching.map(|it| it.gate.as_str()))
+            };
+            let pass = checks_with(CheckResult::Pass).len();
+            let aside = checks_with(CheckResult::Overridden).len();
+
             let about = host.as_ref().map_or("the cluster", |h| h.as_str());
             let mut text = format!("checks for {about}: {pass} of {} pass", findings.len());
             if aside > 0 {
                 text.push_str(&format!(", {aside} ignored"));
             }
-            for finding in findings.iter().filter(|it| it.is_unjudged()) {
-                text.push_str(&format!("; `{check}` is not judged", check = finding.gate));
+            match checks_with(CheckResult::NotJudged).as_slice() {
+                [] => {}
+                [check] => text.push_str(&format!("; `{check}` is not judged")),
+                checks => text
+                    .push_str(&format!("; `{checks}` are not judged", checks = checks.join(", "))),
             }
             text
         }

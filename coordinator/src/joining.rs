@@ -217,8 +217,14 @@ impl JoiningService {
                 },
             )?;
         }
+
+        let clusters =
+            host.clusters.iter().take(CLUSTERS_MAX).filter_map(|it| it.parse().ok()).collect();
+        let warnings = HostId::new(named)
+            .map(|name| apply::cluster_names::rename_warnings(state, &name, &clusters, wall_ms()));
         Ok(JoinAnswer {
             accepted: true,
+            warnings: warnings.unwrap_or_default(),
             host: named.to_owned(),
             clusters: self.known_clusters(state),
             coordinators: self.coordinator_addresses(),

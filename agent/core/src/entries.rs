@@ -5,7 +5,7 @@
 
 use grayfin_types::{
     ClusterId, Code, HostId, Incarnation, LedgerId, NodeAlias, OrderNumber, RolloutId, SCHEMA,
-    Term, Token,
+    SCHEMA_SITE_STATE, Term, Token,
     host::Processes,
     host_sequence::{LeftDown, Report, ReportKind, SequenceState, VerifiedBackup},
     legacy::LegacySettingOrder,
@@ -27,12 +27,16 @@ pub const UNITS_DOWN: &str = "units-down";
 /// The journal key under which the step `join` records the process of each node, as a `ProcessIdentity` by alias.
 pub const JOINED_PROCESSES: &str = "joined-processes";
 
+/// The journal key under which `quiesce` and `join` record the memory-only objects that are absent.
+pub const MISSING_OBJECTS: &str = "missing-objects";
+
 /// The newest entry format version; this build reads it and older ones. Each entry is written in the oldest version
 /// that can represent it ([`EntryBody::version`]).
 ///
 /// 6: undo of a start that changed nothing. 7: another tool takes the host's turn. 8: an operator vouches for a fact.
-/// 9: a rolling restart, or plugin archives. 10: a host is left down, or a rollback.
-pub const VERSION: u8 = 10;
+/// 9: a rolling restart, or plugin archives. 10: a host is left down, or a rollback. 11: objects are expected back,
+/// or edited files are kept.
+pub const VERSION: u8 = 11;
 
 /// An entry of the write-ahead ledger. Positions count from 1.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -122,6 +126,9 @@ impl EntryBody {
     /// Returns the oldest format version that can represent this entry.
     pub fn version(&self) -> u8 {
         match self {
+            Self::Ordered { order, .. } if matches!(&order.task, Task::Stage { plan } | Task::Run { plan } if plan.schema() >= SCHEMA_SITE_STATE) => {
+                11
+            }
             Self::Ordered { order, .. } if matches!(&order.task, Task::Run { plan } if plan.kind().is_turn()) => {
                 7
             }
@@ -323,6 +330,9 @@ pub enum Event {
         /// What the step recorded under [`JOINED_PROCESSES`].
         #[serde(default, skip_serializing_if = "Option::is_none")]
         processes: Option<Processes>,
+        /// What the step recorded under [`MISSING_OBJECTS`].
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        missing_objects: Vec<String>,
     },
     /// The step refused or failed.
     Failed { step: Step, code: Code, message: String },
@@ -429,12 +439,21 @@ fn sequence_report(token: Token, event: &Event) -> Option<ReportContent> {
             let summary = if *attempt > 1 { format!("attempt {attempt}") } else { no_summary() };
             (token, *step, false, ReportKind::Started, summary)
         }
-        Event::Finished { step, seen: summary, took_ms, backup, units_down, processes } => {
+        Event::Finished {
+            step,
+            seen: summary,
+            took_ms,
+            backup,
+            units_down,
+            processes,
+            missing_objects,
+        } => {
             let kind = ReportKind::Finished {
                 took_ms: *took_ms,
                 backup: backup.clone(),
                 units_down: units_down.clone(),
                 processes: processes.clone(),
+                missing_objects: missing_objects.clone(),
             };
             (token, *step, false, kind, summary.clone())
         }

@@ -18,7 +18,7 @@ use grayfin_types::{
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::entries::{BACKUP_TAKEN, Event, JOINED_PROCESSES, UNITS_DOWN};
+use crate::entries::{BACKUP_TAKEN, Event, JOINED_PROCESSES, MISSING_OBJECTS, UNITS_DOWN};
 
 /// An open lock: the right, and the duty, to complete this host's sequence.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -733,12 +733,15 @@ fn record_result(
         Ok(success) => {
             let backup_line = lock.journal(step, BACKUP_TAKEN).last();
             let backup = backup_line.and_then(|it| VerifiedBackup::deserialize(it).ok());
-            let units_line = lock.journal(step, UNITS_DOWN).last();
-            let units_down =
-                units_line.and_then(|it| Vec::deserialize(it).ok()).unwrap_or_default();
+            let names = |key| {
+                let line = lock.journal(step, key).last();
+                line.and_then(|it| Vec::deserialize(it).ok()).unwrap_or_default()
+            };
+            let units_down = names(UNITS_DOWN);
+            let missing_objects = names(MISSING_OBJECTS);
             let StepSuccess { seen, took_ms } = success.clone();
             let processes = joined_processes(lock, step);
-            Event::Finished { step, seen, took_ms, backup, units_down, processes }
+            Event::Finished { step, seen, took_ms, backup, units_down, processes, missing_objects }
         }
         Err(failure) => {
             Event::Failed { step, code: failure.code, message: failure.message.clone() }

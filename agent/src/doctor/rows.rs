@@ -363,8 +363,10 @@ fn describe_memory(objects: &[grayfin_types::host::MemoryObject]) -> String {
     let lost = objects.iter().filter(|object| !object.provided_for).count();
     match (objects.len(), lost) {
         (0, _) => "nothing".to_owned(),
-        (all, 0) => format!("{all} objects, all there again after a start"),
-        (all, lost) => format!("{all} objects; {lost} need --accept-loss or a startup script"),
+        (all, 0) => format!("{all} objects, all expected back after a start"),
+        (all, lost) => {
+            format!("{all} objects; {lost} need --expect-back, --accept-loss or a startup script")
+        }
     }
 }
 

@@ -10,6 +10,7 @@ pub mod logs;
 pub(crate) mod moved;
 pub(crate) mod other_tools;
 pub(crate) mod ports;
+pub(crate) mod site_paths;
 pub(crate) mod software;
 pub mod state_dirs;
 

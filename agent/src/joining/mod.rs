@@ -3,6 +3,7 @@
 //! It discovers what it can, prompts for the rest, verifies the database account, and joins last: until then the token
 //! is not consumed, and nothing is left but empty directories. DolphinDB is neither changed nor restarted.
 
+mod cluster_names;
 pub mod discovery;
 mod files;
 pub(crate) mod leave;
@@ -89,6 +90,9 @@ pub(crate) struct JoinArgs {
     /// longer valid
     #[arg(long)]
     replace: bool,
+    /// It is the named cluster, although its other hosts know its DolphinDB controllers under other addresses
+    #[arg(long)]
+    same_cluster: bool,
     /// Ask nothing, and fail if something is missing
     #[arg(short, long)]
     yes: bool,
@@ -152,7 +156,7 @@ pub(crate) fn run(args: &JoinArgs) -> Result<(), CliError> {
                 "Note: {config} stays as it is, so these change nothing: {options}."
             ));
         }
-        return request::renew_certificate(&places, &asker, &mut person);
+        return request::renew_certificate(&places, &asker, args.same_cluster, &mut person);
     }
     // Before any prompt.
     let known = asker.check_token_and_wait(args.host.as_ref(), &mut person)?;
@@ -166,6 +170,8 @@ pub(crate) fn run(args: &JoinArgs) -> Result<(), CliError> {
     let host =
         prompts::resolve_host_name(args.host.as_ref(), &known.host, &machine_name(), &mut person)?;
     asker.ensure_can_join(&host, args.replace)?;
+    let clusters = chosen.iter().map(|it| (&it.cluster, it.found.controller_sites())).collect();
+    asker.check_cluster_names(&host, &clusters, args.same_cluster, &mut person)?;
     let coordinators = files::merge_coordinators(first.as_deref(), &known.coordinators);
     let site = build_join_plan(args, &places, &host, &coordinators, chosen)?;
     request::ensure_not_running(&site.settings)?;

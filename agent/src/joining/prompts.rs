@@ -1,8 +1,6 @@
 //! Chooses the installations that join and their cluster names. It prompts only for what it cannot find out.
 
 use std::{
-    collections::BTreeSet,
-    net::{SocketAddr, ToSocketAddrs},
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -18,6 +16,7 @@ use crate::{
     files::PathExt,
     joining::{
         SelectedInstallation,
+        cluster_names::shares_controller,
         discovery::{DiscoveredInstallation, Discovery},
         files::FileTransaction,
     },
@@ -141,10 +140,7 @@ fn resolve_cluster_name(
         |name: &str| ClusterId::new(name.trim()).map_err(|e| CliError::usage(None, e.to_string()));
     // Another host of the cluster has joined: it has the same controllers.
     let controllers = found.controller_sites();
-    let is_ours = |one: &String| {
-        !is_example_controller(one) && controllers.iter().any(|own| is_same_controller(own, one))
-    };
-    let same = known.iter().find(|it| it.controllers.iter().any(is_ours));
+    let same = known.iter().find(|it| shares_controller(&controllers, it));
     for entry in said {
         let name = match entry.split_once('=') {
             Some((folder, name)) if canonical_or_given(Path::new(folder)) == found.server_dir => {
@@ -197,37 +193,12 @@ fn resolve_cluster_name(
             .prompt("What do you call this cluster? All its hosts need the same name", offered)?;
         match read(&answer) {
             Ok(cluster) if taken(cluster.as_str()) => prompter.print(&format!(
-                "`{cluster}` is another cluster: its DolphinDB controllers are others. If it is the same one, add `--cluster {cluster}` to the command."
+                "`{cluster}` is another cluster: its DolphinDB controllers are others. If it is the same one, add `--cluster {cluster} --same-cluster` to the command."
             )),
             Ok(cluster) => return Ok(cluster),
             Err(failure) => prompter.print(&failure.words),
         }
     }
-}
-
-/// Whether a controller, as `host:port:alias`, is that of the vendor's example files. Any machine may have one, so it
-/// does not identify a cluster.
-fn is_example_controller(controller: &str) -> bool {
-    let address = controller.split(':').next().unwrap_or_default();
-    address.eq_ignore_ascii_case("localhost") || address == "127.0.0.1"
-}
-
-/// Whether two controllers, as `host:port:alias`, are the same. `agent.cfg` may have a host name where `cluster.nodes`
-/// has an IP address.
-fn is_same_controller(one: &str, other: &str) -> bool {
-    let split = one.rsplit_once(':').zip(other.rsplit_once(':'));
-    one == other
-        || split.is_some_and(|((at, alias), (other_at, other_alias))| {
-            alias == other_alias
-                && !resolve_non_loopback(at).is_disjoint(&resolve_non_loopback(other_at))
-        })
-}
-
-/// Resolves `host:port`, without loopback addresses: a machine may resolve its own name to one, which means a different
-/// machine elsewhere.
-fn resolve_non_loopback(address: &str) -> BTreeSet<SocketAddr> {
-    let found = address.to_socket_addrs().into_iter().flatten();
-    found.filter(|place| !place.ip().is_loopback()).collect()
 }
 
 /// Determines this host's name. `of_token` is the name that the token gives it, or empty.

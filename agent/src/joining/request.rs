@@ -1,7 +1,7 @@
 //! Requests to the coordinators, before and while a host joins.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     fs,
     io::ErrorKind,
     io::Write,
@@ -23,7 +23,7 @@ use grayfin_proto::{
         admission_client::AdmissionClient, join_request::Who,
     },
 };
-use grayfin_types::{Code, HostId};
+use grayfin_types::{ClusterId, Code, HostId};
 use serde::Deserialize;
 use tokio::{runtime::Runtime, time::timeout};
 use toml::{Spanned, Value};
@@ -35,7 +35,8 @@ use crate::{
     files::{PathExt, RealDisk, remove_tree},
     joining::{
         FileTransaction, Membership,
-        discovery::{self, Machine},
+        cluster_names::{confirm_rename, ensure_same_cluster},
+        discovery::{self, DiscoveredInstallation, Machine},
         files::{merge_coordinators, reserve_space},
         machine_id, refusal_error, restart_after_failure, store_enrollment,
     },
@@ -96,6 +97,26 @@ impl JoinClient<'_> {
     pub(super) fn ensure_can_join(&self, host: &HostId, replace: bool) -> Result<(), CliError> {
         let (name, machine) = (host.to_string(), machine_id(&MACHINE_IDS));
         self.send(true, HostJoins { name, machine, replace, ..HostJoins::default() }).map(drop)
+    }
+
+    /// Checks the names of this host's clusters, each with its controllers. The token is not consumed.
+    pub(super) fn check_cluster_names(
+        &self,
+        host: &HostId,
+        controllers: &BTreeMap<&ClusterId, BTreeSet<String>>,
+        is_same_cluster: bool,
+        prompter: &mut impl Prompter,
+    ) -> Result<(), CliError> {
+        let clusters = controllers.keys().map(ToString::to_string).collect();
+        let response = self
+            .send(true, HostJoins { name: host.to_string(), clusters, ..HostJoins::default() })?;
+
+        if !is_same_cluster {
+            for (name, controllers) in controllers {
+                ensure_same_cluster(name, controllers, &response.clusters)?;
+            }
+        }
+        confirm_rename(&response.warnings, prompter)
     }
 
     /// Asks a coordinator to let this host join.
@@ -169,6 +190,7 @@ fn firewall_hint(port: &str) -> String {
 pub(super) fn renew_certificate(
     places: &AgentDirs,
     asker: &JoinClient<'_>,
+    is_same_cluster: bool,
     prompter: &mut impl Prompter,
 ) -> Result<(), CliError> {
     let settings = load_config(&places.config)?;
@@ -190,7 +212,15 @@ pub(super) fn renew_certificate(
         return Err(CliError { exit: 1, code: None, words });
     }
     let asking = certificates::generate_csr().map_err(|e| CliError::internal(error_chain(&e)))?;
-    let addresses = local_addresses(&settings);
+
+    let installations = discover_configured(&settings);
+    let controllers = installations.iter().map(|(cluster, it)| {
+        (*cluster, it.iter().flat_map(DiscoveredInstallation::controller_sites).collect())
+    });
+    asker.check_cluster_names(host, &controllers.collect(), is_same_cluster, prompter)?;
+    let nodes = installations.into_values().flatten().flat_map(|it| it.own);
+    let addresses = nodes.map(|node| node.address).collect();
+
     let room = reserve_space(&settings)?;
     // Stop first, because a token works once: a certificate that could not be used after all would be lost.
     let stopped = running.map_or(Ok(()), |service| service.stop());
@@ -218,17 +248,19 @@ pub(super) fn renew_certificate(
     })
 }
 
-/// The addresses of this host's nodes, from the files of its installations.
-fn local_addresses(settings: &AgentConfig) -> BTreeSet<String> {
-    let folders: Vec<PathBuf> =
-        settings.installations.iter().map(|one| one.server_dir.clone()).collect();
-    let found = discovery::discover(&Machine { disk: Vec::new(), ..Machine::local() }, &folders);
-    let real = |folder: &PathBuf| folder.realpath().unwrap_or_else(|_| folder.clone());
-    let ours = |it: &discovery::DiscoveredInstallation| {
-        folders.iter().any(|folder| real(folder) == it.server_dir)
+/// What the files of each configured installation say.
+fn discover_configured(
+    settings: &AgentConfig,
+) -> BTreeMap<&ClusterId, Option<DiscoveredInstallation>> {
+    let dirs: Vec<PathBuf> =
+        settings.installations.iter().map(|it| it.server_dir.clone()).collect();
+    let discovery = discovery::discover(&Machine { disk: Vec::new(), ..Machine::local() }, &dirs);
+
+    let find = |dir: &PathBuf| {
+        let real_dir = dir.realpath().unwrap_or_else(|_| dir.clone());
+        discovery.installations.iter().find(|it| it.server_dir == real_dir).cloned()
     };
-    let own = found.installations.into_iter().filter(ours).flat_map(|it| it.own);
-    own.map(|node| node.address).collect()
+    settings.installations.iter().map(|it| (&it.cluster, find(&it.server_dir))).collect()
 }
 
 /// The part of `agent.toml` that lists the coordinators' addresses.

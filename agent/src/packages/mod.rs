@@ -3,6 +3,7 @@
 //! `grayfin_proto::packages` validates the zip, for the command line as well.
 
 mod download;
+pub mod edits;
 mod libc;
 mod plugins;
 mod repack;
@@ -30,6 +31,9 @@ pub use unpacked::{
     PluginOverlay, STAGE_PREFIX, StagedPackage, UnpackOptions, adjacent_dir, is_staging_dir_name,
     staging_dir,
 };
+
+/// Package contents that an upgrade never touches: the site's configuration, licence and work directory.
+pub(crate) const NEVER: [&str; 3] = ["clusterDemo", "dolphindb.cfg", "dolphindb.lic"];
 
 /// Why a package cannot be used.
 #[derive(Debug, thiserror::Error)]

@@ -28,7 +28,7 @@ use crate::{
     host::{
         NodeProcess, RunningNode,
         config_files::{BadLine, DdbConfig, shared_host_problem},
-        logs, moved, other_tools,
+        logs, moved, other_tools, site_paths,
         software::FileId,
         state_dirs::{BackupSource, measure_sizes},
     },
@@ -36,6 +36,7 @@ use crate::{
     probe::{
         Inner, LocalFacts, ProbeDepth, Prober, SLOW, Topology,
         cluster::filter_controllers,
+        edited_files::EditProbe,
         environment::{self, Packages, Volumes},
         init_script::{self, StartupScripts},
         licence::Licence,
@@ -55,6 +56,7 @@ use crate::{
 pub(crate) struct Cache {
     pub(super) packages: Packages,
     volumes: Volumes,
+    edits: EditProbe,
     state: Mutex<HostCache>,
     /// Held by the cheap probe that reads files. On an unresponsive volume it hangs, and concurrent ones would too.
     pub(super) reads: Arc<tokio::sync::Mutex<()>>,
@@ -204,6 +206,7 @@ impl Prober {
             server_dir: self.0.installation.server_dir.display().to_string(),
             installed: blocking.installed,
             replaced_files: Some(blocking.replaced_files),
+            edited_files: self.0.host_cache.edits.latest(),
             upgrade_mode: match self.0.installation.upgrade_mode {
                 UpgradeMode::Native => "native".to_owned(),
                 UpgradeMode::Script => "script".to_owned(),
@@ -510,6 +513,8 @@ impl Inner {
             self.exits.observe(&spec.alias, local.process_state(spec), &self.log_path(local, spec));
         }
         let installed = self.installed_version(local, own, answers);
+        // After a file was replaced by hand, only the nodes tell which package the others are from.
+        let running_version = answers.iter().filter_map(|it| it.version.known()).min();
         let (mut volumes, mut problems) =
             self.host_cache.volumes.probe(&self.installation, &self.state_dir);
         // Any access to an unresponsive volume would hang as well.
@@ -541,6 +546,16 @@ impl Inner {
             let exposed = || environment::exposed_backups(&self.installation);
             notes.extend(backups_answer.then(exposed).flatten());
             self.host_cache.state().next_start = (found, notes);
+
+            let processes = local.processes.all.iter().flatten().cloned();
+            let site_paths = site_paths::find(&self.installation, &all, processes);
+            let target = package.filter(|_| packages_answer);
+            self.host_cache.edits.refresh(
+                &self.installation,
+                &site_paths,
+                installed.known().or(running_version),
+                target,
+            );
         }
         let (obstacles, notes) = self.host_cache.state().next_start.clone();
         problems.extend(obstacles);

@@ -78,7 +78,7 @@ fn foreign_script_path(installation: &Installation, file: &Path) -> Option<PathB
 }
 
 /// Reports the site's own lines in the installed script: an upgrade to `target` would replace them.
-pub(super) fn local_edits(
+pub(crate) fn local_edits(
     installation: &Installation,
     installed: &Observed<DdbVersion>,
     target: Option<&DdbVersion>,
@@ -197,7 +197,7 @@ impl StartupScripts {
         // `host:port:alias/table/action`: table and action.
         let parts: Vec<&str> = name.split('/').skip(usize::from(name.contains('/'))).collect();
         let parts = if parts.is_empty() { vec![name] } else { parts };
-        matches!(kind, "stream_table" | "shared_table" | "subscription" | "engine")
+        matches!(kind, "stream_table" | "shared_table" | "shared_dict" | "subscription" | "engine")
             && parts.iter().filter(|part| !part.is_empty()).all(|part| self.contains_word(part))
     }
 

@@ -38,8 +38,9 @@ pub(super) struct InMemoryState {
 }
 
 /// Every kind of object that is listed.
-const KINDS: [&str; 7] = [
+const KINDS: [&str; 8] = [
     "shared_table",
+    "shared_dict",
     "stream_table",
     "subscription",
     "engine",
@@ -91,7 +92,7 @@ impl ObjectCollector<'_> {
         let shared = shared.as_ref().map_err(String::clone).and_then(|it| as_table(&OBJS, it));
         let mut began = Instant::now();
         let tables = self.query_tables(shared).await;
-        self.settle(&["shared_table", "stream_table"], tables, &mut began)?;
+        self.settle(&["shared_table", "shared_dict", "stream_table"], tables, &mut began)?;
         let subscriptions = self.query_subscriptions().await;
         self.settle(&["subscription"], subscriptions, &mut began)?;
         let engines = self.query_engines().await;
@@ -146,10 +147,14 @@ impl ObjectCollector<'_> {
         };
         match shared {
             Ok(shared) => {
-                let tables = shared_tables(shared).into_iter();
+                let tables = shared_objects(shared, "TABLE").into_iter();
                 self.add("shared_table", tables.filter(|name| !streams.contains(name)).collect());
+                self.add("shared_dict", shared_objects(shared, "DICTIONARY"));
             }
-            Err(why) => self.add_gap("shared_table", why),
+            Err(why) => {
+                self.add_gap("shared_table", why.clone());
+                self.add_gap("shared_dict", why);
+            }
         }
         let of_groups = raft_backed_tables(self.pool, self.spec, &persisted, self.call).await?;
         let (kept, streams) = streams.into_iter().partition(|name| of_groups.contains(name));
@@ -207,13 +212,13 @@ impl ObjectCollector<'_> {
     }
 }
 
-/// The shared in-memory tables in a response of `objs`.
-fn shared_tables(objects: &Table) -> Vec<String> {
+/// The shared in-memory objects of one form in a response of `objs`.
+fn shared_objects(objects: &Table, form: &str) -> Vec<String> {
     names_where(objects, "name", |at| {
         let flag = |name: &str| objects.column(name).and_then(|column| column.boolean(at));
         // A table of a database is only a handle: it has a path.
         let handle = objects.column("extra").and_then(|c| c.str(at)).is_some_and(|t| !t.is_empty());
-        flag("shared") == Some(true) && cell_equals(objects, "form", at, "TABLE") && !handle
+        flag("shared") == Some(true) && cell_equals(objects, "form", at, form) && !handle
     })
 }
 

@@ -12,8 +12,10 @@ use grayfin_types::{
     host::describe_unapplied,
     host::{MemoryInventory, MemoryObject, ProcessIdentity},
     host_sequence::node_state,
+    memory::describe_objects,
     reason::Observed,
     rule::check_rule,
+    text::pluralize,
     vouch::VouchedFact,
 };
 use tokio::time::Instant;
@@ -26,10 +28,10 @@ use crate::{
         hooks::put_into_service,
         host::{HostStep, HostSteps, Precheck},
         memory::{
-            TELLS_MEMORY, expected_objects, format_names, is_memory_overridden, memory_objects,
+            TELLS_MEMORY, expected_objects, is_memory_overridden, memory_objects, record_missing,
         },
         node_accounts::ensure_same_accounts,
-        node_identity::{ensure_same_nodes, unacknowledged},
+        node_identity::ensure_same_nodes,
         start_logs::{StartProgress, describe_waiting, log_excerpt, log_marks},
         starting::{blame_login, is_version_match, runs_installed_executable},
         systemd::{move_into_scopes, start_dependent_units},
@@ -49,6 +51,9 @@ const SCRIPT_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The losses that were reported to an operator.
 const REPORTED_LOST: Key<Vec<String>> = Key::new("told-lost");
+
+/// Those of them that a retry has given up.
+const GIVEN_UP: Key<Vec<String>> = Key::new("told-lost-meant");
 
 /// The coordinator watches these processes from here on, so it also learns of an exit while it was away.
 const PROCESSES: Key<BTreeMap<NodeAlias, ProcessIdentity>> = Key::new(JOINED_PROCESSES);
@@ -123,7 +128,7 @@ impl HostStep for JoinStep {
         // Both may start something that recreates shared tables and subscriptions.
         let dependent_units = start_dependent_units(ctx).await?;
         let in_service = put_into_service(host, ctx).await?;
-        ensure_nothing_lost(host, ctx).await?;
+        let missing = ensure_nothing_lost(host, ctx).await?;
         let ready = format!("{} nodes run {} and are ready", ready.len(), ctx.plan().target);
         let pending =
             ctx.with_deadline(host.nodes(ctx).pending_settings(ctx)).await.unwrap_or_default();
@@ -132,6 +137,7 @@ impl HostStep for JoinStep {
             scopes,
             dependent_units,
             in_service,
+            missing,
             describe_unapplied(&pending).unwrap_or_default(),
         ]))
     }
@@ -232,35 +238,61 @@ async fn is_loading(
 }
 
 /// S13: every memory-only object is back, or its loss was accepted by name, or by a retry after it was reported.
-async fn ensure_nothing_lost(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
+/// Returns a summary of what stays missing.
+async fn ensure_nothing_lost(host: &HostSteps, ctx: &Context) -> Result<String, StepError> {
     let expected = expected_objects(ctx)?;
-    if expected.is_empty() {
-        return Ok(());
+    if expected.is_empty() && ctx.host_plan().memory.iter().all(MemoryObject::is_batch_job) {
+        return Ok(String::new());
     }
+
+    let (inventory, script_runs) = wait_for_objects(host, ctx, &expected).await?;
+    let Some(inventory) = inventory else { return Ok(String::new()) };
+    let lost = unaccepted_losses(&expected, &inventory, &ctx.plan().accepted_losses);
+    if !lost.is_empty() && !is_memory_overridden(ctx) {
+        ensure_given_up(ctx, &lost, script_runs)?;
+    }
+
+    record_missing(ctx, &expected, Some(&inventory))?;
+    let missing = inventory.missing(&expected);
+    if missing.is_empty() {
+        return Ok(String::new());
+    }
+    let names = describe_objects(missing.into_iter().map(MemoryObject::loss_name));
+    Ok(format!("stayed missing from memory: {names}"))
+}
+
+/// Waits until the objects are back, or their time is up. Returns the last list, and whether a script still runs.
+async fn wait_for_objects(
+    host: &HostSteps,
+    ctx: &Context,
+    expected: &[MemoryObject],
+) -> Result<(Option<MemoryInventory>, bool), StepError> {
+    let is_complete = |inventory: &MemoryInventory| {
+        unaccepted_losses(expected, inventory, &ctx.plan().accepted_losses).is_empty()
+    };
     let next_deadline = || ctx.now() + STARTUP_SCRIPT_WAIT.min(ctx.remaining() / 2);
-    let (mut deadline, mut script_runs) = (next_deadline(), false);
-    let (mut poller, mut progress) = (Poller::default(), StartProgress::new(ctx, ctx.remaining()));
+    let mut deadline = next_deadline();
+    let mut script_runs = false;
+    let mut poller = Poller::default();
+    let mut progress = StartProgress::new(ctx, ctx.remaining());
+
     loop {
-        let accepted = &ctx.plan().accepted_losses;
         let inventory = memory_objects(host, ctx).await;
-        let lost = inventory.map(|inventory| {
-            inventory
-                .map(|inventory| unaccepted_losses(&expected, &inventory, accepted))
-                .unwrap_or_default()
-        });
-        if lost.as_ref().is_ok_and(Vec::is_empty) {
-            return Ok(());
+        if inventory.as_ref().is_ok_and(|it| it.as_ref().is_none_or(is_complete)) {
+            return Ok((inventory?, script_runs));
         }
-        if lost.is_err() || ctx.now() >= deadline {
+
+        if inventory.is_err() || ctx.now() >= deadline {
             let script_ran = script_runs;
             script_runs = is_script_running(host, ctx, &mut progress).await?;
             let has_time = ctx.remaining() > TELLS_MEMORY * 2;
             if !(has_time && (script_ran || script_runs)) {
-                return report_lost(ctx, lost?, script_runs);
+                return Ok((inventory?, script_runs));
             }
             // Its last objects, and the next script, may appear a moment after it ends.
             deadline = next_deadline();
         }
+
         if script_runs {
             ctx.with_deadline(tokio::time::sleep(SCRIPT_POLL_INTERVAL)).await?;
         } else {
@@ -269,27 +301,30 @@ async fn ensure_nothing_lost(host: &HostSteps, ctx: &Context) -> Result<(), Step
     }
 }
 
-/// Fails with what is lost, unless that was reported before and an operator retries.
-fn report_lost(ctx: &Context, lost: Vec<String>, script_runs: bool) -> Result<(), StepError> {
-    if is_memory_overridden(ctx) {
-        tracing::warn!(?lost, "these were in memory; the check is overridden");
+/// Fails with what is lost, unless all of it was reported before and an operator retries.
+fn ensure_given_up(ctx: &Context, lost: &[String], script_runs: bool) -> Result<(), StepError> {
+    let is_listed = |key: &Key<Vec<String>>| -> Result<bool, StepError> {
+        let names =
+            BTreeSet::from_iter(ctx.read_journal(ctx.step(), key)?.pop().unwrap_or_default());
+        Ok(lost.iter().all(|name| names.contains(name)))
+    };
+    if is_listed(&GIVEN_UP)? {
         return Ok(());
     }
-    let lost = unacknowledged(ctx, &REPORTED_LOST, lost)?;
-    if lost.is_empty() {
-        return Ok(());
+    if ctx.is_ordered() && is_listed(&REPORTED_LOST)? {
+        return ctx.append_journal(&GIVEN_UP, &lost.to_vec());
     }
+    ctx.append_journal(&REPORTED_LOST, &lost.to_vec())?;
+
     let remedy = if script_runs {
         "A startup script still runs: wait for its end, then retry. What is still missing then is given up"
     } else {
-        "Make them again; or retry, and the rollout continues without them"
+        "Create them again, then retry. A retry gives up what is still missing, on this host only"
     };
-    let message = format!(
-        "{} things that were in memory are not there again, and nobody accepted that: {}. {way}",
-        lost.len(),
-        format_names(&lost),
-        way = remedy
-    );
+    let count = pluralize(lost.len(), "object");
+    let names = describe_objects(lost);
+    let message =
+        format!("{count} did not come back after the restart: {names}. {way}", way = remedy);
     Err(StepError::new(Code::MemoryLoss, message))
 }
 

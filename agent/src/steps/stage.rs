@@ -30,6 +30,7 @@ use crate::{
         },
         config_drift::snapshot_settings,
         copying::has_backup,
+        edited_files::{ensure_edits_named, ensure_init_script_unedited},
         host::{HostStep, HostSteps, Precheck, VerifiedStage},
         site_paths::find_site_paths,
         software::{OLD_PREFIX, dry_run_native, dry_run_script},
@@ -114,8 +115,12 @@ impl HostStep for StageStep {
                 ensure_replaceable(ctx.installation())?;
                 let outdated_plugins = staged.skip_outdated_plugins(&ctx.installation().server_dir);
                 let skipped_site_paths = staged.skip(&site_paths);
+                ensure_init_script_unedited(ctx)?;
+                let kept = ensure_edits_named(ctx, &site_paths)?;
+                staged.skip(&kept);
+                let untouched = [site_paths, kept].concat();
                 let mut change = match ctx.mode() {
-                    UpgradeMode::Native => dry_run_native(&this, ctx, &staged, &site_paths)?,
+                    UpgradeMode::Native => dry_run_native(&this, ctx, &staged, &untouched)?,
                     UpgradeMode::Script => dry_run_script(ctx)?,
                 };
                 for plugin in &outdated_plugins {

@@ -127,6 +127,7 @@ fn at_quiesce(folder: &std::path::Path) -> impl Fn(Event) + use<> {
             took_ms: 0,
             backup: None,
             units_down: Vec::new(),
+            missing_objects: Vec::new(),
             processes: None,
         });
     }

@@ -15,6 +15,7 @@ mod crash;
 mod doctor;
 mod double;
 mod downtime;
+mod edited_files;
 mod failed_starts;
 mod hooks;
 mod inheritance;

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use grayfin_agent::{
-    step_context::{Canceller, StepError},
+    step_context::{Canceller, Key, StepError},
     steps::Executor,
 };
-use grayfin_types::{Code, host::MemoryObject, plan::Override, step::Step};
+use grayfin_types::{Code, host::MemoryObject, memory::ExpectedBack, plan::Override, step::Step};
 
 use crate::common::{Host, within_some_limit};
 
@@ -34,15 +34,20 @@ async fn quiesce(host: &Host) -> Result<String, StepError> {
     Ok(host.steps.execute(Step::Quiesce, &host.context(Step::Quiesce)).await?.0)
 }
 
-/// Runs the remaining steps. The restart empties the memory.
+/// Runs the remaining steps.
 async fn restart(host: &Host) -> Result<(), StepError> {
+    start_empty(host).await;
+    host.run(Step::Join).await.map(drop)
+}
+
+/// Runs the steps from the stop to the start, which empty the memory.
+async fn start_empty(host: &Host) {
     host.fake.set(|inner| inner.memory.clear());
     for step in [Step::Stop, Step::Backup, Step::Upgrade] {
         host.run(step).await.unwrap();
     }
     host.double.set_first_start(true);
     host.run(Step::Start).await.unwrap();
-    host.run(Step::Join).await.map(drop)
 }
 
 #[tokio::test]
@@ -114,4 +119,72 @@ async fn the_override_holds_and_what_it_gives_up_is_named() {
     let summary = quiesce(&host).await.unwrap();
     assert!(summary.contains("/import") && summary.contains("/orders"), "{summary}");
     restart(&host).await.unwrap();
+}
+
+/// Runs `join` with a limit in which a missing object is noticed soon.
+async fn join(host: &Host) -> Result<String, String> {
+    within_some_limit("the comparison", async |limit: Duration| {
+        let ctx = host.context(Step::Join).for_step(Step::Join, false, limit, Canceller::default());
+        match host.steps.execute(Step::Join, &ctx).await {
+            Ok(summary) => Some(Ok(summary.0)),
+            Err(error) => (error.code == Code::MemoryLoss).then_some(Err(error.message)),
+        }
+    })
+    .await
+}
+
+fn reported_missing(host: &Host, step: Step) -> Vec<String> {
+    let key: Key<Vec<String>> = Key::new(grayfin_agent_core::entries::MISSING_OBJECTS);
+    host.context(step).read_journal(step, &key).unwrap().pop().unwrap_or_default()
+}
+
+#[tokio::test]
+async fn objects_that_are_expected_back_permit_the_stop_and_are_compared() {
+    let mut host = guarded(&[&[table("bids"), table("asks"), table("later")]]).await;
+    host.adjust_plan = |plan| {
+        plan.hosts[0].memory = ["bids", "asks", "dropped"].map(table).into();
+        let names = plan.hosts[0].memory.iter().map(MemoryObject::loss_name).collect();
+        plan.expected_back = Some(ExpectedBack { digest: "0badcafe".into(), names });
+    };
+    let message = quiesce(&host).await.unwrap_err().message;
+    assert!(
+        message.contains("--expect-back 0badcafe")
+            && message.contains("/later")
+            && !message.contains("/bids"),
+        "{message}"
+    );
+    host.undo_from(Step::Quiesce).await;
+
+    host.fake.set(|inner| inner.memory = vec![table("bids"), table("asks")]);
+    quiesce(&host).await.unwrap();
+    assert_eq!(reported_missing(&host, Step::Quiesce), ["node43/stream_table/dropped"]);
+
+    start_empty(&host).await;
+    let message = join(&host).await.unwrap_err();
+    assert!(message.starts_with("2 objects") && !message.contains("dropped"), "{message}");
+
+    // The operator creates one again, and the retry gives up the other.
+    host.fake.set(|inner| inner.memory = vec![table("asks")]);
+    assert!(
+        join(&host)
+            .await
+            .unwrap()
+            .contains("stayed missing from memory: «node43/stream_table/bids»")
+    );
+    assert_eq!(
+        reported_missing(&host, Step::Join),
+        ["bids", "dropped"].map(|it| table(it).loss_name())
+    );
+}
+
+#[tokio::test]
+async fn what_an_undone_stop_has_destroyed_is_still_expected_back() {
+    let host = guarded(&[&[MemoryObject { provided_for: true, ..table("manual") }]]).await;
+    quiesce(&host).await.unwrap();
+    host.fake.set(|inner| inner.memory.clear());
+    host.undo_from(Step::Quiesce).await;
+
+    quiesce(&host).await.unwrap();
+    start_empty(&host).await;
+    assert!(join(&host).await.unwrap_err().contains("/manual"));
 }

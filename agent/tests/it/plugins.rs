@@ -15,7 +15,7 @@ use crate::common::{Host, NEW};
 const ODBC: &str = "odbc-Linux-X86-2.00.8-2.00.8.3.zip";
 const DESCRIPTION: &str = "odbc,libOdbc.so,2.00.8.3\n";
 
-fn add_archive(host: &mut Host, file: &str, files: &[(&str, &str)]) {
+pub(crate) fn add_archive(host: &mut Host, file: &str, files: &[(&str, &str)]) {
     let path = host.installation.package_dir.join(file);
     let mut zip = ZipWriter::new(fs::File::create(&path).unwrap());
     for (name, text) in files {

@@ -40,6 +40,16 @@ const SUCCESS: &str =
 /// A host whose nodes are down already, up to the backup. No process of it ever runs.
 async fn host(script: &str) -> Host {
     let mut host = Host::new("dolphindb");
+    use_script(&mut host, script);
+    host.run_to(Step::Backup).await;
+    host
+}
+
+pub(crate) fn use_vendor_script(host: &mut Host) {
+    use_script(host, &[ANSWERS, COPY, SUCCESS].concat());
+}
+
+fn use_script(host: &mut Host, script: &str) {
     host.mode = UpgradeMode::Script;
     let bin = host.path("bin");
     fs::create_dir(&bin).unwrap();
@@ -56,8 +66,6 @@ async fn host(script: &str) -> Host {
     write_program(&bin.join("clear"), "#!/bin/sh\n[ -n \"$TERM\" ]\n");
     host.installation.path = format!("{}:/usr/bin:/bin", bin.display());
     write_program(&host.installation.upgrade_script, script);
-    host.run_to(Step::Backup).await;
-    host
 }
 
 /// Runs the upgrade with a limit in which a hanging script is noticed soon.

@@ -56,8 +56,9 @@ pub use view::View;
 /// 12: upgraded nodes are watched and judged; unverified rows. 13: plans keep the options of their request; failed
 /// hosts and versions; rollbacks. 14: calendars know their years; commands name
 /// their format; failures have a cause, and count in other clusters. 15: hosts without an undo; pipelines that are no
-/// longer judged; baselines know their time.
-pub const FORM: u8 = 15;
+/// longer judged; baselines know their time. 16: objects that are expected back, or stayed missing;
+/// edited files; a rollback target belongs to controllers, not to a name.
+pub const FORM: u8 = 16;
 
 /// Computes SHA-256 in hex. The caller supplies it, so that the core needs no cryptography.
 pub type Hasher<'a> = &'a dyn Fn(&[u8]) -> String;

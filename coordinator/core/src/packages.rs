@@ -8,13 +8,13 @@ use grayfin_types::{
 };
 
 use crate::{
-    apply::Applier,
+    apply::{Applier, rollback::is_same_release},
     gates::{
         GateInput,
         software::{added_packages, is_needed, transfer_state},
     },
     state::{
-        PackageRecord, State,
+        PackageRecord, State, UpgradeRecord,
         commands::{PackageAction, PackageRequest, Response},
     },
     view::View,
@@ -43,11 +43,23 @@ pub fn offers_for(state: &State, view: &View, host: &HostId) -> Vec<PackageOffer
             all.push(PackageOffer { cluster, file, package: package.clone(), needed });
         }
     }
+
+    // Hosts fetch them in this order, and a repair must not wait for the installed version's.
+    all.sort_by_cached_key(|offer| {
+        let installed = view.facts(host, &offer.cluster).and_then(|it| it.value.installed.known());
+        installed
+            .zip(parse_name(&offer.file))
+            .is_some_and(|(it, (_, version))| it.has_same_numbers(&version))
+    });
     all
 }
 
 /// Lists every package with its transfer state on each host. The coordinators' own copies are not known here.
 pub fn package_lines(state: &State, view: &View) -> Vec<PackageLine> {
+    let rollback_targets =
+        Vec::from_iter(state.clusters().into_iter().filter_map(|cluster| {
+            rollback_target(state, &cluster).map(|version| (cluster, version))
+        }));
     let line = |(file, package): (&String, &PackageRecord)| {
         let (_, version) = parse_added_name(file)?;
         let hosts = state.hosts.values().filter(|enrolment| enrolment.gone.is_none());
@@ -62,6 +74,11 @@ pub fn package_lines(state: &State, view: &View) -> Vec<PackageLine> {
         Some(PackageLine {
             file: file.clone(),
             unused: is_unused(state, view, file, &version),
+            rollback_for: rollback_targets
+                .iter()
+                .filter(|(_, it)| is_for_version(file, &version, it))
+                .map(|(cluster, _)| cluster.clone())
+                .collect(),
             version,
             bytes: package.bytes,
             sha256: package.sha256.clone(),
@@ -74,13 +91,24 @@ pub fn package_lines(state: &State, view: &View) -> Vec<PackageLine> {
     state.packages.iter().filter_map(line).collect()
 }
 
+/// The version that a cluster could be rolled back to, now or once its running upgrade has reached a host.
+fn rollback_target(state: &State, cluster: &ClusterId) -> Option<DdbVersion> {
+    let mut record = state.upgrade_record(cluster);
+    if let Some(upgrade) = state.active_rollout(cluster).filter(|it| it.plan.kind().is_upgrade()) {
+        record = UpgradeRecord::after(state, record, &upgrade.plan);
+    }
+    record.filter(|it| is_same_release(&it.previous, &it.newest)).map(|it| it.previous)
+}
+
+/// A plugin archive serves every patch of its release.
+fn is_for_version(file: &str, file_version: &DdbVersion, version: &DdbVersion) -> bool {
+    version.has_same_numbers(file_version)
+        || parse_name(file).is_none() && version.release() == file_version.release()
+}
+
 /// A host of unknown version may need any package.
 fn is_unused(state: &State, view: &View, file: &str, version: &DdbVersion) -> bool {
-    // A plugin archive serves every patch of its release.
-    let is_archive = parse_name(file).is_none();
-    let serves = |it: &DdbVersion| {
-        it.has_same_numbers(version) || is_archive && it.release() == version.release()
-    };
+    let serves = |it: &DdbVersion| is_for_version(file, version, it);
     let has_passed_it = |host: &HostId, cluster: &ClusterId| {
         view.facts(host, cluster).is_some_and(|observed| {
             let mut versions = observed.value.running_versions();

@@ -4,6 +4,7 @@ use std::{fmt::Display, str::FromStr, time::Duration};
 
 use grayfin_types::{
     HostId,
+    edited_files::EditChoice,
     plan::{
         CANARY_RATE, CanarySpec, PauseAfter, PlanRequest, RecoveryPolicy, StartTime, UpgradeMode,
     },
@@ -64,6 +65,8 @@ pub(super) fn plan_request(spec: Option<v1::RolloutSpec>) -> Result<PlanRequest,
         first_host,
         not_before,
         change_ticket,
+        expect_back,
+        edited_files,
     } = spec.unwrap_or_default();
     let mut request = PlanRequest::new(parse("spec.cluster", &cluster)?, "");
     request.mode_of_hosts = true;
@@ -93,6 +96,12 @@ pub(super) fn plan_request(spec: Option<v1::RolloutSpec>) -> Result<PlanRequest,
     request.overrides = overrides.into_iter().collect();
     request.overrides.sort();
     request.accept_losses = accept_losses;
+    request.expect_back.extend(parse_optional::<String>("spec.expect_back", &expect_back)?);
+    request.edited_files = match known("spec.edited_files", edited_files)? {
+        v1::EditedFiles::Unspecified => None,
+        v1::EditedFiles::Keep => Some(EditChoice::Keep),
+        v1::EditedFiles::Replace => Some(EditChoice::Replace),
+    };
     request.canary = canary_spec(canary.unwrap_or_default())?;
     let soak = soak.map(Duration::try_from).transpose().map_err(|why| invalid("spec.soak", why))?;
     request.soak_ms = soak.map(millis);

@@ -11,8 +11,9 @@ use grayfin_types::{
     host_sequence::{Report, ReportKind},
     ids::NodeRole,
     plan::PlanResponse,
-    reason::{Decision, Finding, Reason, Responsible},
+    reason::{Finding, Reason, Responsible},
     rollout::{CanaryStatus, HostLine, HostPhase, HostStatus, RolloutState, RolloutStatus},
+    status_view::CheckResult,
     status_view::PreflightOutcome,
     step::Step,
     ways_out::{WayOut, WaysOut},
@@ -306,28 +307,29 @@ pub(super) fn plan(answer: &PlanResponse) -> v1::PlanRolloutResponse {
     v1::PlanRolloutResponse {
         outcome: outcome.into(),
         text: preflight.text,
-        checks: answer.findings.iter().map(check).collect(),
+        checks: answer.findings.iter().map(|it| check(it, &answer.findings)).collect(),
         plan_hash: answer.plan.as_ref().map(|plan| plan.hash.clone()).unwrap_or_default(),
         hosts: hosts.map(|it| it.host.to_string()).collect(),
         estimated_duration: preflight.time.and_then(|it| duration(it.ms)),
         notes: preflight.notes,
+        expect_back: preflight.expect_back.unwrap_or_default(),
         fallback: answer.plan.as_ref().map(|plan| plan.fallback().to_owned()).unwrap_or_default(),
     }
 }
 
-fn check(finding: &Finding) -> v1::Check {
-    let result = match finding.decision {
-        Decision::Pass if finding.is_unjudged() => v1::CheckResult::NotJudged,
-        Decision::Pass => v1::CheckResult::Pass,
-        Decision::Wait { .. } | Decision::Block { .. } if finding.overridden.is_some() => {
-            v1::CheckResult::Overridden
-        }
-        Decision::Wait { .. } => v1::CheckResult::Wait,
-        Decision::Block { .. } => v1::CheckResult::Block,
+fn check(finding: &Finding, siblings: &[Finding]) -> v1::Check {
+    let result = match finding.outcome(siblings) {
+        CheckResult::Pass => v1::CheckResult::Pass,
+        CheckResult::NotJudged => v1::CheckResult::NotJudged,
+        CheckResult::Overridden => v1::CheckResult::Overridden,
+        CheckResult::Wait => v1::CheckResult::Wait,
+        CheckResult::Block => v1::CheckResult::Block,
+        CheckResult::Other => v1::CheckResult::Unspecified,
     };
     v1::Check {
         name: finding.gate.clone(),
         result: result.into(),
         reasons: reasons(finding.decision.reasons()),
+        note: finding.note.clone().unwrap_or_default(),
     }
 }

@@ -224,6 +224,7 @@ async fn remove(
 ) -> Result<Exit, Error> {
     let lines = fetch_list(client).await?;
     let mut removed = Vec::new();
+    let mut warnings = Vec::new();
     for wanted in packages {
         let name =
             parse_download_name(wanted).map(|(platform, version)| file_name(&version, platform));
@@ -243,9 +244,21 @@ async fn remove(
             let package = PackageFile { file: line.file.clone(), ..PackageFile::default() };
             request_change(client, package, reason, false).await?;
             removed.push(line.file.clone());
+            if !line.rollback_for.is_empty() {
+                let (file, clusters) =
+                    (&line.file, grayfin_types::text::join_names(&line.rollback_for));
+                let warning = format!(
+                    "a rollback of `{clusters}` needs `{file}`. To keep that way back: `grayfin package add {file}`"
+                );
+                // With `--json`, a script may read stderr as one document.
+                if !output.json {
+                    output.print_warning(&warning);
+                }
+                warnings.push(warning);
+            }
         }
     }
-    output.print_json_or_text(&json!({ "removed": removed }), || {
+    output.print_json_or_text(&json!({ "removed": removed, "warnings": warnings }), || {
         removed.iter().map(|file| format!("{file} removed\n")).collect()
     })?;
     Ok(Exit::Done)
@@ -650,6 +663,7 @@ mod tests {
         };
         PackageLine {
             unused: false,
+            rollback_for: Vec::new(),
             file: "DolphinDB_Linux64_V2.00.16.2.zip".to_owned(),
             version: "2.00.16.2".parse().unwrap(),
             bytes: 9,
@@ -744,6 +758,7 @@ mod tests {
         let copy = |id, bytes, why: &str| CoordinatorCopy { id, bytes, why: why.to_owned() };
         let package = PackageLine {
             unused: false,
+            rollback_for: Vec::new(),
             file: "DolphinDB_Linux64_V2.00.16.2.zip".to_owned(),
             version: "2.00.16.2".parse().unwrap(),
             bytes: 3 << 20,

@@ -5,11 +5,11 @@ use std::{collections::BTreeMap, ffi::OsString, path::Path};
 use clap::FromArgMatches;
 use grayfin_language::translate;
 use grayfin_proto::command_line::LanguageOption;
-use grayfin_types::start_command::FIXED_VERSION;
+use grayfin_types::start_command::{FIXED_VERSION, YOUR_REASON};
 
 use crate::cli::output::{Error, Output};
 
-const PLACEHOLDERS: [&str; 4] = ["REASON", "REFERENCE", FIXED_VERSION, "FILE"];
+const PLACEHOLDERS: [&str; 5] = ["REASON", YOUR_REASON, "REFERENCE", FIXED_VERSION, "FILE"];
 
 /// Splits an argument into what stands before its placeholder, and the placeholder.
 fn split(arg: &OsString) -> Option<(&str, &'static str)> {
@@ -58,7 +58,7 @@ fn value_of(placeholder: &str, can_ask: bool, output: Output) -> Result<String, 
             .ok_or_else(|| Error::unconfirmed("nothing was changed"));
     }
     let message = format!("`{placeholder}` is a placeholder: write the real value in its place");
-    if placeholder == FIXED_VERSION {
+    if [FIXED_VERSION, YOUR_REASON].contains(&placeholder) {
         return Err(Error::usage(message));
     }
     // With `--json`, a script may read stderr as one document.

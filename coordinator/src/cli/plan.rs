@@ -14,6 +14,7 @@ use grayfin_proto::{
 use grayfin_types::{
     ClusterId, NodeAlias, RolloutKind,
     host::{BackupClass, BackupPart},
+    memory::describe_objects,
     plan::{
         CanarySpec, HostPlan, Plan, PlanRequest, PlanResponse, RecoveryPolicy, RemainingCapacity,
         UpgradeMode,
@@ -54,6 +55,7 @@ pub(crate) async fn preflight(
     output.print_view(&answer, |width| {
         let mut text = status_view::draw_preflight(&answer, verbose, width);
         append_assessment(&mut text, &answer, width);
+        append_start_command(&mut text, &answer, width);
         text
     })?;
     Ok(plan_exit_code(&answer))
@@ -67,7 +69,11 @@ pub(crate) async fn plan(
     output: Output,
 ) -> Result<Exit, Error> {
     let answer = fetch_plan(client, &args.to_request(client, "plan").await?, output).await?;
-    output.print_view(&answer, |width| draw_plan_response(&answer, verbose, width))?;
+    output.print_view(&answer, |width| {
+        let mut text = draw_plan_response(&answer, verbose, width);
+        append_start_command(&mut text, &answer, width);
+        text
+    })?;
     Ok(plan_exit_code(&answer))
 }
 
@@ -165,7 +171,9 @@ pub(crate) async fn start(
 fn print_unseen_findings(findings: &[Finding], output: Output) {
     for finding in findings {
         match (finding.gate.as_str(), &finding.note, finding.decision.reasons().first()) {
-            ("overrides" | "rollback" | "window", Some(note), _) => output.print_note(note),
+            ("overrides" | "rollback" | "window" | "edited-files", Some(note), _) => {
+                output.print_note(note);
+            }
             (
                 check @ (crate::planning::CONFIGURATION | grayfin_types::plan::SITE_CHECK),
                 Some(note),
@@ -287,6 +295,19 @@ fn append_assessment(text: &mut Text, answer: &PlanResponse, width: usize) {
     if let Some(known) = answer.assessment.as_ref().filter(|_| !nothing) {
         text.blank_line();
         text.append(draw_assessment_summary(known, width));
+    }
+}
+
+fn append_start_command(text: &mut Text, response: &PlanResponse, width: usize) {
+    if let Some(command) = response.preflight.as_ref().and_then(|it| it.start_command.as_ref()) {
+        text.blank_line();
+        text.paragraph(
+            Tone::Title,
+            "",
+            "Only your consent is missing. If you agree to all of the above:",
+            width,
+        );
+        text.command(command);
     }
 }
 
@@ -527,11 +548,14 @@ fn draw_settings(out: &mut Text, plan: &Plan, verbose: bool, width: usize) {
     for loss in &plan.accepted_losses {
         line("accepted loss", loss);
     }
-    let memory = plan.hosts.iter().flat_map(|host| &host.memory);
-    let lost =
-        memory.filter(|it| !it.provided_for && !plan.accepted_losses.contains(&it.loss_name()));
-    for object in lost {
-        line("will be lost", &object.loss_name());
+
+    let memory = plan.hosts.iter().filter(|it| !it.already_done).flat_map(|host| &host.memory);
+    let mut at_risk = Vec::from_iter(memory.filter(|it| !it.provided_for).map(|it| it.loss_name()));
+    at_risk.retain(|name| !plan.accepted_losses.contains(name));
+    if verbose {
+        at_risk.iter().for_each(|name| line("may be lost", name));
+    } else if !at_risk.is_empty() {
+        line("may be lost", &describe_objects(at_risk));
     }
 }
 
@@ -547,7 +571,7 @@ fn draw_host_details(out: &mut Text, host: &HostPlan, width: usize) {
         out.paragraph(Tone::Plain, "  stays up       ", &text, width);
     }
     for object in host.memory.iter().filter(|object| object.provided_for) {
-        let text = format!("{}, made again at the start", object.loss_name());
+        let text = format!("{}, expected back after the start", object.loss_name());
         out.paragraph(Tone::Plain, "  only in memory ", &text, width);
     }
     let backup = format!("{} to {}", format_backup_total(&host.backup), host.backup_dir);

@@ -369,11 +369,15 @@ pub(crate) fn draw_preflight(answer: &PlanResponse, verbose: bool, width: usize)
     out
 }
 
-/// Draws what the checks that pass have to add.
+/// Draws what the checks have to add.
 fn draw_notes(out: &mut Text, findings: &[Finding], width: usize) {
-    for finding in findings.iter().filter(|it| it.decision.is_pass() && !it.is_unjudged()) {
+    for finding in findings.iter().filter(|it| it.outcome(findings) != CheckResult::NotJudged) {
         if let Some(note) = &finding.note {
-            let label = format!("`{}` passes, with a note: ", finding.gate);
+            let label = if finding.decision.is_pass() {
+                format!("`{}` passes, with a note: ", finding.gate)
+            } else {
+                format!("`{}` also has a note: ", finding.gate)
+            };
             out.paragraph(Tone::Wait, "", &(label + note), width);
         }
     }
@@ -415,7 +419,7 @@ fn draw_checks(out: &mut Text, checks: &[Check], width: usize) {
             CheckResult::Block => ("BLOCK", Tone::Bad),
             CheckResult::Wait => ("WAIT", Tone::Wait),
             CheckResult::Overridden => ("ignored", Tone::Wait),
-            CheckResult::NotJudged => ("unknown", Tone::Wait),
+            CheckResult::NotJudged => ("not judged", Tone::Wait),
             CheckResult::Pass => ("pass", Tone::Plain),
             CheckResult::Other => ("?", Tone::Plain),
         };

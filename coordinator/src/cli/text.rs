@@ -129,6 +129,11 @@ impl Text {
         }
     }
 
+    /// Adds a command to copy. It is neither wrapped nor translated.
+    pub(crate) fn command(&mut self, command: &str) {
+        self.push(Tone::Plain, format!("  {command}"));
+    }
+
     /// Like `paragraph`, but the text consists of names and is not translated.
     pub(crate) fn paragraph_of_names(&mut self, tone: Tone, label: &str, text: &str, width: usize) {
         let said = translate(label);

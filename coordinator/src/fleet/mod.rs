@@ -5,6 +5,7 @@ pub mod file;
 pub mod review;
 
 use std::{
+    collections::BTreeSet,
     collections::{BTreeMap, HashMap},
     sync::Arc,
     time::Duration,
@@ -13,6 +14,7 @@ use std::{
 use grayfin_coordinator_core::{
     Cmd,
     fleet::{self, Candidate, PendingPlan, decide, preflight_outcome},
+    gates::Gate,
     gates::software::proofs,
     state::{
         fleet::{
@@ -128,16 +130,17 @@ impl FleetService {
         ))
     }
 
-    /// Checks every reachable cluster of the waves, with bounded concurrency.
+    /// Checks every reachable cluster of the waves, with bounded concurrency. Also returns their notes on edited files.
     async fn check_candidates(
         &self,
         wanted: &FleetRequest,
         strategy: &Strategy,
         target: &DdbVersion,
         by: &str,
-    ) -> Result<BTreeMap<ClusterId, Candidate>, Status> {
+    ) -> Result<(BTreeMap<ClusterId, Candidate>, BTreeSet<String>), Status> {
         let state = self.ctx.store.state();
         let mut candidates = BTreeMap::new();
+        let mut notes = BTreeSet::new();
         let mut there = Vec::new();
         for cluster in fleet::assign_waves(&state, strategy).of.into_keys() {
             let all = self
@@ -161,11 +164,16 @@ impl FleetService {
                 let (ctx, by) = (Arc::clone(&self.ctx), by.to_owned());
                 looking.spawn(async move { (cluster, planning::plan(&ctx, request, by).await) });
             }
-            let Some(looked) = looking.join_next().await else { return Ok(candidates) };
+            let Some(looked) = looking.join_next().await else { return Ok((candidates, notes)) };
             let (cluster, answer) = looked.map_err(|e| {
                 Status::internal(format!("{}: a plan was not made: {e}", Code::Internal))
             })?;
-            candidates.insert(cluster, Candidate::Checked(preflight_outcome(&answer?)));
+            let answer = answer?;
+            let edits = answer.findings.iter().find(|it| it.gate == Gate::EditedFiles.name());
+            notes.extend(
+                edits.and_then(|it| it.note.as_ref()).map(|note| format!("{cluster}: {note}")),
+            );
+            candidates.insert(cluster, Candidate::Checked(preflight_outcome(&answer)));
         }
     }
 }
@@ -236,12 +244,14 @@ impl Fleet for FleetService {
         };
         // Fail fast on an unknown strategy name.
         let planned = strategy(&self.ctx.store.state())?;
-        let candidates = self.check_candidates(&wanted, &planned, &target, &by).await?;
+        let (candidates, notes) = self.check_candidates(&wanted, &planned, &target, &by).await?;
         let state = self.ctx.store.state();
         let strategy = strategy(&state)?;
         let named = (wanted.strategy.as_str(), &strategy);
         let wished = (&target, &wanted.terms);
-        let plan = self.ctx.view.read(|view| fleet::plan(&state, view, named, wished, &candidates));
+        let mut plan =
+            self.ctx.view.read(|view| fleet::plan(&state, view, named, wished, &candidates));
+        plan.warnings.extend(notes);
         Ok(Response::new(documents::to_document(&plan)))
     }
 

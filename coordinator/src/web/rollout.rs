@@ -379,7 +379,7 @@ fn check_row(check: &Check) -> Markup {
         CheckResult::Block => (Tone::Bad, "blocks"),
         CheckResult::Wait => (Tone::Wait, "waits"),
         CheckResult::Overridden => (Tone::Wait, "ignored"),
-        CheckResult::NotJudged => (Tone::Wait, "unknown"),
+        CheckResult::NotJudged => (Tone::Wait, "not judged"),
         CheckResult::Pass => (Tone::Good, "passes"),
         CheckResult::Other => (Tone::Plain, "?"),
     };

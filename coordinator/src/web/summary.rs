@@ -79,6 +79,8 @@ struct HostSummary {
     /// By an operator.
     skipped: bool,
     units_down: Vec<String>,
+    /// What was only in memory before its stop, and stayed missing.
+    missing_objects: Vec<String>,
     backup: Option<Backup>,
 }
 
@@ -115,6 +117,9 @@ enum WaiverKind {
     Override,
     Vouch,
     AcceptedLoss,
+    ExpectedBack,
+    KeptEdits,
+    ReplacedEdits,
     DiskRisk,
     Kill,
     Proof,
@@ -132,6 +137,9 @@ impl WaiverKind {
             Self::Override => "Ignored check",
             Self::Vouch => "Vouched for",
             Self::AcceptedLoss => "Accepted loss",
+            Self::ExpectedBack => "Objects expected back",
+            Self::KeptEdits => "Edited files to keep",
+            Self::ReplacedEdits => "Edited files to replace",
             Self::DiskRisk => "Disk risk accepted",
             Self::Kill => "SIGKILL allowed",
             Self::Proof => "Relied on the proof of",
@@ -191,6 +199,17 @@ fn waivers(rollout: &Rollout, timeline: &Timeline) -> Vec<Waiver> {
             add(WaiverKind::Vouch, &subject, &it.by, &it.reason);
         }
     }
+    for (kind, is_kept) in [(WaiverKind::KeptEdits, true), (WaiverKind::ReplacedEdits, false)] {
+        if let Some(edits) = &plan.edits
+            && let Some(files) =
+                edits.describe(|it| it.needs_choice() && it.is_kept(edits.choice) == is_kept)
+        {
+            add(kind, &files, &rollout.by, "");
+        }
+    }
+    if let Some(consent) = &plan.expected_back {
+        add(WaiverKind::ExpectedBack, &consent.digest, &rollout.by, "");
+    }
     plan.accepted_losses.iter().for_each(|it| add(WaiverKind::AcceptedLoss, it, &rollout.by, ""));
     all
 }
@@ -222,6 +241,7 @@ impl Summary {
                 ),
                 skipped: skipped.contains(&it.host),
                 units_down: it.units_down.clone(),
+                missing_objects: it.missing_objects.clone(),
                 backup: it.backup.clone().map(|(name, bytes)| Backup { name, bytes }),
             }
         };
@@ -318,6 +338,9 @@ impl Summary {
             @if let Some(rows) = &self.unverified_rows { p.note.bad { (label("Test rows were not read back")) (LocalizedText(&rows.why)) } }
             @for it in self.hosts.iter().filter(|it| !it.units_down.is_empty()) {
                 p.note.bad { (label("Units that did not start again")) (it.host) ": " (it.units_down.join(", ")) }
+            }
+            @for it in self.hosts.iter().filter(|it| !it.missing_objects.is_empty()) {
+                p.note.bad { (label("Stayed missing from memory")) (it.host) ": " (it.missing_objects.join(", ")) }
             }
             @if let Some(text) = describe_unjudged(&self.unjudged_checks) { p.note.bad { (LocalizedText(&text)) } }
             @for it in &self.missed_jobs { p.note.bad { (label("Scheduled job, probably missed")) (it.describe()) } }

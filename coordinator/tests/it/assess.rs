@@ -59,7 +59,7 @@ fn what_keeps_a_node_from_starting_is_shown_first_and_refuses_the_rollout() {
         let line = ["preflight", "trade", "--to", "3.00.5", "--canary", "off"];
         let preflight = grayfin(&lab, &line).await.expect(1).out;
         let row = preflight.lines().find(|line| line.starts_with("start-blockers ")).unwrap();
-        assert!(row.contains("BLOCK   db2: "), "{preflight}");
+        assert!(row.split_whitespace().skip(1).take(2).eq(["BLOCK", "db2:"]), "{preflight}");
         running.stop().await.unwrap();
     });
 }

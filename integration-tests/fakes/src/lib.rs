@@ -73,6 +73,7 @@ pub fn host(cluster: &ClusterId, host: &HostId) -> HostFacts {
         temporary: None,
         traffic: None,
         replaced_files: Some([].into()),
+        edited_files: None,
         nodes_file: None,
         orca_settings: Vec::new(),
         login_failure: None,

@@ -120,6 +120,8 @@ pub struct ArchiveEntry {
     pub mode: Option<u32>,
     /// Its size unpacked.
     pub bytes: u64,
+    /// The CRC-32 of its content.
+    pub crc32: u32,
     index: usize,
 }
 
@@ -323,6 +325,7 @@ struct ZipRecord {
     file_type: u32,
     mode: Option<u32>,
     bytes: u64,
+    crc32: u32,
 }
 
 impl ZipRecord {
@@ -351,6 +354,7 @@ impl ZipRecord {
             file_type: raw.unix_mode().map_or(0, |mode| mode & TYPE_BITS),
             mode: raw.unix_mode().map(|mode| mode & 0o777).filter(|mode| *mode != 0),
             bytes: if is_folder { 0 } else { raw.size() },
+            crc32: raw.crc32(),
             name,
         })
     }
@@ -383,12 +387,13 @@ impl ZipRecord {
 
     fn to_entry(&self, path: &Path) -> ArchiveEntry {
         let kind = if self.is_folder { EntryKind::Folder } else { EntryKind::File };
-        let Self { index, mode, bytes, .. } = *self;
+        let Self { index, mode, bytes, crc32, .. } = *self;
         ArchiveEntry {
             path: path.to_path_buf(),
             kind,
             mode: mode.map(|it| it & !0o022),
             bytes,
+            crc32,
             index,
         }
     }

@@ -6,9 +6,11 @@ use crate::{
     HostId, RolloutId, Seq, Token,
     cluster::UnsettledChunk,
     host_sequence::Report,
+    pipelines::{REPLICATION, STREAM_GRAPHS},
     plan::Plan,
     reason::{Finding, HasReasons, Reason},
     rollout::{CanaryStatus, RolloutState},
+    status_view::CheckResult,
     temporary_settings::TemporarySetting,
 };
 
@@ -60,6 +62,14 @@ impl HasReasons for Event {
     }
 }
 
+impl Finding {
+    /// Whether replication or stream graphs are not judged. Unlike an unjudged probe, that is news.
+    pub fn is_unjudged_pipeline(&self) -> bool {
+        [REPLICATION, STREAM_GRAPHS].contains(&self.gate.as_str())
+            && self.outcome(&[]) == CheckResult::NotJudged
+    }
+}
+
 impl EventBody {
     /// The result of the site check, if the event has nothing else. It is no kind of its own, which older clients could
     /// not read.
@@ -70,7 +80,7 @@ impl EventBody {
 
     /// Whether it only names checks that are no longer judged.
     pub fn has_only_unjudged(&self) -> bool {
-        matches!(self, Self::Gates { findings, .. } if !findings.is_empty() && findings.iter().all(Finding::is_unjudged))
+        matches!(self, Self::Gates { findings, .. } if !findings.is_empty() && findings.iter().all(Finding::is_unjudged_pipeline))
     }
 }
 

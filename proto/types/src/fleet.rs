@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     ClusterId, Code, DdbVersion, FleetRolloutId, RolloutId,
+    edited_files::EditChoice,
     plan::{CanarySpec, PauseAfter, PlanRequest, RecoveryPolicy, UpgradeMode},
     reason::Responsible,
     windows::{Freeze, MaintenanceWindow, Selector, Span},
@@ -474,6 +475,15 @@ pub struct RolloutOptions {
     /// `--override GATE=REASON`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub overrides: Vec<(String, String)>,
+    /// `--accept-loss`. With `CLUSTER:` before it, a name counts in that cluster only.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub accept_losses: Vec<String>,
+    /// `--expect-back DIGEST`, one for each cluster that needs it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub expect_back: Vec<String>,
+    /// `--edited-files`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub edited_files: Option<EditChoice>,
     /// The canary of each rollout.
     pub canary: CanarySpec,
     /// `--soak`.
@@ -494,6 +504,9 @@ impl Default for RolloutOptions {
             accept_compat_risk: None,
             accept_proof: false,
             overrides: Vec::new(),
+            accept_losses: Vec::new(),
+            expect_back: Vec::new(),
+            edited_files: None,
             canary: CanarySpec::New { rows_per_second: crate::plan::CANARY_RATE },
             soak_ms: None,
             recovery: None,
@@ -503,6 +516,17 @@ impl Default for RolloutOptions {
 }
 
 impl RolloutOptions {
+    /// The accepted losses that count in a cluster.
+    pub fn losses_in(&self, cluster: &ClusterId) -> Vec<String> {
+        // The name of a subscription has colons too, after its first slash.
+        let select = |loss: &String| match loss.split_once(':').filter(|(it, _)| !it.contains('/'))
+        {
+            Some((scope, name)) => (scope == cluster.as_str()).then(|| name.to_owned()),
+            None => Some(loss.clone()),
+        };
+        self.accept_losses.iter().filter_map(select).collect()
+    }
+
     /// Builds the request for one cluster.
     pub fn plan_request(&self, cluster: &ClusterId, target: &DdbVersion, by: &str) -> PlanRequest {
         PlanRequest {
@@ -513,7 +537,9 @@ impl RolloutOptions {
             accept_compat_risk: self.accept_compat_risk.clone(),
             accept_proof: self.accept_proof,
             overrides: self.overrides.clone(),
-            accept_losses: Vec::new(),
+            accept_losses: self.losses_in(cluster),
+            expect_back: self.expect_back.clone(),
+            edited_files: self.edited_files,
             canary: self.canary.clone(),
             soak_ms: self.soak_ms,
             recovery: self.recovery,

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     ClusterId, Code, DdbVersion, Generation, HostId, LedgerId, NodeAlias, Token,
+    edited_files::EditedFiles,
     ids::NodeRole,
     known_problems::SettingsFacts,
     pipelines::OrcaSetting,
@@ -211,11 +212,12 @@ pub enum BackupClass {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct MemoryObject {
     pub node: NodeAlias,
-    /// `stream_table`, `subscription`, `engine`, `shared_table`, `plugin`, `batch_job`,
+    /// `stream_table`, `subscription`, `engine`, `shared_table`, `shared_dict`, `plugin`, `batch_job`,
     /// `scheduled_job`.
     pub kind: String,
     pub name: String,
-    /// It survives a restart: the installation's startup script recreates it, or DolphinDB persists it.
+    /// It is expected back after a restart: a startup script mentions it, DolphinDB persists it, or in a plan,
+    /// `--expect-back` covers it.
     pub provided_for: bool,
     /// Who submitted it, if it is a batch job and the node says so.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -359,6 +361,9 @@ pub struct HostFacts {
     /// The executable and libraries whose content is not what a node runs. `None` from older host agents.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replaced_files: Option<BTreeSet<String>>,
+    /// As of the last full probe for a package that is on the host. `None` from older host agents.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub edited_files: Option<Observed<EditedFiles>>,
     /// `native` or `script`.
     pub upgrade_mode: String,
     /// Every node that is configured for this host.

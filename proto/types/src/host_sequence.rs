@@ -111,6 +111,9 @@ pub enum ReportKind {
         /// The processes that the step `join` has verified. Older host agents do not report them.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         processes: Option<Processes>,
+        /// The memory-only objects that were absent: for `quiesce` before the stop, for `join` after the start.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        missing_objects: Vec<String>,
     },
     Failed {
         /// The error code, which has a page.
@@ -161,7 +164,13 @@ impl ReportKind {
 
     /// A finished step with nothing to report but its duration.
     pub const fn finished(took_ms: u64) -> Self {
-        Self::Finished { took_ms, backup: None, units_down: Vec::new(), processes: None }
+        Self::Finished {
+            took_ms,
+            backup: None,
+            units_down: Vec::new(),
+            processes: None,
+            missing_objects: Vec::new(),
+        }
     }
 }
 
@@ -206,8 +215,9 @@ impl Report {
             ReportKind::Progress { unit: text, .. }
             | ReportKind::Failed { message: text, .. }
             | ReportKind::Node { state: text, .. } => texts.push(text),
-            ReportKind::Finished { backup, units_down, .. } => {
+            ReportKind::Finished { backup, units_down, missing_objects, .. } => {
                 texts.extend(backup.iter_mut().map(|taken| &mut taken.name).chain(units_down));
+                texts.extend(missing_objects);
             }
             ReportKind::State { state } => texts.extend(state.message_mut()),
             ReportKind::LeftDown { mark } => texts.extend(mark.failure.message_mut()),

@@ -7,6 +7,7 @@
 
 pub mod calendar;
 pub mod cluster;
+pub mod edited_files;
 pub mod events;
 pub mod fleet;
 pub mod hooks;
@@ -16,6 +17,7 @@ pub mod ids;
 pub mod known_problems;
 pub mod legacy;
 pub mod lost_state;
+pub mod memory;
 pub mod notices;
 pub mod packages;
 pub mod pipelines;
@@ -60,8 +62,11 @@ pub const SCHEMA_ROLLBACK: u32 = 3;
 /// That of a request that upgrades or rolls back only some failed hosts.
 pub const SCHEMA_REPAIR: u32 = 4;
 
+/// That of a request or plan that expects objects back, or keeps edited files.
+pub const SCHEMA_SITE_STATE: u32 = 5;
+
 /// A reader refuses a higher one.
-pub const SCHEMA_MAX: u32 = SCHEMA_REPAIR;
+pub const SCHEMA_MAX: u32 = SCHEMA_SITE_STATE;
 
 /// The maximum bytes of foreign text in an error: enough to find the place, but an input of megabytes cannot flood
 /// terminal, ledger and event log.

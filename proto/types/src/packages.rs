@@ -153,7 +153,7 @@ pub enum TransferState {
     },
     /// The package is for another CPU architecture.
     OtherPlatform,
-    /// The host runs this version, a newer one or another build.
+    /// The host runs a newer version, or another build.
     NotNeeded,
     /// No status has been reported yet.
     #[serde(other)]
@@ -194,6 +194,9 @@ pub struct PackageLine {
     /// No cluster runs it, could be upgraded to it, or needs it for its way back.
     #[serde(default)]
     pub unused: bool,
+    /// The clusters whose rollback would need it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub rollback_for: Vec<ClusterId>,
 }
 
 /// A coordinator's copy of a package.

@@ -1,13 +1,18 @@
 //! The plan of a rollout: immutable content and order.
 
+mod canary;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+pub use self::canary::{CanaryOrder, CanarySpec, ReadProbe};
 use crate::{
     ClusterId, Code, DdbVersion, HostId, NodeAlias, RolloutId, RolloutKind, SCHEMA, SCHEMA_REPAIR,
-    SCHEMA_RESTART, SCHEMA_ROLLBACK,
+    SCHEMA_RESTART, SCHEMA_ROLLBACK, SCHEMA_SITE_STATE,
+    edited_files::{EditChoice, EditPlan},
     host::{BackupPart, MemoryObject, NodeSpec, PendingSetting},
+    memory::ExpectedBack,
     proofs::Compatibility,
     reason::{Finding, HasReasons, Reason},
     rollback::RollbackConsent,
@@ -64,25 +69,6 @@ pub struct AcceptedFinding {
     pub code: Code,
     /// What it is about: a file, a node, a name.
     pub subject: String,
-}
-
-/// What the canary does in this rollout.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case", tag = "kind", deny_unknown_fields)]
-pub enum CanarySpec {
-    /// None; the report says so.
-    Off,
-    /// A database of its own, created on first use.
-    New { rows_per_second: u32 },
-    /// A table that the site provides: `dfs://db` and table name, with the columns
-    /// `epoch LONG, seq LONG, attempt INT, part INT, sent TIMESTAMP`.
-    Table {
-        /// The database, such as `dfs://trade`.
-        database: String,
-        /// The table's name in it.
-        table: String,
-        rows_per_second: u32,
-    },
 }
 
 /// A time in which locks may be granted. No plan has any: windows belong to clusters ([`crate::windows`]).
@@ -432,6 +418,11 @@ pub struct Plan {
     pub accepted_findings: Option<Vec<AcceptedFinding>>,
     /// Memory-only objects accepted by name, as `node/kind/name`.
     pub accepted_losses: Vec<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub expected_back: Option<ExpectedBack>,
+    /// `None` if no software is replaced, and in the plans of older coordinators.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub edits: Option<EditPlan>,
     /// How long to wait, and for what.
     pub policy: Policy,
     pub canary: CanarySpec,
@@ -533,6 +524,8 @@ impl Plan {
             down: None,
             accepted_findings: None,
             accepted_losses: Vec::new(),
+            expected_back: None,
+            edits: None,
             policy: Policy::default(),
             canary: CanarySpec::Off,
             windows: Vec::new(),
@@ -558,7 +551,12 @@ impl Plan {
     }
 
     /// The oldest schema whose readers carry this plan out as it is meant.
-    pub const fn schema(&self) -> u32 {
+    pub fn schema(&self) -> u32 {
+        if self.expected_back.as_ref().is_some_and(|it| !it.names.is_empty())
+            || self.edits.as_ref().is_some_and(EditPlan::keeps_files)
+        {
+            return SCHEMA_SITE_STATE;
+        }
         min_schema(self.kind(), !self.plugins.is_empty())
     }
 
@@ -569,6 +567,12 @@ impl Plan {
         let mut plan = Self { target: self.target_of(host).clone(), ..self.clone() };
         if !self.failed_nodes.is_empty() {
             plan.down.get_or_insert_default().extend(self.failed_nodes.iter().cloned());
+        }
+        let nodes = self.host(host).map_or(&[][..], |it| &it.nodes);
+        plan.expected_back =
+            plan.expected_back.map(|it| it.for_nodes(nodes, &self.accepted_losses));
+        if let Some(edits) = &mut plan.edits {
+            edits.hosts.retain(|it, _| it == host);
         }
         plan
     }
@@ -708,6 +712,12 @@ pub struct PlanRequest {
     /// `--accept-loss NODE/KIND/NAME`.
     #[serde(default)]
     pub accept_losses: Vec<String>,
+    /// `--expect-back DIGEST`. A fleet rollout passes on the digests of all its clusters.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub expect_back: Vec<String>,
+    /// `--edited-files`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub edited_files: Option<EditChoice>,
     pub canary: CanarySpec,
     /// Limits that differ from the coordinator's own policy for the cluster.
     #[serde(default)]
@@ -765,7 +775,9 @@ impl PlanRequest {
 
     /// The oldest schema whose readers understand all of this request.
     pub const fn schema(&self) -> u32 {
-        if self.repair.is_empty() {
+        if !self.expect_back.is_empty() || self.edited_files.is_some() {
+            SCHEMA_SITE_STATE
+        } else if self.repair.is_empty() {
             min_schema(self.kind(), !self.schedule.is_empty())
         } else {
             SCHEMA_REPAIR
@@ -783,6 +795,8 @@ impl PlanRequest {
             accept_proof: false,
             overrides: Vec::new(),
             accept_losses: Vec::new(),
+            expect_back: Vec::new(),
+            edited_files: None,
             canary: CanarySpec::Off,
             soak_ms: None,
             recovery: None,
@@ -798,44 +812,6 @@ impl PlanRequest {
             schedule: Schedule::default(),
         }
     }
-}
-
-/// An order to a host agent to write, stop or check a canary.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CanaryOrder {
-    /// The rollout it belongs to.
-    pub rollout: RolloutId,
-    /// The writer's epoch; each start of a writer on another host has the next one.
-    pub epoch: u64,
-    /// What to write.
-    pub spec: CanarySpec,
-    /// The rollout waits: write a row now and then instead of the spec's rate. A start with the epoch of a running writer
-    /// only changes this. Older host agents ignore it.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub idle: bool,
-    /// This is the rollout's first writer: it first removes the rows of earlier rollouts from the canary's own tables.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub reset: bool,
-}
-
-impl CanaryOrder {
-    /// An order for the full rate that removes no rows.
-    pub const fn new(rollout: RolloutId, epoch: u64, spec: CanarySpec) -> Self {
-        Self { rollout, epoch, spec, idle: false, reset: false }
-    }
-
-    /// Whether both orders are about the same writer.
-    pub fn is_same_writer(&self, other: &Self) -> bool {
-        (&self.rollout, self.epoch, &self.spec) == (&other.rollout, other.epoch, &other.spec)
-    }
-}
-
-/// A request to query the canary's table through every data and compute node.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ReadProbe {
-    /// `None` for a plan, which waits for the results.
-    pub rollout: Option<RolloutId>,
-    pub canary: CanarySpec,
 }
 
 /// The response to a plan or preflight request.

@@ -162,6 +162,7 @@ codes! {
     RollbackUnconfirmed = "GF0336", You, "a rollback of more than one host needs the vendor's confirmation";
     RollbackOffered = "GF0337", You, "you can attempt a rollback";
     SettingsNotCompared = "GF0338", You, "the settings of a controller cannot be compared before its restart";
+    FilesEdited = "GF0339", You, "the package would replace files that were edited";
     QuorumAtRisk = "GF0401", DatabaseAdmin, "too few DolphinDB controllers would stay alive";
     ReplicaAtRisk = "GF0402", DatabaseAdmin, "a chunk would have no current replica on another host";
     GroupAtRisk = "GF0403", DatabaseAdmin, "a streaming or MVCC Raft group would lose its majority";

@@ -107,6 +107,9 @@ pub struct HostStatus {
     /// Units that systemd had stopped together with its nodes, and that did not start again.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub units_down: Vec<String>,
+    /// What was only in memory before its stop, and stayed missing.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub missing_objects: Vec<String>,
     /// Facts that Grayfin could not read there, and that an operator vouched for.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub vouches: Vec<Vouch>,

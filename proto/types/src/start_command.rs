@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use crate::{
     HostId, RolloutId, RolloutKind,
+    edited_files::EditChoice,
     plan::{
         CANARY_RATE, CanarySpec, FAILED_VERSION, HOST_CHECKS, NODES_UP, Override, PauseAfter, Plan,
         PlanRequest, RecoveryPolicy, RequestedOptions, Schedule, UpgradeMode,
@@ -17,6 +18,9 @@ use crate::{
 
 /// Stands for a version that the operator is to fill in.
 pub const FIXED_VERSION: &str = "FIXED_VERSION";
+
+/// Stands for a reason that the operator must write. Unlike `REASON`, it is refused if it is pasted as it is.
+pub const YOUR_REASON: &str = "YOUR_REASON";
 
 /// Splits the name of an override into its check, and the rollout that limits it.
 pub fn split_override(name: &str) -> (&str, Option<&str>) {
@@ -59,7 +63,7 @@ impl PlanRequest {
         self
     }
 
-    /// The same for a version that the operator is to fill in. No consent carries over, and failed hosts go first.
+    /// The same for a version that the operator is to fill in. No accepted risk carries over, and failed hosts go first.
     #[must_use]
     pub fn for_fixed_version(self) -> Self {
         Self {
@@ -111,6 +115,8 @@ impl PlanRequest {
             accept_proof,
             overrides,
             accept_losses,
+            expect_back,
+            edited_files,
             canary,
             soak_ms,
             recovery,
@@ -150,6 +156,11 @@ impl PlanRequest {
             );
             command.option("--vendor-confirmed", vendor_reference);
         }
+        command.option(
+            "--edited-files",
+            edited_files.filter(|_| restart.is_none()).map(EditChoice::name),
+        );
+        command.option("--expect-back", expect_back);
         command.option("--accept-loss", accept_losses);
         let overrides = overrides.iter().map(|(check, reason)| format!("{check}={reason}"));
         command.option("--override", overrides);
@@ -191,6 +202,8 @@ impl Plan {
             accept_compat_risk,
             overrides: self.overrides.iter().map(repeat).collect(),
             accept_losses: self.accepted_losses.clone(),
+            expect_back: self.expected_back.iter().map(|it| it.digest.clone()).collect(),
+            edited_files: self.edits.as_ref().and_then(|it| it.choice),
             canary: self.canary.clone(),
             soak_ms,
             recovery,

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Code, HostId,
     reason::Responsible,
+    reason::{Decision, Finding},
     serving::{Latency, MemoryUsage},
     text::{format_bytes, format_latency},
 };
@@ -253,6 +254,19 @@ pub enum CheckResult {
     Other,
 }
 
+impl Finding {
+    /// The result that every surface shows. `siblings` are the findings that were evaluated with it.
+    pub fn outcome(&self, siblings: &[Self]) -> CheckResult {
+        match (&self.decision, &self.overridden) {
+            (Decision::Pass, _) if self.why_unjudged(siblings).is_some() => CheckResult::NotJudged,
+            (Decision::Pass, _) => CheckResult::Pass,
+            (Decision::Wait { .. } | Decision::Block { .. }, Some(_)) => CheckResult::Overridden,
+            (Decision::Wait { .. }, None) => CheckResult::Wait,
+            (Decision::Block { .. }, None) => CheckResult::Block,
+        }
+    }
+}
+
 /// One cluster check and its result, as status shows it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Check {
@@ -300,4 +314,13 @@ pub struct Preflight {
     /// What the site's users will notice while a host is down, although every check passes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,
+    /// The value for `--expect-back`, if the rollout needs that consent or has it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub expect_back: Option<String>,
+    /// When the first host may stop, in words, if that is not at once.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub first_stop: Option<String>,
+    /// If only consents are missing: the command that starts the rollout with them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub start_command: Option<String>,
 }

@@ -4,7 +4,10 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{ClusterId, HostId, RolloutId, plan::PlanRequest, reason::Reason, text::shell_quote};
+use crate::{
+    ClusterId, HostId, RolloutId, edited_files::EditChoice, plan::PlanRequest, reason::Reason,
+    text::shell_quote,
+};
 
 /// What an operator wants after a failure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -204,6 +207,9 @@ pub struct WayOut {
     /// What its package still waits for.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub package_wait: Option<Reason>,
+    /// What becomes of edited files, and what was not checked.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub edits_note: Option<String>,
     /// Some checks cannot be judged before the abort, or before the start.
     #[serde(default)]
     pub unchecked: bool,
@@ -340,6 +346,7 @@ impl WayOut {
             risks: Vec::new(),
             lacks: Vec::new(),
             package_wait: None,
+            edits_note: None,
             unchecked: false,
             steps,
         }
@@ -377,6 +384,9 @@ pub struct WaysRequest {
     pub fix: Option<crate::DdbVersion>,
     /// The checks that the operator overrides.
     pub overrides: Vec<String>,
+    /// `--edited-files`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub edited_files: Option<EditChoice>,
     /// The client knows `undo` and `stop`, and wants every [`Outcome`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub knows_goals: bool,
@@ -384,6 +394,13 @@ pub struct WaysRequest {
 
 impl WaysRequest {
     pub const fn new(cluster: ClusterId) -> Self {
-        Self { cluster, probe: None, fix: None, overrides: Vec::new(), knows_goals: true }
+        Self {
+            cluster,
+            probe: None,
+            fix: None,
+            overrides: Vec::new(),
+            edited_files: None,
+            knows_goals: true,
+        }
     }
 }

@@ -51,6 +51,7 @@ fn back_up(ledger: &Ledger, digest: &str) -> Token {
             took_ms: 1,
             backup: None,
             units_down,
+            missing_objects: Vec::new(),
             processes: None,
         });
     }

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use grayfin_agent_core::entries::MISSING_OBJECTS;
 use grayfin_types::{
     Code,
     host::{MemoryInventory, MemoryObject},
@@ -14,7 +15,7 @@ use grayfin_types::{
 };
 
 use crate::{
-    step_context::{Context, Poller, StepError},
+    step_context::{Context, Key, Poller, StepError},
     steps::{
         legacy,
         support::{
@@ -32,6 +33,11 @@ pub(in crate::steps) const TELLS_MEMORY: Duration = Duration::from_secs(30);
 
 const JOB_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
+const MISSING: Key<Vec<String>> = Key::new(MISSING_OBJECTS);
+
+/// What was expected back at the first stop of this lock. Unlike the journal, it outlasts an undo.
+const FIRST_EXPECTED: Key<Vec<MemoryObject>> = Key::new("first-expected");
+
 /// Objects named in a message; the rest are left out.
 const SHOWN_MAX: usize = 5;
 
@@ -43,7 +49,12 @@ pub(in crate::steps) async fn memory_objects(
 ) -> Result<Option<MemoryInventory>, StepError> {
     let (until, mut poller) = (ctx.now() + TELLS_MEMORY, Poller::default());
     loop {
-        let (why, partial) = match ctx.with_deadline(host.nodes(ctx).memory_objects(ctx)).await? {
+        let mut result = ctx.with_deadline(host.nodes(ctx).memory_objects(ctx)).await?;
+        if let (Ok(inventory), Some(consent)) = (&mut result, &ctx.plan().expected_back) {
+            consent.mark(&mut inventory.objects);
+        }
+
+        let (why, partial) = match result {
             Ok(inventory) => match inventory.why_incomplete() {
                 Some(why) if !are_gaps_excused(host, ctx, &inventory).await? => {
                     (why.to_owned(), Some(inventory))
@@ -137,12 +148,46 @@ pub(in crate::steps) async fn judge_before_stop(
     if ctx.step() != Step::Quiesce || !is_before_first_stop(host, ctx).await? {
         return Ok(());
     }
-    let objects = known_objects(host, ctx).await?;
+
+    let mut inventory = memory_objects(host, ctx).await?;
+    if let Some(inventory) = &mut inventory
+        && ctx.captured(&DOWN)?.is_some()
+    {
+        // What an undone stop has destroyed is still expected back.
+        let expected = ctx.captured(&FIRST_EXPECTED)?.unwrap_or_default();
+        inventory.objects.extend(inventory.missing(&expected).into_iter().cloned());
+    }
+    record_missing(ctx, &[], inventory.as_ref())?;
+
+    let objects = inventory.unwrap_or_default().objects;
     if !is_memory_overridden(ctx) {
         jobs_at_risk(ctx, &objects)?;
     }
+
+    let expected = Vec::from_iter(objects.iter().filter(|it| it.provided_for).cloned());
+    if !expected.is_empty() && ctx.captured(&FIRST_EXPECTED)?.is_none() {
+        ctx.capture(&FIRST_EXPECTED, &expected)?;
+    }
     if recorded_list(ctx)?.as_ref() != Some(&objects) {
         ctx.append_journal(&MEMORY, &objects)?;
+    }
+    Ok(())
+}
+
+/// Tells the coordinator which objects of the plan and of `expected` are absent, so that it does not wait for them.
+pub(in crate::steps) fn record_missing(
+    ctx: &Context,
+    expected: &[MemoryObject],
+    inventory: Option<&MemoryInventory>,
+) -> Result<(), StepError> {
+    let objects = ctx.host_plan().memory.iter().chain(expected).filter(|it| !it.is_batch_job());
+    let missing = inventory.map(|it| it.missing(objects)).unwrap_or_default();
+    let mut names = Vec::from_iter(missing.into_iter().map(MemoryObject::loss_name));
+    names.sort();
+    names.dedup();
+
+    if ctx.read_journal(ctx.step(), &MISSING)?.pop().unwrap_or_default() != names {
+        ctx.append_journal(&MISSING, &names)?;
     }
     Ok(())
 }
@@ -244,7 +289,7 @@ fn describe(objects: &[MemoryObject]) -> String {
     format_names(&describe_all(objects))
 }
 
-pub(in crate::steps) fn format_names(names: &[String]) -> String {
+fn format_names(names: &[String]) -> String {
     let shown: Vec<&str> = names.iter().take(SHOWN_MAX).map(String::as_str).collect();
     let more = if names.len() > SHOWN_MAX { ", …" } else { "" };
     format!("{}{more}", shown.join(", "))

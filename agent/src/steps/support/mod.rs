@@ -5,6 +5,7 @@ pub(super) mod backup_volume;
 pub(super) mod common;
 pub(super) mod config_drift;
 pub(super) mod copying;
+pub(super) mod edited_files;
 pub(super) mod failed_nodes;
 pub(super) mod hook_command;
 pub(super) mod hooks;

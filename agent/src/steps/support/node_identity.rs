@@ -306,7 +306,7 @@ fn describe_missing_dir(gone: &Path, token: Token) -> String {
 }
 
 /// Returns the findings unless an operator has acknowledged them. Groups and data are changed by people, perhaps just
-/// now, and a job that was running is gone for good: an ordered retry after the report accepts them. `about` is the key
+/// now: an ordered retry after the report accepts them. `about` is the key
 /// in the step's journal.
 pub(in crate::steps) fn unacknowledged(
     ctx: &Context,

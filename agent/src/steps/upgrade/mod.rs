@@ -20,10 +20,11 @@ use crate::{
     steps::{
         support::{
             common::{
-                cancellable_control, fail_point, file_error, installation_processes, package_error,
-                stage_dir,
+                cancellable_control, fail_point, file_error, installation_processes,
+                join_summaries, package_error, stage_dir,
             },
             copying::{back_up_again, changed_metadata, open_manifest},
+            edited_files::{changed_kept_files, describe_edits, kept_paths, record_kept_files},
             host::{HostStep, HostSteps, Precheck},
             interlock::{InterlockState, ensure_nothing_runs, installation_interlock},
             replacement::{
@@ -90,6 +91,14 @@ impl HostStep for UpgradeStep {
             return Err(StepError::new(Code::UpgradeFailed, message));
         }
         ensure_staged_for_retry(host, ctx).await?;
+
+        let this = host.clone();
+        ctx.run_blocking(move |ctx| {
+            let has_begun = has_operations(&this, ctx)? || has_script_started(ctx)?;
+            if has_begun { Ok(()) } else { record_kept_files(ctx) }
+        })
+        .await?;
+
         let summary = match ctx.mode() {
             UpgradeMode::Native => {
                 let this = host.clone();
@@ -121,7 +130,9 @@ impl HostStep for UpgradeStep {
                 }
             };
             match check_installed(&this, ctx, &staged, &kept)? {
-                InstallCheck::Matches(summary) => Ok(summary.into()),
+                InstallCheck::Matches(summary) => {
+                    Ok(join_summaries([summary, describe_edits(&this, ctx)?]))
+                }
                 InstallCheck::Differs(why) => {
                     let message = format!("{why}{}", script::output_excerpt(ctx));
                     Err(StepError::new(Code::UpgradeFailed, message))
@@ -170,11 +181,12 @@ fn is_interlocked(host: &HostSteps, ctx: &Context) -> Result<bool, StepError> {
     })
 }
 
-/// The staged package, without outdated plugins and without what would land on the site's own files.
+/// The staged package, without outdated plugins and without what would land on the site's own or kept files.
 fn staged_for_upgrade(host: &HostSteps, ctx: &Context) -> Result<StagedPackage, StepError> {
     let mut staged = require_staged(host, ctx)?;
     staged.skip_outdated_plugins(&ctx.installation().server_dir);
     staged.skip(&captured_site_paths(ctx)?);
+    staged.skip(&kept_paths(ctx)?);
     Ok(staged)
 }
 
@@ -193,6 +205,10 @@ fn check_installed(
     staged: &StagedPackage,
     kept: &[String],
 ) -> Result<InstallCheck, StepError> {
+    if let Some(why) = changed_kept_files(ctx)? {
+        return Ok(InstallCheck::Differs(why));
+    }
+
     let installation = ctx.installation();
     let interlock = installation_interlock(ctx);
     let executable =
@@ -505,7 +521,8 @@ fn record_operations(
         ctx.append_journal(&JOURNAL, &OperationsRecord::default())?;
     }
     remove_empty_old_tree(host, ctx)?;
-    let change = plan_operations(host, ctx, staged, &captured_site_paths(ctx)?)?;
+    let untouched = [captured_site_paths(ctx)?, kept_paths(ctx)?].concat();
+    let change = plan_operations(host, ctx, staged, &untouched)?;
     let old_dir = old_tree(ctx);
     create_dir_durably(disk, &old_dir, 0o755).map_err(|e| to_step_error(&e))?;
     let header = OperationsHeader {

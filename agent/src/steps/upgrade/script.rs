@@ -33,6 +33,7 @@ use crate::{
             account::{script_account, site_program},
             common::{cancellable_control, fail_point, file_error},
             copying::{open_backup, open_manifest},
+            edited_files::kept_paths,
             host::HostSteps,
             interlock::{Interlock, InterlockState, ensure_nothing_runs, installation_interlock},
             replacement::plan::expected_entries,
@@ -106,10 +107,25 @@ pub(super) async fn run_script(host: &HostSteps, ctx: &Context) -> Result<StepSu
         // Best effort: only used for the error message of `verify`.
         drop(write_durably(&RealDisk, &script_log_file(ctx), output.as_bytes(), 0o600));
         restore_package(&this, ctx).map_err(|e| file_error(ctx, Code::UpgradeFailed, &e))?;
-        adopt_executable(&this, ctx, &output)
+        adopt_executable(&this, ctx, &output)?;
+        restore_kept_files(&this, ctx)
     })
     .await?;
     Ok("the upgrade script ended well".into())
+}
+
+/// The script overwrites the site's edits, so they are copied back from the backup.
+fn restore_kept_files(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
+    let kept = kept_paths(ctx)?;
+    if !kept.is_empty()
+        && let Some(backup) = open_backup(host, ctx)?
+    {
+        // The script may have removed their directories too.
+        let is_kept = |path: &Path| kept.iter().any(|it| it.starts_with(path));
+        restore_software(host, ctx, &backup, &is_kept)
+            .map_err(|e| file_error(ctx, Code::UpgradeFailed, &e))?;
+    }
+    Ok(())
 }
 
 /// Whether the script may have been run in this sequence.
@@ -270,7 +286,7 @@ pub(super) fn undo_script(host: &HostSteps, ctx: &Context) -> Result<String, Ste
     let restore = || -> Result<_, FilesError> {
         restore_executable(host, ctx)?;
         restore_package(host, ctx)?;
-        let restored = restore_software(host, ctx, &backup)?;
+        let restored = restore_software(host, ctx, &backup, &|_| true)?;
         let removed = remove_new_files(host, ctx, &backup, &staged)?;
         remove_tree(&*host.disk, &script_unpack_dir(ctx))?;
         if !record.package_was_there {
@@ -319,15 +335,21 @@ fn restore_executable(host: &HostSteps, ctx: &Context) -> Result<(), FilesError>
     remove_tree(disk, &incoming_path(&interlock))
 }
 
-/// Restores every software file that differs from the backup.
-fn restore_software(host: &HostSteps, ctx: &Context, backup: &Backup) -> Result<usize, FilesError> {
+/// Restores the selected software files that differ from the backup.
+fn restore_software(
+    host: &HostSteps,
+    ctx: &Context,
+    backup: &Backup,
+    is_selected: &dyn Fn(&Path) -> bool,
+) -> Result<usize, FilesError> {
     let control = cancellable_control(ctx);
     let copier = Copier { owners: OwnerPolicy::Exact, ..Copier::new(&*host.disk, &control) };
     let mut restored = 0;
     for (number, copied) in backup.present_parts().filter(|(_, p)| p.part.id == "software") {
         let root = copied.part.path();
         let source = backup.copy_path(copied);
-        let entries = backup.entries(number);
+        let mut entries = backup.entries(number);
+        entries.retain(|entry| entry.relative_path().is_none_or(|path| is_selected(&path)));
         let compared = CompareOptions::new(&*host.disk, &control).run(&root, &entries)?;
         let differing: BTreeSet<PathBuf> =
             compared.differences.into_iter().map(|d| d.path).collect();

@@ -145,6 +145,8 @@ pub(crate) struct Host {
     pub(crate) plugins: Vec<Package>,
     pub(crate) overrides: Vec<Override>,
     pub(crate) accepted_losses: Vec<String>,
+    /// Changes the plan of each step.
+    pub(crate) adjust_plan: fn(&mut Plan),
     pub(crate) is_failed: bool,
     pub(crate) failed_nodes: Vec<&'static str>,
     /// The lock's.
@@ -250,6 +252,7 @@ impl Host {
             plugins: Vec::new(),
             overrides: Vec::new(),
             accepted_losses: vec!["node43/stream_table/accepted".into()],
+            adjust_plan: |_| {},
             is_failed: false,
             failed_nodes: Vec::new(),
             token: Token(7),
@@ -325,7 +328,7 @@ impl Host {
         // Many tests are about files alone.
         let down = (self.count() == 0)
             .then(|| host_plan.nodes.iter().map(|it| it.alias.clone()).collect());
-        let plan = Plan {
+        let mut plan = Plan {
             mode: self.mode,
             plugins: self.plugins.clone(),
             overrides: self.overrides.clone(),
@@ -341,6 +344,8 @@ impl Host {
             policy: self.policy.clone(),
             ..Plan::minimal("trade".parse().unwrap(), NEW.parse().unwrap(), hosts)
         };
+        (self.adjust_plan)(&mut plan);
+        let host_plan = plan.hosts[0].clone();
         let work = StepInput {
             host: "host43".parse().unwrap(),
             installation: Arc::new(self.installation.clone()),

@@ -57,6 +57,7 @@ impl Applier<'_> {
             return refusal;
         }
         self.record_witnesses(hello);
+        hello.clusters.iter().for_each(|cluster| self.detach_upgrade_record(cluster));
         let known = self.state.hosts.get(&hello.host);
         // This scans every host's floor, so it is done only for a new enrolment.
         let anew = known.is_none_or(|known| hello.generation > known.generation);

@@ -3,6 +3,8 @@
 //! A token is consumed atomically with the assignment of its host's generation, so only one of two concurrent joins
 //! succeeds.
 
+use std::collections::BTreeSet;
+
 use grayfin_types::{Code, Generation, HostId, events::EventBody};
 
 use crate::{
@@ -60,6 +62,7 @@ impl Applier<'_> {
             },
             Admission::Join(join) => self.join(join),
             Admission::Leave { host, reason, by } => self.leave(host, reason, by),
+            Admission::ClusterReturned { cluster } => self.reattach_upgrade_record(cluster),
         }
     }
 
@@ -109,6 +112,7 @@ impl Applier<'_> {
                 let allotted = known.map(|it| it.allotted).unwrap_or_default();
                 let joined = JoinRecord {
                     dead_nodes: crate::state::NodesByCluster::new(),
+                    former_clusters: BTreeSet::new(),
                     generation: next,
                     machine,
                     addresses,
@@ -222,7 +226,15 @@ impl Applier<'_> {
         }
         let allotted = known.allotted.max(known.own);
         let generation = self.state.generation_of(host).unwrap_or_default();
-        let left = JoinRecord { generation, allotted, left: true, ..JoinRecord::default() };
+        let former_clusters =
+            known.clusters.iter().filter(|_| self.is_after_format_15()).cloned().collect();
+        let left = JoinRecord {
+            generation,
+            allotted,
+            former_clusters,
+            left: true,
+            ..JoinRecord::default()
+        };
         self.state.joining.hosts.insert(host.clone(), left);
         self.state.hosts.remove(host);
         self.clear_failed_host(host);

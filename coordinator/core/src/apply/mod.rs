@@ -4,6 +4,7 @@
 //! that no longer applies gets [`Response::Ignored`] and changes nothing.
 
 pub mod clocks;
+pub mod cluster_names;
 pub(crate) mod control;
 pub mod data_loss;
 pub mod dead_hosts;

@@ -231,6 +231,17 @@ pub(crate) fn units_down_suffix<'a>(
     }
 }
 
+/// Counts the memory-only objects that stayed missing, as a sentence suffix.
+pub(crate) fn missing_objects_suffix(counts: impl Iterator<Item = usize>) -> String {
+    match counts.sum() {
+        0 => String::new(),
+        count => format!(
+            "; {count} stayed missing from memory",
+            count = grayfin_types::text::pluralize(count, "object")
+        ),
+    }
+}
+
 /// Names the hosts on which an operator vouched for what Grayfin could not verify, as a sentence suffix.
 pub(crate) fn vouched_suffix<'a>(hosts: impl Iterator<Item = &'a HostId>) -> String {
     let hosts: Vec<&str> = hosts.map(HostId::as_str).collect();
@@ -271,6 +282,7 @@ fn notice_text(rollout: &Rollout, event: NoticeKind, reason: Option<&Reason>) ->
     let with_vouches = rollout.hosts.iter().filter(|run| !run.vouches.is_empty());
     let missed = missed_suffix(&rollout.missed_jobs());
     let units = units
+        + &missing_objects_suffix(rollout.hosts.iter().map(|run| run.missing_objects.len()))
         + &vouched_suffix(with_vouches.map(|run| &run.host))
         + &unapplied_suffix(&rollout.unapplied_settings)
         + &missed

@@ -9,7 +9,10 @@ use grayfin_types::{
 
 use crate::{
     apply::{Applier, data_loss},
-    state::{Failure, Rollout, State, UpgradeRecord, commands::Response, rollout::RolloutStart},
+    state::{
+        Failure, Rollout, State, UpgradeRecord, commands::Response, rollout::RolloutStart,
+        upgrades::controller_addresses,
+    },
 };
 
 /// Whether two versions differ in nothing but the fourth number.
@@ -113,12 +116,17 @@ impl Applier<'_> {
                 .rollouts
                 .get(id)
                 .filter(|it| it.plan.kind().is_upgrade() && it.keeps_verdicts())
-            && let Some(record) = UpgradeRecord::after(
+            && let Some(mut record) = UpgradeRecord::after(
                 self.state,
                 self.state.upgrade_record(&rollout.cluster),
                 &rollout.plan,
             )
         {
+            if self.is_after_format_15() {
+                record.controllers =
+                    controller_addresses(rollout.plan.hosts.iter().flat_map(|it| &it.nodes));
+            }
+            self.state.detached_upgrades.remove(&rollout.cluster);
             self.state.upgrades.insert(rollout.cluster.clone(), record);
         }
     }

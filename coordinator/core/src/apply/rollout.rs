@@ -477,6 +477,15 @@ impl Applier<'_> {
         {
             workload.record_report(report, &host_plan.nodes);
         }
+
+        if let ReportKind::Finished { missing_objects, .. } = &report.happened
+            && !report.undo
+            && self.is_after_format_15()
+            && let Some(run) = self.run_mut(rollout, host)
+        {
+            run.record_missing_objects(report.step, missing_objects);
+        }
+
         match &report.happened {
             ReportKind::State { state } => self.apply_sequence_state(rollout, host, token, state),
             ReportKind::LeftDown { mark } => self.release_left_down(rollout, host, token, mark),

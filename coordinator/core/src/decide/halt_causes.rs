@@ -4,6 +4,7 @@ use grayfin_types::{
     Code,
     reason::{Decision, Reason},
     rollout::{HostPhase, RolloutState},
+    status_view::CheckResult,
 };
 
 use crate::{
@@ -59,8 +60,8 @@ impl RolloutDecider<'_> {
         let passes = |gate: Gate| gate.evaluate(input).is_pass();
         // A node that is down fails no probe.
         let is_probe = Gate::PROBES.contains(&check) || check == Gate::OldNodesServe;
-        let has_ended = finding.decision.is_pass()
-            && (finding.note.is_none() || check == Gate::NodesUp)
+        let has_ended = finding.outcome(&[]) == CheckResult::Pass
+            && (finding.note.is_none() || matches!(check, Gate::NodesUp | Gate::MemoryLoss))
             && passes(Gate::FactsFresh)
             && (!is_probe || passes(Gate::NodesUp) && passes(Gate::Serves));
         (!has_ended).then(|| why.clone())

@@ -208,6 +208,7 @@ pub fn decide(state: &State, view: &View, now_ms: u64) -> Decision {
     }
     decision.commands.extend(temporary_settings::drive(state, view, now_ms));
     decision.commands.extend(proofs::drive(state, view, now_ms));
+    decision.commands.extend(crate::apply::cluster_names::returned_clusters(state, view));
     decision.wanted = desired_requests(state, view);
     decision.wanted.hooks = pending_hooks(state, view, now_ms);
     decision

@@ -504,6 +504,7 @@ pub fn plan(
     warnings.sort();
     warnings.dedup();
     warnings.extend(failure_notes(state, target, None));
+    warnings.extend(expect_back_hint(terms, candidates));
     FleetPlan {
         warnings,
         at_ms: now_ms,
@@ -519,6 +520,28 @@ pub fn plan(
             .map(|it| it.cluster.clone()),
         left_out,
     }
+}
+
+/// One option for all clusters whose objects the plan lists, and those that have the consent already.
+fn expect_back_hint(
+    terms: &RolloutOptions,
+    candidates: &BTreeMap<ClusterId, Candidate>,
+) -> Option<String> {
+    let mut digests = terms.expect_back.clone();
+    for candidate in candidates.values() {
+        if let Candidate::Checked(outcome) = candidate
+            && outcome.reason.as_ref().is_some_and(|why| why.code == Code::MemoryLoss)
+        {
+            digests
+                .extend(outcome.expect_back.clone().filter(|it| !terms.expect_back.contains(it)));
+        }
+    }
+    (digests.len() > terms.expect_back.len().max(1)).then(|| {
+        format!(
+            "if the listed objects come back in every cluster: `--expect-back {digests}`",
+            digests = digests.join(",")
+        )
+    })
 }
 
 /// Names partners that have no hosts. Such a cluster may have been renamed, and is then not protected.

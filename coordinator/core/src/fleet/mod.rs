@@ -182,6 +182,7 @@ pub fn preflight_outcome(answer: &PlanResponse) -> CheckOutcome {
         reason: against.or(last_copies),
         supplied: package.is_none_or(|it| it.decision.is_pass()),
         hosts_ms,
+        expect_back: preflight.expect_back.clone(),
     }
 }
 

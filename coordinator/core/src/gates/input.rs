@@ -102,6 +102,15 @@ impl<'a> GateInput<'a> {
         self.state.failed_host(self.cluster, host).is_some()
     }
 
+    /// If only failed hosts are to be stopped: the plans in which they have failed.
+    pub(crate) fn repaired_plans(&self) -> impl Iterator<Item = &'a Plan> {
+        let is_repair = self.hosts.iter().all(|host| self.is_failed_host(host));
+        self.hosts.iter().filter(move |_| is_repair).filter_map(|host| {
+            let failed_in = &self.state.failed_host(self.cluster, host)?.failure.rollout;
+            Some(&self.state.rollouts.get(failed_in)?.plan)
+        })
+    }
+
     /// Creates the input for a running rollout and one host.
     pub fn for_rollout(
         state: &'a State,

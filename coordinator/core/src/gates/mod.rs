@@ -30,8 +30,8 @@ use self::{
     input::GatePhase::{After, End, FirstPermit, Grant, Permit, Start},
     new_version::{latency, old_nodes, serving, site_check, stays_up, writes},
     request::{schedule, start_options, window},
-    software::{plugins, rollback, same_software},
-    workload::{pipelines, scheduled_jobs, subscriptions, traffic},
+    software::{edited_files, plugins, rollback, same_software},
+    workload::{memory, pipelines, scheduled_jobs, subscriptions, traffic},
 };
 use crate::{
     state::{Rollout, State},
@@ -60,7 +60,8 @@ impl Gate {
         [Self::Serves, Self::AcceptsWrites, Self::Latency, Self::Subscriptions];
 
     /// The checks that judge the target or its package.
-    pub(crate) const OF_VERSION: [Self; 9] = [
+    pub(crate) const OF_VERSION: [Self; 10] = [
+        Self::EditedFiles,
         Self::FailedVersion,
         Self::Compat,
         Self::StartBlockers,
@@ -312,6 +313,11 @@ pub(crate) struct GateVerdict {
 }
 
 impl GateVerdict {
+    /// The verdict of a check that has nothing to judge by. It holds nothing back.
+    fn unjudged(why: &str) -> Self {
+        Self { note: Some(serving::not_judged(why)), ..Self::default() }
+    }
+
     /// The verdict of a check that cannot pass before a failed host is up again.
     fn excused() -> Self {
         Self {
@@ -587,12 +593,14 @@ gates! {
         => row("room", "S5", &[Start], software::disk_space).overridable().for_rollouts(),
     Plugins: "the plugins fit the new version"
         => row("plugins", "S5", &[Start], plugins::plugins).overridable().for_rollouts(),
+    EditedFiles: "the package replaces no edited file"
+        => row("edited-files", "S5", &[Start], edited_files::edited_files).only(GateScope::Software),
     SameNodes: "every node keeps its address, directories and Raft groups"
         => row("same-nodes", "S14", &[Start], restart::same_nodes).for_rollouts(),
     Licence: "the licence lets every node start"
         => row("licence", "S5", &[Start, Grant], software::licence).overridable().for_rollouts(),
     MemoryLoss: "nothing that lives only in memory is lost"
-        => row("memory-loss", "S13", &[Start, Grant, After], start_options::memory_loss).overridable().for_rollouts(),
+        => row("memory-loss", "S13", &[Start, Grant, After], memory::memory_loss).overridable().for_rollouts(),
     JobsDue: "the host waits for no scheduled job"
         => row("jobs-due", "S13", &[Grant, FirstPermit], scheduled_jobs::jobs_due).overridable().for_rollouts(),
     RecoveryWait: "DolphinDB copies nothing while a host is down, or has disk space for it"

@@ -28,6 +28,10 @@ pub(super) fn accept_loss_remedy(input: &GateInput<'_>, name: &str) -> String {
             request.accept_losses.push(name.to_owned());
             request.replace_commands(&rollout.id)
         }
+        // Other clusters may have nodes of the same name.
+        None if input.request.is_some_and(|it| it.for_fleet) => {
+            format!("`--accept-loss {}`", shell_quote(&[input.cluster.as_str(), name].join(":")))
+        }
         None => format!("`--accept-loss {}`", shell_quote(name)),
     }
 }

@@ -21,6 +21,14 @@ impl Applier<'_> {
         self.form > 14
     }
 
+    /// A command of an earlier format records nothing about the objects that were gone before a stop, and takes a
+    /// name for its cluster.
+    ///
+    /// Needed up to format 15.
+    pub(crate) const fn is_after_format_15(&self) -> bool {
+        self.form > 15
+    }
+
     /// The refusal of `rollback-host` after the first start. `None` for a command of a later format.
     ///
     /// Needed up to format 13.

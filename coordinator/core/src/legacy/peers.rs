@@ -42,12 +42,19 @@ pub(crate) fn too_old_for_replaced_software(host: &HostId, finding: String) -> R
     Reason::new(Code::ExecutableReplaced, host.as_str(), evidence, UPGRADE_AGENTS)
 }
 
+/// Needed up to schema 4.
+pub(crate) fn too_old_for_option(host: &HostId, option: &str) -> Reason {
+    let evidence = format!("its host agent is too old for `{option}`");
+    Reason::new(Code::BadRequest, host.as_str(), evidence, UPGRADE_AGENTS)
+}
+
 /// The report without what older clients would drop or refuse. They would find its event's hash wrong.
 ///
-/// Needed up to format 12.
+/// Needed up to format 15.
 pub(crate) fn report_for_event(report: &Report) -> Report {
     let mut kept = report.clone();
-    if let ReportKind::Finished { processes, .. } = &mut kept.happened {
+    if let ReportKind::Finished { processes, missing_objects, .. } = &mut kept.happened {
+        missing_objects.clear();
         *processes = None;
     } else if let ReportKind::LeftDown { .. } = kept.happened {
         kept.happened = ReportKind::State { state: SequenceState::Closed };

@@ -1,6 +1,7 @@
 //! Building a plan: what blocks it, the order of the hosts, and what stays up meanwhile.
 
 pub mod assess;
+mod next_step;
 mod notes;
 mod overrides;
 mod rollback;
@@ -32,7 +33,8 @@ use crate::{
         host_version, is_target,
         new_version::serving,
         package_of,
-        software::{known_problems, proofs},
+        software::{edited_files, known_problems, proofs},
+        workload::memory,
     },
     packages,
     state::State,
@@ -52,6 +54,14 @@ pub(crate) enum Target<'a> {
     FixOf(&'a DdbVersion),
 }
 
+/// Who reads a plan's findings.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Audience {
+    Operator,
+    /// The ways out derive a consent from each reason, so none is merged.
+    WaysOut,
+}
+
 /// Builds a plan, or reports what blocks it. `policy` is the cluster's configured policy; the request overrides it.
 pub fn build(
     state: &State,
@@ -61,7 +71,24 @@ pub fn build(
     hasher: Hasher<'_>,
     now_ms: u64,
 ) -> PlanResponse {
-    build_for(state, view, (request, Target::Requested), policy, hasher, now_ms)
+    let plan = |request: &PlanRequest| {
+        build_for(
+            state,
+            view,
+            (request, Target::Requested),
+            Audience::Operator,
+            policy,
+            hasher,
+            now_ms,
+        )
+    };
+    let mut response = plan(request);
+
+    let command = next_step::start_command(request, &response, |it| plan(it).ready);
+    if let Some(preflight) = &mut response.preflight {
+        preflight.start_command = command;
+    }
+    response
 }
 
 /// A fix without a name gets findings, and no plan.
@@ -69,6 +96,7 @@ pub(crate) fn build_for(
     state: &State,
     view: &View,
     (request, target): (&PlanRequest, Target<'_>),
+    audience: Audience,
     policy: &Policy,
     hasher: Hasher<'_>,
     now_ms: u64,
@@ -113,6 +141,10 @@ pub(crate) fn build_for(
         request: Some(request),
     };
     let mut findings = gates::evaluate_all(&input);
+    let expect_back = match audience {
+        Audience::Operator => memory::offer_consent(&input, &mut findings),
+        Audience::WaysOut => None,
+    };
     let refuse_override = |why| blocking_finding("overrides", why);
     findings.extend(overrides::invalid(request).map(refuse_override));
     findings.extend(invalid_change(request));
@@ -134,11 +166,22 @@ pub(crate) fn build_for(
     let ready = plan.is_some() && findings.iter().all(gates::allows_start);
     let assessment = input.kind.is_upgrade().then(|| assess::assess(&input));
     let answer = PlanResponse { plan, findings, ready, assessment, preflight: None };
-    let preflight = Preflight {
+    let mut preflight = Preflight {
         notes: notes::describe(&input, answer.plan.as_ref()),
+        expect_back,
         ..lists::preflight_with_forecast(state, &answer)
     };
+    preflight.first_stop =
+        answer.plan.as_ref().and_then(|it| next_step::first_stop(&input, it, &preflight));
+    append_first_stop(&mut preflight);
     PlanResponse { preflight: Some(preflight), ..answer }
+}
+
+/// It stands in the outcome's text, so that every client shows it.
+fn append_first_stop(preflight: &mut Preflight) {
+    if let Some(first_stop) = &preflight.first_stop {
+        preflight.text.extend([". ", first_stop]);
+    }
 }
 
 /// Adds what the coordinator has found outside the checks. It does not change whether a rollout can start.
@@ -148,6 +191,7 @@ pub fn add_finding(response: &mut PlanResponse, finding: Finding) {
     let Preflight { text, checks, .. } = lists::preflight_summary(response);
     if let Some(preflight) = &mut response.preflight {
         (preflight.text, preflight.checks) = (text, checks);
+        append_first_stop(preflight);
         preflight.notes.extend(note);
     }
 }
@@ -442,6 +486,12 @@ fn assemble_plan(
     if hosts.is_empty() {
         return None;
     }
+
+    let expected_back = memory::consent_to_store(input, &hosts);
+    if let Some(consent) = &expected_back {
+        hosts.iter_mut().for_each(|host| consent.mark(&mut host.memory));
+    }
+
     let failure = input.state.newest_blocking_failure(input.cluster, input.target);
     let failure = failure.filter(|_| input.is_overridden(Gate::FailedVersion.name()));
     let mut plan = Plan {
@@ -460,6 +510,8 @@ fn assemble_plan(
         down: accepted_down(input),
         accepted_findings: accepted_findings(input, request),
         accepted_losses: request.accept_losses.clone(),
+        expected_back,
+        edits: input.kind.replaces_software().then(|| edited_files::plan_edits(input)),
         policy: input.policy.clone(),
         canary: request.canary.clone(),
         windows: Vec::new(),

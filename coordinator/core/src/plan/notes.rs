@@ -19,7 +19,8 @@ use crate::{
         GateInput,
         failures::{other_cluster_notes, repair},
         new_version::serving,
-        workload::{pipelines, scheduled_jobs, subscriptions},
+        software::edited_files,
+        workload::{memory, pipelines, scheduled_jobs, subscriptions},
     },
     plan::{overrides, rollback},
 };
@@ -49,8 +50,11 @@ pub(super) fn describe(input: &GateInput<'_>, plan: Option<&Plan>) -> Vec<String
     notes.extend(plan.and_then(soak_note));
     notes.extend(serving::failing_before_note(input));
     notes.extend(plan.into_iter().flat_map(overrides::coverage_notes));
+    let edits = plan.and_then(|it| it.edits.as_ref()).filter(|it| !it.hosts.is_empty());
+    notes.extend(edits.and_then(|it| edited_files::note(input, it)));
     notes.extend(setting_notes(input));
     if let Some(plan) = plan.filter(|it| it.kind().controls_nodes()) {
+        notes.extend(memory::plan_note(plan));
         notes.extend(scheduled_jobs::plan_notes(input, plan));
         notes.extend(subscriptions::unjudged_note(input, input.hosts));
         notes.extend(pipelines::plan_notes(input, pipelines::Kind::Replication));

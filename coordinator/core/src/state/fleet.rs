@@ -456,6 +456,9 @@ pub struct CheckOutcome {
     /// Predicted times of the hosts that are to be upgraded, in milliseconds.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub hosts_ms: Vec<u64>,
+    /// The value for `--expect-back`, if the cluster needs that consent or has it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub expect_back: Option<String>,
 }
 
 /// An operator's request to change the fleet.

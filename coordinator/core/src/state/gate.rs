@@ -93,6 +93,8 @@ pub enum Gate {
     Room,
     /// Installed plugins match the target.
     Plugins,
+    /// No edit of a shipped file is lost unasked.
+    EditedFiles,
     /// No node gets another address, home, state directory or Raft group; in a restart, no other executable.
     SameNodes,
     /// The licence lets the target start.

@@ -19,6 +19,8 @@
 //! `on_step_began`, `on_permit_answered`, `lent`, `on_given_back` and `noted` change what is known within a state. What the host does itself has its
 //! home in `grayfin_agent_core::host_sequence`.
 
+use std::collections::BTreeSet;
+
 use grayfin_types::{
     Code, HostId, Token,
     host::Processes,
@@ -139,6 +141,15 @@ pub struct HostRun {
     /// Units that systemd had stopped together with its nodes, and that did not start again.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub units_down: Vec<String>,
+    /// The plan's memory-only objects that were gone before its first stop. `None` until then.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub gone_before_stop: Option<BTreeSet<String>>,
+    /// Those that were gone only before a later stop. The first has lost them, and nobody has given them up.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    lost_in_undo: BTreeSet<String>,
+    /// The others that stayed missing after its start: their loss was accepted, or a retry or an abort went on without them.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub missing_objects: BTreeSet<String>,
     /// Unknown facts that an operator vouched for: they count for its present or next lock, and at the final check.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub vouches: Vec<Vouch>,
@@ -175,6 +186,9 @@ pub struct HostRun {
 /// How many bytes of one host's reports a rollout's events store. A host agent reports a thousandth of that in one run.
 const REPORTS_MAX: u64 = 16 << 20;
 
+/// Bounds what a report adds to the state. A node lists at most 10,000 objects.
+const MISSING_OBJECTS_MAX: usize = 100_000;
+
 /// The size of a report apart from its texts.
 const REPORT_BYTES: u64 = 512;
 
@@ -210,6 +224,9 @@ impl HostRun {
             tool_failure: None,
             backup: None,
             units_down: Vec::new(),
+            gone_before_stop: None,
+            lost_in_undo: BTreeSet::new(),
+            missing_objects: BTreeSet::new(),
             vouches: Vec::new(),
             check_failed: false,
             rollback_start_failed: false,
@@ -567,5 +584,26 @@ impl HostRun {
             | HostPhase::Failed => self.token.is_some() && self.ended_ms.is_none(),
             HostPhase::Waiting | HostPhase::Staged | HostPhase::Done | HostPhase::Skipped => false,
         }
+    }
+}
+
+impl HostRun {
+    /// Records the objects that a finished step has found absent.
+    pub(crate) fn record_missing_objects(&mut self, step: Step, names: &[String]) {
+        let names =
+            names.iter().take(MISSING_OBJECTS_MAX).filter(|name| !self.was_gone_before_stop(name));
+        let names: BTreeSet<String> = names.cloned().collect();
+
+        if step == Step::Quiesce && self.gone_before_stop.is_none() {
+            self.gone_before_stop = Some(names);
+        } else if step == Step::Quiesce {
+            self.lost_in_undo = names;
+        } else if step == Step::Join {
+            self.missing_objects = names.difference(&self.lost_in_undo).cloned().collect();
+        }
+    }
+
+    pub(crate) fn was_gone_before_stop(&self, name: &str) -> bool {
+        self.gone_before_stop.as_ref().is_some_and(|names| names.contains(name))
     }
 }

@@ -5,7 +5,7 @@ use std::{
     fmt,
 };
 
-use grayfin_types::{Generation, HostId, Token, lost_state::SignedRecoveryAct};
+use grayfin_types::{ClusterId, Generation, HostId, Token, lost_state::SignedRecoveryAct};
 use serde::{Deserialize, Serialize};
 
 use crate::state::State;
@@ -80,9 +80,12 @@ pub struct JoinRecord {
     /// The nodes that it had when it was declared dead.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub dead_nodes: NodesByCluster,
+    /// The clusters that it had when it left.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub former_clusters: BTreeSet<ClusterId>,
 }
 
-pub type NodesByCluster = BTreeMap<grayfin_types::ClusterId, BTreeSet<grayfin_types::NodeAlias>>;
+pub type NodesByCluster = BTreeMap<ClusterId, BTreeSet<grayfin_types::NodeAlias>>;
 
 /// The prefix of a coordinator's name. No host has a space in its name.
 const COORDINATOR: &str = "coordinator ";
@@ -151,6 +154,8 @@ pub enum Admission {
     },
     /// A host or coordinator joins with a token.
     Join(Join),
+    /// A name whose hosts had all left has the same controllers again.
+    ClusterReturned { cluster: ClusterId },
     /// A host is removed.
     Leave {
         /// The host that leaves.

@@ -13,7 +13,7 @@ pub mod joining;
 pub mod proofs;
 pub mod rollout;
 mod shared_map;
-mod upgrades;
+pub(crate) mod upgrades;
 pub mod verdicts;
 pub mod workload;
 
@@ -119,6 +119,9 @@ pub struct State {
     /// Read it with [`Self::upgrade_record`].
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub upgrades: BTreeMap<ClusterId, UpgradeRecord>,
+    /// The records of names whose hosts had all left. One counts again only if its controllers return.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub detached_upgrades: BTreeMap<ClusterId, UpgradeRecord>,
     /// Responses to operators' requests by request id, so that a retry is idempotent.
     pub requests: BTreeMap<String, Response>,
     /// Their order of arrival, oldest first.
@@ -154,6 +157,7 @@ impl Default for State {
             proofs: Proofs::default(),
             failures: BTreeMap::new(),
             upgrades: BTreeMap::new(),
+            detached_upgrades: BTreeMap::new(),
             requests: BTreeMap::new(),
             request_order: VecDeque::new(),
             request_digests: BTreeMap::new(),

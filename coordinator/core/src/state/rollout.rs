@@ -279,6 +279,13 @@ impl Rollout {
         matches!(sequence, Some(SequenceState::Failed { first_start: true, .. }))
     }
 
+    /// The host on which a retry would give up memory-only objects.
+    pub(crate) fn host_lacking_objects(&self) -> Option<&HostId> {
+        let is_lacking = self.has_failed_start()
+            && self.standing_causes().iter().any(|why| why.code == Code::MemoryLoss);
+        self.current_host().filter(|_| is_lacking).map(|run| &run.host)
+    }
+
     /// The reason of its halt, if an abort is to record it. What keeps a host from being prepared, stopped or
     /// installed says nothing about a version that has not run there.
     pub(crate) fn pending_failure(&self) -> Option<&Reason> {

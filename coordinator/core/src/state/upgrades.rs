@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use grayfin_types::{ClusterId, DdbVersion, HostId, plan::Plan};
+use grayfin_types::{ClusterId, DdbVersion, HostId, host::NodeSpec, ids::NodeRole, plan::Plan};
 use serde::{Deserialize, Serialize};
 
 use crate::state::{FailureCause, State};
@@ -17,6 +17,17 @@ pub struct UpgradeRecord {
     pub rolled_back: BTreeMap<HostId, DdbVersion>,
     /// Those of them that have not passed a soak since. An acknowledgement is no substitute.
     pub unsoaked: BTreeSet<HostId>,
+    /// The [addresses](controller_addresses) of the cluster that it is about. Empty up to format 15.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub controllers: BTreeSet<String>,
+}
+
+/// Where the controllers among these nodes listen. That tells clusters apart: a copy has the same aliases.
+pub(crate) fn controller_addresses<'a>(
+    nodes: impl IntoIterator<Item = &'a NodeSpec>,
+) -> BTreeSet<String> {
+    let controllers = nodes.into_iter().filter(|it| it.role == NodeRole::Controller);
+    controllers.map(|it| format!("{}:{}", it.address.to_ascii_lowercase(), it.port)).collect()
 }
 
 impl UpgradeRecord {
@@ -45,6 +56,7 @@ impl UpgradeRecord {
                 newest,
                 rolled_back: BTreeMap::new(),
                 unsoaked: BTreeSet::new(),
+                controllers: BTreeSet::new(),
             }),
         }
     }
@@ -58,6 +70,9 @@ impl UpgradeRecord {
 
 impl State {
     pub fn upgrade_record(&self, cluster: &ClusterId) -> Option<UpgradeRecord> {
+        if self.detached_upgrades.contains_key(cluster) {
+            return None;
+        }
         self.upgrades.get(cluster).cloned().or_else(|| self.infer_upgrade_record(cluster))
     }
 

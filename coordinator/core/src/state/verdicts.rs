@@ -243,6 +243,7 @@ pub const fn verdict(code: Code) -> Verdict {
         | Code::CertificateEnds
         | Code::StartAtRisk
         | Code::InitScriptChanged
+        | Code::FilesEdited
         | Code::BackupsExposed
         | Code::UnitsStopToo
         | Code::NodeWouldChange

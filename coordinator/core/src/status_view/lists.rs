@@ -6,7 +6,7 @@ use grayfin_types::{
     ClusterId, Code, RolloutId,
     host::{NodeFacts, Problem, ProcessState},
     plan::{HostPlan, PlanResponse},
-    reason::{Decision, Finding, Observed, Reason, Responsible},
+    reason::{Finding, Observed, Reason, Responsible},
     rollout::{Explanation, HostLine, HostPhase, HostStatus, LockStatus, RolloutStatus},
     status_view::{Check, CheckResult, HostTime, Preflight, PreflightOutcome},
     text::pluralize,
@@ -130,6 +130,7 @@ fn build_status(
                 ended_ms: run.ended_ms,
                 backup: run.backup.clone(),
                 units_down: run.units_down.clone(),
+                missing_objects: run.missing_objects.iter().cloned().collect(),
                 vouches: run.vouches.clone(),
                 leave_down: run.leave_down.clone(),
             })
@@ -431,7 +432,17 @@ pub fn preflight_summary(answer: &PlanResponse) -> Preflight {
             (PreflightOutcome::Wait, text)
         }
     };
-    Preflight { outcome, text, checks, time: None, hosts: Vec::new(), notes: Vec::new() }
+    Preflight {
+        outcome,
+        text,
+        checks,
+        time: None,
+        hosts: Vec::new(),
+        notes: Vec::new(),
+        expect_back: None,
+        first_stop: None,
+        start_command: None,
+    }
 }
 
 /// Whether a wait is known to end without a person. An unknown fact or a neighbour's rollout may last.
@@ -458,7 +469,7 @@ pub fn describe_checks(findings: &[Finding]) -> Vec<Check> {
             let same = |other: &&Finding| {
                 !other.decision.is_pass() && other.decision.reasons() == finding.decision.reasons()
             };
-            describe_check(finding, before.iter().find(same))
+            describe_check(finding, findings, before.iter().find(same))
         })
         .collect();
     checks.sort_by_key(|check| check.result);
@@ -466,16 +477,11 @@ pub fn describe_checks(findings: &[Finding]) -> Vec<Check> {
 }
 
 /// Builds one line; `same` is an earlier check with the same reasons.
-fn describe_check(finding: &Finding, same: Option<&Finding>) -> Check {
+fn describe_check(finding: &Finding, siblings: &[Finding], same: Option<&Finding>) -> Check {
     let reasons = finding.decision.reasons();
     let first = reasons.first();
-    let result = match (&finding.decision, &finding.overridden) {
-        (Decision::Pass, _) if finding.is_unjudged() => CheckResult::NotJudged,
-        (Decision::Pass, _) => CheckResult::Pass,
-        (_, Some(_)) => CheckResult::Overridden,
-        (Decision::Wait { .. }, None) => CheckResult::Wait,
-        (Decision::Block { .. }, None) => CheckResult::Block,
-    };
+    let result = finding.outcome(siblings);
+    let note = finding.note.as_deref().or_else(|| finding.why_unjudged(siblings));
     let seen = match (same.filter(|_| first.is_some()), &finding.overridden) {
         (_, Some(why)) if first.is_some() && finding.gate == Gate::HostChecks.name() => {
             format!("reason: {why}; {}", list_reasons(reasons))
@@ -484,9 +490,7 @@ fn describe_check(finding: &Finding, same: Option<&Finding>) -> Check {
             format!("reason: {why}; {}", summarize_reasons(reasons))
         }
         (Some(same), _) => format!("the same as {}", same.gate),
-        (None, _) if finding.note.is_some() && first.is_none() => {
-            finding.note.clone().unwrap_or_default()
-        }
+        (None, _) if note.is_some() && first.is_none() => note.unwrap_or_default().to_owned(),
         (None, _) if first.is_none() => Gate::from_name(&finding.gate)
             .map_or("nothing speaks against it", Gate::pass_text)
             .to_owned(),
@@ -532,12 +536,14 @@ fn list_reasons(reasons: &[Reason]) -> String {
 /// Writes the reasons of a check in one line: those like the first one, and how many others there are.
 fn summarize_reasons(reasons: &[Reason]) -> String {
     let Some(first) = reasons.first() else { return String::new() };
-    let (alike, others): (Vec<&Reason>, Vec<&Reason>) =
-        reasons.iter().partition(|reason| reason.evidence == first.evidence);
-    let more = if others.is_empty() {
-        String::new()
-    } else {
-        format!(" (other findings: {})", others.len())
+    let alike = Vec::from_iter(reasons.iter().filter(|reason| reason.evidence == first.evidence));
+    let others = reasons.iter().filter(|reason| reason.evidence != first.evidence);
+    let more = match others
+        .map(|reason| reason.split_omitted().1.saturating_add(1))
+        .fold(0, usize::saturating_add)
+    {
+        0 => String::new(),
+        count => format!(" (other findings: {count})"),
     };
     format!("{}{more}", join_alike(&alike))
 }

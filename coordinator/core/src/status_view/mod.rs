@@ -114,6 +114,9 @@ pub fn from_status(status: &RolloutStatus, wall_ms: u64) -> StatusView {
             + &headline(status)
             + data_loss::unverified_suffix(status.unverified_rows.as_ref())
             + &units_down_suffix(status)
+            + &notices::missing_objects_suffix(
+                status.hosts.iter().map(|it| it.missing_objects.len()),
+            )
             + &vouched_suffix(status)
             + &notices::unapplied_suffix(&status.unapplied_settings)
             + &notices::missed_suffix(&status.missed_jobs)
@@ -686,6 +689,9 @@ fn describe_effect(state: &State, verb: RolloutAction, rollout: &Rollout) -> Str
         RolloutAction::Retry if rollout.plan.kind().is_turn() => format!("probe {host} again"),
         RolloutAction::Abort if rollout.plan.kind().is_turn() => {
             "end the turn when the cluster is healthy".to_owned()
+        }
+        RolloutAction::Retry if rollout.host_lacking_objects().is_some() => {
+            format!("retry, and give up what is still missing on {host}")
         }
         RolloutAction::Retry if run.is_none() => "prepare the host again".to_owned(),
         RolloutAction::Retry if rollout.plan.kind().is_restart() => format!("try {host} again"),

@@ -9,7 +9,9 @@ use grayfin_types::{
 };
 
 use crate::{
-    gates::{self, Gate, GateInput, GatePhase, new_version::serving},
+    gates::{
+        self, Gate, GateInput, GatePhase, new_version::serving, workload::memory::is_expected,
+    },
     state::{Rollout, State},
     view::View,
 };
@@ -91,8 +93,9 @@ fn describe_stop(input: &GateInput<'_>, host: &HostId, nodes: &[&NodeSpec]) -> S
         parts.push(format!("some chunks then have only {copies} of their copies, and DolphinDB may copy them to other hosts"));
     }
     let memory = input.host_facts(host).into_iter().flat_map(|facts| facts.known_memory());
-    let lost =
-        memory.filter(|it| !it.provided_for && nodes.iter().any(|node| node.alias == it.node));
+    let consent = input.rollout.and_then(|it| it.plan.expected_back.as_ref());
+    let lost = memory
+        .filter(|it| !is_expected(it, consent) && nodes.iter().any(|node| node.alias == it.node));
     let lost: Vec<String> = lost.map(|object| object.loss_name()).collect();
     if !lost.is_empty() {
         parts.push(format!("the stop loses `{}`", lost.join(", ")));

@@ -3,15 +3,16 @@
 use std::collections::BTreeSet;
 
 use grayfin_types::{
-    Code, DdbVersion, HostId,
-    host::ProcessState,
+    Code, DdbVersion, HostId, SCHEMA_SITE_STATE,
+    host::{MemoryObject, ProcessState},
     host_sequence::SequenceState,
+    memory::describe_objects,
     packages::parse_name,
     plan::{FAILED_VERSION, PlanRequest},
     reason::Reason,
     rollout::{HostPhase, RolloutState},
     start_command::split_override,
-    text::join_names,
+    text::{join_names, pluralize},
     ways_out::{Consent, Goal, Risk, WayKind, WayOut, WayStep},
 };
 
@@ -21,7 +22,7 @@ use crate::{
         operator_actions::{RolloutAction, possible_actions, start_now_remedy},
         rollback::{has_ever_failed, is_same_release},
     },
-    gates::{self, Gate, failures::is_provable, is_target},
+    gates::{self, Gate, GateInput, GatePhase, failures::is_provable, is_target, workload::memory},
     state::{Failure, HostRun, Rollout, verdicts::verdict},
     ways_out::{abort::abort_blocker, progress::unrestarted_hosts, situation::Situation},
 };
@@ -182,7 +183,9 @@ impl Situation<'_> {
             return None;
         }
         let causes = rollout.standing_causes();
-        let title = if self.is_version_suspect() {
+        let title = if let Some(host) = rollout.host_lacking_objects() {
+            self.describe_lossy_retry(rollout, host)
+        } else if self.is_version_suspect() {
             "retry, only if the version is not at fault".to_owned()
         } else if let Some(Reason { subject, .. }) =
             causes.iter().find(|it| rollout.is_old_node_down(it))
@@ -195,6 +198,34 @@ impl Situation<'_> {
         };
         let step = WayStep::Continue { rollout: rollout.id.clone(), is_retry };
         Some(WayOut::new(WayKind::Retry, title, vec![step]))
+    }
+
+    fn describe_lossy_retry(&self, rollout: &Rollout, host: &HostId) -> String {
+        let view = self.judge.view;
+        let input = GateInput::for_rollout(
+            self.before_abort,
+            view,
+            rollout,
+            GatePhase::After,
+            Some(host),
+            self.judge.now_ms,
+        );
+        let facts = view.facts(host, self.cluster);
+        if facts.is_some_and(|it| it.value.schema_max < Some(SCHEMA_SITE_STATE)) {
+            return format!(
+                "retry, once the missing objects are back. To give them up, upgrade the host agent of {host} first"
+            );
+        }
+
+        let missing =
+            facts.map(|it| memory::missing_objects(&input, &it.value)).unwrap_or_default();
+        if missing.is_empty() {
+            return format!("retry, and give up what is still missing on {host}");
+        }
+
+        let count = pluralize(missing.len(), "object");
+        let names = describe_objects(missing.into_iter().map(MemoryObject::loss_name));
+        format!("retry, and give up {count} on {host}: {names}")
     }
 
     fn restart_request(&self, hosts: Vec<HostId>) -> PlanRequest {

@@ -12,7 +12,7 @@ use grayfin_types::{
 use crate::{
     apply::data_loss,
     gates::{self, Gate, GateInput, GatePhase},
-    plan::{self, Target},
+    plan::{self, Audience, Target},
     state::{Rollout, State},
     view::View,
     ways_out::abort::Ending,
@@ -65,6 +65,11 @@ impl Judge<'_> {
         target: Target<'_>,
     ) -> WayOut {
         let mut risks = Vec::new();
+        request.edited_files = self
+            .request
+            .edited_files
+            .or(request.edited_files)
+            .filter(|_| request.kind().replaces_software());
         for check in &self.request.overrides {
             request = request.with_override(check);
         }
@@ -92,12 +97,17 @@ impl Judge<'_> {
             risks.insert(0, Risk { consent: Consent::LostRows, text });
             steps.push(WayStep::AcknowledgeLoss { rollout: rollout.id.clone() });
         }
+        let edits_note = findings
+            .iter()
+            .find(|it| it.gate == Gate::EditedFiles.name())
+            .and_then(|it| it.note.clone());
         findings.retain(|it| !gates::is_passing(it) && it.gate != Gate::LostRows.name());
         let hung = self.hung_nodes(&request);
         steps.push(WayStep::Start(Box::new(self.limit_consent(request))));
         let mut way = self.after_abort(kind, title, steps);
         way.risks.extend(risks);
         way.lacks = hung;
+        way.edits_note = edits_note;
         let mut needs_package = matches!(target, Target::FixOf(_));
         for finding in &findings {
             needs_package |= self.sort_finding(finding, &mut way);
@@ -138,6 +148,7 @@ impl Judge<'_> {
             self.state,
             self.view,
             (request, target),
+            Audience::WaysOut,
             &policy,
             &|_| String::new(),
             self.now_ms,

@@ -92,7 +92,9 @@ fn answer_goals(situation: &Situation<'_>, found: &mut WaysOut) {
     // To continue a rollback is to risk more hosts, and to upgrade instead is not what was asked for.
     let is_rolling_back = best == Goal::Continue && situation.is_rolling_back();
     let is_safe = found.ways.first().is_some_and(|way| way.goal == Some(best) && !risks_data(way));
-    found.recommended = (is_safe && !is_rolling_back).then_some(best);
+    let gives_up_objects = best == Goal::Continue
+        && situation.active.and_then(Rollout::host_lacking_objects).is_some();
+    found.recommended = (is_safe && !is_rolling_back && !gives_up_objects).then_some(best);
 }
 
 fn risks_data(way: &WayOut) -> bool {

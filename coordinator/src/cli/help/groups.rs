@@ -23,7 +23,8 @@ const COMMAND_GROUPS: [(&str, &[&str]); 4] = [
     ),
 ];
 
-const CONSENT_FLAGS: [&str; 4] = ["override", "allow-kill", "vendor-confirmed", "confirm"];
+const CONSENT_FLAGS: [&str; 6] =
+    ["override", "edited-files", "expect-back", "allow-kill", "vendor-confirmed", "confirm"];
 const TUNING_FLAGS: [&str; 7] =
     ["canary", "rate", "soak", "recovery", "mode", "request-id", "until-halt"];
 

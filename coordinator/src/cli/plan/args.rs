@@ -3,6 +3,7 @@
 use clap::{Args, ValueEnum};
 use grayfin_types::{
     ClusterId, HostId,
+    edited_files::EditChoice,
     fleet::RolloutOptions,
     plan::{self, CanarySpec, PlanRequest, RecoveryPolicy, Schedule, StartTime, UpgradeMode},
     rollback::RollbackConsent,
@@ -23,7 +24,7 @@ pub(crate) struct PlanArgs {
     #[arg(required_unless_present_any = ["restart", "rollback"])]
     to: Option<String>,
     /// A rolling restart instead of an upgrade
-    #[arg(long, conflicts_with_all = ["to", "mode", "accept_compat_risk", "accept_proof"])]
+    #[arg(long, conflicts_with_all = ["to", "mode", "accept_compat_risk", "accept_proof", "edited_files"])]
     restart: bool,
     /// A rollback instead of an upgrade
     #[arg(long, conflicts_with_all = ["to", "mode", "accept_compat_risk", "accept_proof", "restart"])]
@@ -78,6 +79,9 @@ pub(crate) struct RollbackArgs {
     /// For scripts: the cluster's name, which you would otherwise type
     #[arg(long, value_name = "CLUSTER")]
     confirm: Option<String>,
+    /// What becomes of shipped files that you have edited, and that the new package changes too
+    #[arg(long, value_name = "keep|replace")]
+    edited_files: Option<EditChoice>,
     /// Roll back only this failed host; may be repeated
     #[arg(long = "host", value_name = "HOST")]
     hosts: Vec<HostId>,
@@ -89,15 +93,24 @@ pub(crate) struct RollbackArgs {
 
 impl RollbackArgs {
     pub(crate) fn to_plan_args(&self) -> PlanArgs {
-        let Self { accept_rollback_risk, vendor_confirmed, confirm, hosts, run, cluster } =
-            self.clone();
+        let Self {
+            accept_rollback_risk,
+            vendor_confirmed,
+            confirm,
+            edited_files,
+            hosts,
+            run,
+            cluster,
+        } = self.clone();
+        let mut args = PlanArgs::new(run, cluster);
+        args.terms.edited_files = edited_files;
         PlanArgs {
             rollback: true,
             vendor_confirmed,
             rollback_reason: accept_rollback_risk,
             confirm,
             hosts,
-            ..PlanArgs::new(run, cluster)
+            ..args
         }
     }
 }
@@ -108,9 +121,6 @@ pub(crate) struct ClusterArgs {
     /// The cluster; not needed if there is only one
     #[arg(env = "GRAYFIN_CLUSTER")]
     pub(crate) cluster: Option<ClusterId>,
-    /// Accept a loss that the plan names, such as of something that is only in memory; may be repeated
-    #[arg(long, value_name = "NODE/KIND/NAME")]
-    accept_loss: Vec<String>,
     /// Pause after a host
     #[arg(long, value_enum, default_value_t = PauseAfter::Never)]
     pause_after: PauseAfter,
@@ -134,6 +144,9 @@ pub(crate) struct RolloutOptionArgs {
     /// Rely on another cluster of yours that has proven this upgrade; needed once, and only where nobody can be asked
     #[arg(long)]
     accept_proof: bool,
+    /// What becomes of shipped files that you have edited, and that the new package changes too
+    #[arg(long, value_name = "keep|replace")]
+    edited_files: Option<EditChoice>,
     #[command(flatten)]
     run: RunArgs,
 }
@@ -141,6 +154,12 @@ pub(crate) struct RolloutOptionArgs {
 /// What can be asked for every rollout.
 #[derive(Debug, Clone, Args)]
 struct RunArgs {
+    /// The listed objects in memory come back after a restart, or the rollout halts; `preflight` prints the digest
+    #[arg(long, value_name = "DIGEST", value_delimiter = ',', value_parser = parse_digest)]
+    expect_back: Vec<String>,
+    /// Accept a loss that the plan names, such as of something that is only in memory; may be repeated
+    #[arg(long, value_name = "NODE/KIND/NAME")]
+    accept_loss: Vec<String>,
     /// Ignore a check, with a reason for the event log; may be repeated. `CHECK@ROLLOUT` covers no more than it did in
     /// that rollout
     #[arg(long = "override", value_name = "CHECK=REASON")]
@@ -191,11 +210,23 @@ enum PauseAfter {
     Each,
 }
 
+fn parse_digest(text: &str) -> Result<String, &'static str> {
+    if text.len() == 8 && text.bytes().all(|it| it.is_ascii_hexdigit()) {
+        return Ok(text.to_ascii_lowercase());
+    }
+    Err("a digest has 8 hexadecimal digits: copy it from the preflight")
+}
+
 pub(super) const START: &str = "rollout start";
 
 impl PlanArgs {
     const fn new(run: RunArgs, cluster: ClusterArgs) -> Self {
-        let terms = RolloutOptionArgs { accept_compat_risk: None, accept_proof: false, run };
+        let terms = RolloutOptionArgs {
+            accept_compat_risk: None,
+            accept_proof: false,
+            edited_files: None,
+            run,
+        };
         Self {
             to: None,
             restart: false,
@@ -235,6 +266,9 @@ impl RolloutOptionArgs {
             accept_compat_risk: self.accept_compat_risk.clone(),
             accept_proof: self.accept_proof,
             overrides: run.overrides.iter().map(|o| (o.gate.clone(), o.reason.clone())).collect(),
+            accept_losses: run.accept_loss.clone(),
+            expect_back: run.expect_back.clone(),
+            edited_files: self.edited_files,
             canary: match run.canary.clone() {
                 CanaryChoice::Off => CanarySpec::Off,
                 CanaryChoice::New => CanarySpec::New { rows_per_second },
@@ -254,7 +288,12 @@ impl RolloutOptionArgs {
 }
 
 pub(super) fn build_request(args: &PlanArgs, cluster: ClusterId) -> PlanRequest {
+    let options = args.terms.to_options();
+    let accept_losses = options.losses_in(&cluster);
     let RolloutOptions {
+        accept_losses: _,
+        expect_back,
+        edited_files,
         accept_compat_risk,
         accept_proof,
         overrides,
@@ -262,7 +301,7 @@ pub(super) fn build_request(args: &PlanArgs, cluster: ClusterId) -> PlanRequest 
         soak_ms,
         recovery,
         allow_kill,
-    } = args.terms.to_options();
+    } = options;
     // `start` has the operator confirm the name before it sends this.
     let rollback = args.rollback.then(|| RollbackConsent {
         reason: args.rollback_reason.clone(),
@@ -281,7 +320,9 @@ pub(super) fn build_request(args: &PlanArgs, cluster: ClusterId) -> PlanRequest 
         accept_compat_risk,
         accept_proof,
         overrides,
-        accept_losses: args.cluster.accept_loss.clone(),
+        accept_losses,
+        expect_back,
+        edited_files,
         canary,
         soak_ms,
         recovery,

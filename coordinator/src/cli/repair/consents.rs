@@ -4,6 +4,7 @@ use clap::Args;
 use grayfin_language::translate;
 use grayfin_types::{
     ClusterId,
+    edited_files::EditChoice,
     plan::PlanRequest,
     start_command::split_override,
     ways_out::{Consent, Risk, WayKind, WayOut},
@@ -46,6 +47,9 @@ pub(super) struct ConsentArgs {
     /// Accept a loss that the plan names, such as of something that is only in memory; may be repeated
     #[arg(long, value_name = "NODE/KIND/NAME")]
     accept_loss: Vec<String>,
+    /// What becomes of shipped files that you have edited, and that the new package changes too
+    #[arg(long, value_name = "keep|replace")]
+    pub(super) edited_files: Option<EditChoice>,
     /// Acknowledge the rows that an earlier rollout has lost
     #[arg(long)]
     acknowledge_loss: bool,
@@ -79,6 +83,8 @@ pub(super) struct Consents<'a> {
     output: Output,
     /// `None` until the way itself is accepted.
     accepted: Option<Vec<Consent>>,
+    /// The last one that was printed.
+    edits_note: Option<String>,
     reason: String,
     vendor_reference: Option<String>,
 }
@@ -91,6 +97,7 @@ impl<'a> Consents<'a> {
             args,
             output,
             accepted: None,
+            edits_note: None,
             reason,
             vendor_reference: args.vendor_confirmed.clone(),
         }
@@ -106,6 +113,11 @@ impl<'a> Consents<'a> {
 
     /// Succeeds once every risk of the way is accepted. It asks again only for a risk that is new.
     pub(super) fn obtain(&mut self, cluster: &ClusterId, way: &WayOut) -> Result<(), Error> {
+        if way.edits_note != self.edits_note {
+            self.edits_note.clone_from(&way.edits_note);
+            way.edits_note.iter().for_each(|note| self.output.print_note(note));
+        }
+
         let is_new =
             |risk: &&Risk| self.accepted.as_ref().is_none_or(|it| !it.contains(&risk.consent));
         let risks: Vec<&Risk> = way.risks.iter().filter(is_new).collect();

@@ -75,6 +75,7 @@ pub(crate) async fn run(client: &Client, args: &RepairArgs, output: Output) -> R
     let request = WaysRequest {
         fix: args.to.as_ref().and_then(|it| it.parse::<DdbVersion>().ok()),
         overrides: args.consents.overridden_checks(),
+        edited_files: args.consents.edited_files,
         ..WaysRequest::new(cluster)
     };
     let mut repair =

@@ -77,6 +77,7 @@ fn host_status(host: &str, phase: HostPhase, started_ms: Option<u64>) -> HostSta
     HostStatus {
         leave_down: None,
         units_down: Vec::new(),
+        missing_objects: Vec::new(),
         vouches: Vec::new(),
         host: host.parse().unwrap(),
         phase,

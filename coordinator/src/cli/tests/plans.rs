@@ -103,6 +103,8 @@ pub(crate) fn sample_plan() -> Plan {
         rollback: None,
         changed_settings: Vec::new(),
         agent_job_wait_ms: None,
+        edits: None,
+        expected_back: None,
         host_boot_id: None,
         site_check: false,
         repair: Vec::new(),

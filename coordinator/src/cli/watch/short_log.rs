@@ -160,7 +160,9 @@ impl ShortLog {
                     let result = (host.clone(), finding.clone());
                     self.site_check.replace(result) != self.site_check
                 }
-                None => findings.iter().any(|it| it.overridden.is_some() || it.is_unjudged()),
+                None => {
+                    findings.iter().any(|it| it.overridden.is_some() || it.is_unjudged_pipeline())
+                }
             },
             EventBody::Baseline { chunks, kept } => !chunks.is_empty() || *kept > 0,
             EventBody::Permit { allowed: true, .. } => self.release(&WaitKind::Permit),

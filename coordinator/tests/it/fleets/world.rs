@@ -248,7 +248,14 @@ impl World {
         let site = &self.sites[&cluster];
         let (reason, blocked) = site.against.clone().map_or((None, false), |(it, b)| (Some(it), b));
         let hosts_ms = vec![21 * MINUTE; site.hosts.len()];
-        let found = CheckOutcome { done: false, reason, blocked, supplied: true, hosts_ms };
+        let found = CheckOutcome {
+            done: false,
+            reason,
+            blocked,
+            supplied: true,
+            hosts_ms,
+            expect_back: None,
+        };
         if !wanted.start || found.reason.is_some() {
             self.apply(Cmd::Fleet(FleetCmd::Checked { fleet_rollout, cluster, found }));
             return;

@@ -10,10 +10,9 @@ use crate::{
     SCHEMA_ROLLBACK,
     host::{HostFacts, LIVE_CONFIG, PendingSetting, ProcessState},
     known_problems::SettingsFacts,
-    pipelines::{REPLICATION, STREAM_GRAPHS},
     plan::{Plan, Policy, RecoveryPolicy, RequestedOptions, UpgradeMode},
     proofs::{EvidenceKind, FeaturesInUse},
-    reason::{Finding, Observed},
+    reason::{Finding, Observed, Reason},
     temporary_settings::TemporarySetting,
 };
 
@@ -68,7 +67,7 @@ impl Plan {
 
     /// The plan without the fields that older clients would drop, so that they can check the hash of its event.
     ///
-    /// Needed up to format 13.
+    /// Needed up to format 15.
     #[must_use]
     pub fn for_event(&self) -> Self {
         Self {
@@ -84,6 +83,8 @@ impl Plan {
             overridden_nodes: BTreeMap::new(),
             changed_settings: Vec::new(),
             host_boot_id: None,
+            expected_back: None,
+            edits: None,
             ..self.clone()
         }
     }
@@ -131,14 +132,38 @@ impl PendingSetting {
     }
 }
 
+impl Reason {
+    /// Splits the evidence from the number of reasons that its check has left out.
+    ///
+    /// Needed up to format 16.
+    pub fn split_omitted(&self) -> (&str, usize) {
+        let parts =
+            self.evidence.strip_suffix(" more like this").and_then(|it| it.rsplit_once("; and "));
+        parts
+            .and_then(|(evidence, count)| Some((evidence, count.parse().ok()?)))
+            .unwrap_or((&self.evidence, 0))
+    }
+}
+
 impl Finding {
-    /// Whether the check of a pipeline holds nothing back, and has not passed either. With a new field, older clients
+    /// Why a check that holds nothing back has not passed either. Only its note tells: with a new field, older clients
     /// would find the hash of its event wrong.
     ///
-    /// Needed up to format 15.
-    pub fn is_unjudged(&self) -> bool {
-        [REPLICATION, STREAM_GRAPHS].contains(&self.gate.as_str())
-            && self.decision.is_pass()
-            && self.note.as_ref().is_some_and(|note| note.starts_with("not judged"))
+    /// Needed up to format 16.
+    pub fn why_unjudged<'a>(&'a self, siblings: &'a [Self]) -> Option<&'a str> {
+        let Some(note) = &self.note else {
+            // Up to format 15 these two had no note of their own.
+            let needs_canary = matches!(self.gate.as_str(), "canary" | "old-nodes-serve");
+            let mut notes = siblings.iter().filter_map(|it| it.note.as_deref());
+            return notes.find(|it| needs_canary && *it == "not judged: the canary is off");
+        };
+
+        let is_unjudged = match self.gate.as_str() {
+            // These begin with the nodes.
+            "latency" | "subscriptions" | "jobs-due" => note.contains("not judged"),
+            "site-check" if note.starts_with("not tried") => true,
+            _ => note.starts_with("not judged"),
+        };
+        is_unjudged.then_some(note)
     }
 }

@@ -16,13 +16,10 @@ use crate::{
         Attributes, Blake3BySha256, Disk, Error as FilesError, FileKind, FileStamp, IoControl,
         PathExt, TreeEntry, blake3_file, encode_path, hash_file,
     },
-    packages::{BINARY, TOP},
+    packages::{BINARY, NEVER, TOP},
     process::installation::OWN_PREFIX,
     steps::support::replacement::operations::{Operation, UpgradePaths, retire_operation},
 };
-
-/// Package contents that an upgrade never touches: the site's configuration, licence and work directory.
-pub(in crate::steps) const NEVER: [&str; 3] = ["clusterDemo", "dolphindb.cfg", "dolphindb.lic"];
 
 /// Directories to which sites add their own files. Links and mounts there are kept and reported. So are files that a
 /// new package no longer ships, since a node may load them at startup.

@@ -249,7 +249,13 @@ impl Applier<'_> {
         let mut memory =
             planned.filter(|_| lacks_memory).map(|it| it.memory.clone()).unwrap_or_default();
         memory.retain(|it| {
-            it.provided_for && !rollout.plan.accepted_losses.contains(&it.loss_name())
+            let name = it.loss_name();
+            let is_excused = |run: &HostRun| {
+                run.was_gone_before_stop(&name) || run.missing_objects.contains(&name)
+            };
+            it.provided_for
+                && !rollout.plan.accepted_losses.contains(&name)
+                && !rollout.host(host).is_some_and(is_excused)
         });
         let record = self.insert_failure(&rollout.cluster.clone(), failure, is_blamed);
         record.nodes.extend(nodes);

@@ -101,6 +101,10 @@ pub(in crate::gates) fn raft_groups(input: &GateInput<'_>) -> GateResult {
 pub(in crate::gates) fn groups_caught_up(input: &GateInput<'_>) -> GateResult {
     let facts = input.cluster_facts()?;
     let groups = input.require_known(&facts.raft_groups, "the list of Raft groups")?;
+    if !groups.is_empty() && facts.group_progress.is_none() {
+        return Ok(GateVerdict::unjudged("the host agent that probes the cluster is too old"));
+    }
+
     let alive = input.live_nodes()?;
     // The failed members of the next host go down with it anyway.
     let host_nodes = input.host().map(|host| input.nodes_of(host)).transpose()?.unwrap_or_default();

@@ -97,11 +97,36 @@ fn edits_reason(input: &GateInput<'_>) -> Option<Reason> {
         .then(|| Reason::new(Code::NodesDiffer, join_names(nodes), evidence, steps.join("; ")))
 }
 
+/// Names two groups of hosts that share no node. Rewriting their files would harm one of two clusters.
+fn two_clusters_reason(input: &GateInput<'_>) -> Option<Reason> {
+    let facts =
+        input.state.hosts_of(input.cluster).filter_map(|it| input.host_facts(&it.host).ok());
+    // A file may name no controllers, so all nodes count.
+    let mut hosts = Vec::from_iter(facts.filter(|it| reads_cluster_nodes(it)).map(|facts| {
+        (&facts.host, BTreeSet::from_iter(facts.configured.iter().map(|it| (&it.address, it.port))))
+    }));
+    hosts.retain(|(_, nodes)| !nodes.is_empty());
+
+    let (_, first) = hosts.first()?;
+    let (apart, together): (Vec<_>, Vec<_>) =
+        hosts.iter().partition(|(_, it)| it.is_disjoint(first));
+    let mut groups = [apart, together];
+    groups.sort_by_key(Vec::len);
+    let [minority, majority] = groups.map(|group| join_names(group.iter().map(|(host, _)| host)));
+
+    (!minority.is_empty()).then(|| Reason::new(
+        Code::NodesDiffer,
+        minority,
+        format!("no DolphinDB controller in common with `{majority}`: two clusters seem to have one name"),
+        "type `sudo grayfin-agent leave` on the hosts that do not belong here, and join them under another name. Only if it is one cluster, write its addresses alike in every cluster.nodes",
+    ))
+}
+
 #[expect(clippy::unnecessary_wraps, reason = "the signature of all checks")]
 pub(in crate::gates) fn config_equal(input: &GateInput<'_>) -> GateResult {
     let mut verdict = GateVerdict::default();
     if let Some(reason) = edits_reason(input) {
-        verdict.block_at_start(input, reason);
+        verdict.block_at_start(input, two_clusters_reason(input).unwrap_or(reason));
         return Ok(verdict);
     }
     let mut first: Option<(&HostId, &String)> = None;
@@ -115,6 +140,10 @@ pub(in crate::gates) fn config_equal(input: &GateInput<'_>) -> GateResult {
             }
             (Ok(Some(Observed::Known(digest))), None) => first = Some((host, digest)),
             (Ok(Some(Observed::Known(digest))), Some((other, expected))) if digest != expected => {
+                if let Some(reason) = two_clusters_reason(input) {
+                    verdict.block_at_start(input, reason);
+                    break;
+                }
                 let evidence = format!("its cluster.nodes is not the same as on `{other}`");
                 let remedy =
                     "write the lines of `getClusterNodesCfg()` into both files, below the header";

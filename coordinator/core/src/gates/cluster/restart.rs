@@ -123,6 +123,12 @@ fn same_nodes_if_known(input: &GateInput<'_>) -> GateVerdict {
         let nodes = facts.into_iter().flat_map(|it| &it.uncompared_nodes);
         uncompared.extend(nodes.map(|it| it.node.as_str()));
     }
+    if !uncompared.is_empty()
+        && input.hosts.iter().all(|it| uncompared.contains(&it.as_str()))
+        && verdict.blocks.is_empty()
+    {
+        return GateVerdict::unjudged("the host agents are too old, or cannot read the settings");
+    }
     if !uncompared.is_empty() {
         let hosts = uncompared.join(", ");
         verdict.set_note(format!(

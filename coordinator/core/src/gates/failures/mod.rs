@@ -173,8 +173,12 @@ pub(crate) fn proves_version(
     };
     let accepted_then =
         input.state.rollouts.get(&failure.rollout).map(|it| &it.plan.accepted_losses);
-    let accepts_more =
-        input.accepted_losses.iter().any(|it| accepted_then.is_none_or(|all| !all.contains(it)));
+    let given_up = rollout.hosts.iter().flat_map(|run| &run.missing_objects);
+    let accepts_more = input
+        .accepted_losses
+        .iter()
+        .chain(given_up)
+        .any(|it| accepted_then.is_none_or(|all| !all.contains(it)));
     let hosts = Vec::from_iter(rollout.hosts.iter().map(|run| run.host.clone()));
     let input = GateInput { hosts: &hosts, ..*input };
     failure.codes().filter_map(|code| verdict(code).check()).all(|gate| {

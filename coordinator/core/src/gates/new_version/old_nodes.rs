@@ -5,7 +5,7 @@ use grayfin_types::{Code, reason::Reason, ways_out::halt_remedy};
 
 use crate::gates::{
     Gate, GateInput, GateResult, GateVerdict,
-    new_version::serving::{ProbedNode, failing_nodes, has_lasted},
+    new_version::serving::{ProbedNode, Unjudged, failing_nodes, has_lasted, probed_nodes},
 };
 
 /// The old nodes that answered before the first host, and fail now.
@@ -16,6 +16,13 @@ pub(crate) fn newly_failing<'a>(input: &GateInput<'a>) -> impl Iterator<Item = P
 }
 
 pub(in crate::gates) fn old_nodes_serve(input: &GateInput<'_>) -> GateResult {
+    match probed_nodes(input) {
+        Ok(_) => {}
+        Err(Unjudged::Never(why)) => return Ok(GateVerdict::unjudged(why)),
+        // The check `serves` waits for the probes.
+        Err(Unjudged::NotYet(why)) => return Ok(GateVerdict::unjudged(&why.evidence)),
+    }
+
     let mut verdict = GateVerdict::default();
     let mixed_rollout = input
         .rollout

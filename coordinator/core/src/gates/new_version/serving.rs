@@ -49,9 +49,7 @@ impl From<Reason> for Unjudged {
 impl From<Unjudged> for GateResult {
     fn from(unjudged: Unjudged) -> Self {
         match unjudged {
-            Unjudged::Never(why) => {
-                Ok(GateVerdict { note: Some(not_judged(why)), ..GateVerdict::default() })
-            }
+            Unjudged::Never(why) => Ok(GateVerdict::unjudged(why)),
             Unjudged::NotYet(why) => Err(why),
         }
     }

@@ -36,14 +36,16 @@ pub(crate) fn describe(result: &CheckResult) -> (Option<Code>, String) {
     }
 }
 
+const NOT_RUNNING: &str = "the site check does not run now";
+
 pub(in crate::gates) fn site_check(input: &GateInput<'_>) -> GateResult {
     let mut verdict = GateVerdict::default();
     let Some(rollout) = input.rollout.filter(|it| it.check_moment().is_some()) else {
-        return Ok(verdict);
+        return Ok(GateVerdict::unjudged(NOT_RUNNING));
     };
     if rollout.state == RolloutState::Halted && input.phase != GatePhase::After {
-        // It does not run now, and is asked again after the resume.
-        return Ok(verdict);
+        // It is asked again after the resume.
+        return Ok(GateVerdict::unjudged(NOT_RUNNING));
     }
     let why = |code, evidence: String, remedy: &str| {
         let remedy = format!(

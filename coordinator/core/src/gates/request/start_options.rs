@@ -1,127 +1,30 @@
-//! Checks of the options that the rollout was started with: losses, recovery, the canary.
+//! Checks of the options that the rollout was started with: lost rows, recovery, the canary.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
     Code, HostId, NodeAlias,
-    host::{HostFacts, MemoryObject, VolumeFacts},
+    host::VolumeFacts,
     ids::NodeRole,
     plan::{CanarySpec, RecoveryPolicy},
-    reason::{Observed, Reason},
-    rule::check_rule,
+    reason::Reason,
     text::{self, format_duration, quoted},
-    vouch::VouchedFact,
 };
 
 use crate::{
     apply::{
-        data_loss,
-        failures::acknowledge_target,
-        locks,
+        data_loss, locks,
         temporary_settings::outstanding_settings,
         windows::{hold_reason, partner_busy_reason},
     },
     forecast::downtime_ms,
-    gates::{
-        GateInput, GatePhase, GateResult, GateVerdict, check_each_host,
-        remedies::accept_loss_remedy,
-    },
+    gates::{GateInput, GatePhase, GateResult, GateVerdict},
     state::{CanaryPhase, HostLock, LockStage, OrderKind, Rollout},
     view::LiveCanary,
 };
 
 /// The most rows a second that the canary may write, so that no client of the site notices it.
 const CANARY_RATE_MAX: u32 = 10_000;
-
-pub(in crate::gates) fn memory_loss(input: &GateInput<'_>) -> GateResult {
-    let mut verdict = check_each_host(input, |host, facts, verdict| {
-        if input.phase == GatePhase::After {
-            check_memory_restored(input, host, facts, verdict);
-        } else {
-            check_memory_at_risk(input, facts.known_memory(), verdict);
-        }
-        // The host agent judges it again before the stop.
-        let is_excused = || {
-            facts.partial_memory.as_ref().is_some_and(|it| {
-                let unstable = input.unstable_nodes();
-                it.gaps.iter().all(|gap| unstable.contains(&gap.node))
-            })
-        };
-        match &facts.memory {
-            Observed::Unknown(why)
-                if !is_excused() && !input.is_vouched(host, VouchedFact::Memory) =>
-            {
-                let unknown = GateInput::unknown_host_fact(host, "what lives only in memory", why);
-                Err(input.offer_vouch(host, VouchedFact::Memory, unknown))
-            }
-            Observed::Known(_) | Observed::Unknown(_) => Ok(()),
-        }
-    });
-    crate::gates::workload::pipelines::check_graph_state(input, &mut verdict);
-    Ok(verdict)
-}
-
-fn check_memory_at_risk(input: &GateInput<'_>, memory: &[MemoryObject], verdict: &mut GateVerdict) {
-    for object in memory.iter().filter(|o| !o.provided_for) {
-        let name = object.loss_name();
-        if !check_rule("loss-accepted", input.accepted_losses.contains(&name)) {
-            verdict.block_at_start(input, memory_at_risk_reason(input, object));
-        }
-    }
-}
-
-fn memory_at_risk_reason(input: &GateInput<'_>, object: &MemoryObject) -> Reason {
-    let name = object.loss_name();
-    let accept = accept_loss_remedy(input, &name);
-    if object.is_batch_job() {
-        let evidence = object.user.as_ref().map_or_else(
-            || "this batch job is running: a restart ends it".to_owned(),
-            |user| format!("this batch job of `{user}` is running: a restart ends it"),
-        );
-        let remedy = format!("wait for its end, or accept the loss with {accept}");
-        return Reason::new(Code::MemoryLoss, name, evidence, remedy);
-    }
-    Reason::new(
-        Code::MemoryLoss,
-        name,
-        "it exists only in memory, and no startup script creates it again: a restart loses it",
-        format!("have startup.dos create it, or accept the loss with {accept}"),
-    )
-}
-
-/// After a host, the in-memory objects that were provided for must exist again.
-fn check_memory_restored(
-    input: &GateInput<'_>,
-    host: &HostId,
-    facts: &HostFacts,
-    verdict: &mut GateVerdict,
-) {
-    let planned = input.rollout.and_then(|r| r.plan.host(host));
-    let planned = planned.map_or(&[][..], |it| &it.memory);
-    // No later plan lists what a failed host has lost.
-    let owed = input.state.failed_host(input.cluster, host).map_or(&[][..], |it| &it.memory);
-    let provided = planned.iter().filter(|it| it.provided_for && !owed.contains(it)).chain(owed);
-    let missing = match (&facts.memory, &facts.partial_memory) {
-        (Observed::Known(now), _) => MemoryObject::missing(provided, now),
-        (Observed::Unknown(_), Some(partial)) => partial.missing(provided),
-        (Observed::Unknown(_), None) => Vec::new(),
-    };
-    for object in missing {
-        let name = object.loss_name();
-        if !check_rule("memory-there-again", input.accepted_losses.contains(&name)) {
-            let remedy = if owed.contains(object) {
-                let place = acknowledge_target(input.state, input.cluster, host);
-                format!(
-                    "create it by hand; the node's log has the errors of startup.dos. Only if you give up what is missing: `grayfin host acknowledge {place} --reason REASON`"
-                )
-            } else {
-                "create it by hand; the node's log has the errors of startup.dos".to_owned()
-            };
-            let evidence = "it was there before the restart, and is missing now";
-            verdict.wait(Reason::new(Code::MemoryLoss, name, evidence, remedy));
-        }
-    }
-}
 
 pub(in crate::gates) fn lost_rows(input: &GateInput<'_>) -> GateResult {
     let blocks = data_loss::blocking_losses(input.state, input.cluster).collect();
@@ -315,7 +218,7 @@ fn is_ramping_up(input: &GateInput<'_>, rollout: &Rollout, live: &LiveCanary) ->
 
 pub(in crate::gates) fn canary(input: &GateInput<'_>) -> GateResult {
     let rate = match input.canary {
-        CanarySpec::Off => return Ok(GateVerdict::default()),
+        CanarySpec::Off => return Ok(GateVerdict::unjudged("the canary is off")),
         CanarySpec::New { rows_per_second } | CanarySpec::Table { rows_per_second, .. } => {
             *rows_per_second
         }
@@ -346,7 +249,7 @@ pub(in crate::gates) fn canary(input: &GateInput<'_>) -> GateResult {
         )
     };
     match &rollout.canary.phase {
-        CanaryPhase::Off => return Ok(verdict),
+        CanaryPhase::Off => return Ok(GateVerdict::unjudged("the canary is off")),
         CanaryPhase::Idle | CanaryPhase::Starting { .. } | CanaryPhase::Stopping { .. } => {
             let refused = rollout.canary.refused.iter();
             let refused: Vec<_> =

@@ -1,5 +1,6 @@
 //! Checks of the software: versions, package, disk space, plugins, licence.
 
+pub(crate) mod edited_files;
 pub mod known_problems;
 pub(crate) mod plugins;
 pub mod proofs;
@@ -28,7 +29,7 @@ use crate::{
     view::View,
 };
 
-/// Whether an installation could be upgraded or rolled back to a package; `None` before any facts about it have arrived.
+/// Whether an installation runs a package, or could be upgraded or rolled back to it; `None` before any facts about it have arrived.
 pub(crate) fn is_needed(
     state: &State,
     view: &View,
@@ -45,11 +46,10 @@ pub(crate) fn is_needed(
     let is_for_rollback = is_same_release(&from, &target)
         && from.numbers() > target.numbers()
         && state.upgrade_record(cluster).is_some_and(|it| is_target(&it.previous, &target));
-    // Such a host gets its own version installed again.
-    let is_for_repair = is_target(&from, &target)
-        && (state.is_left_down(cluster, host) || facts.has_software_drift());
+    // It shows which files the site has edited, and a repair may install it again.
+    let is_installed = is_target(&from, &target);
     Some(
-        (from.numbers() < target.numbers() || is_for_patch || is_for_rollback || is_for_repair)
+        (from.numbers() < target.numbers() || is_for_patch || is_for_rollback || is_installed)
             && !is_major_change(&from, &target)
             && target.is_successor_variant(&from, platform == Platform::Arm64),
     )

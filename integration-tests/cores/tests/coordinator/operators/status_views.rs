@@ -333,7 +333,11 @@ fn a_preflight_says_what_stands_in_the_way_or_that_there_is_nothing_to_do() {
     let ready = answer(&mut world, NEW).preflight.unwrap();
     assert_eq!(ready.outcome, PreflightOutcome::Ready, "{ready:?}");
     assert!(ready.checks.len() > 20 && ready.hosts.len() == 3 && ready.time.is_some());
-    assert!(ready.checks.iter().all(|check| check.result == CheckResult::Pass));
+    for check in &ready.checks {
+        let needs_canary = ["serves", "canary"].contains(&check.name.as_str());
+        let expected = if needs_canary { CheckResult::NotJudged } else { CheckResult::Pass };
+        assert_eq!(check.result, expected, "{check:?}");
+    }
     world.disconnect(&host(3));
     let missing = answer(&mut world, NEW).preflight.unwrap();
     assert_eq!(missing.outcome, PreflightOutcome::Block);

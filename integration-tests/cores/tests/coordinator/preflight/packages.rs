@@ -37,7 +37,7 @@ fn wish(id: &str, file: &str, what: PackageAction) -> Cmd {
     })
 }
 
-fn add(world: &mut World, file: &str, digest: &str) -> Response {
+pub(crate) fn add(world: &mut World, file: &str, digest: &str) -> Response {
     let id = format!("{file} {digest} {}", world.now_ms);
     let what = PackageAction::Add { sha256: digest.repeat(32), bytes: 400 << 20 };
     world.apply(wish(&id, file, what))
@@ -133,7 +133,8 @@ fn a_host_fetches_what_its_cluster_could_be_upgraded_to() {
     let mut bench = Bench::new(2);
     let files = [
         ("DolphinDB_Linux64_V2.00.8.12.zip", true),
-        ("DolphinDB_Linux64_V2.00.8.10.zip", false),
+        // The running version shows which files were edited.
+        ("DolphinDB_Linux64_V2.00.8.10.zip", true),
         ("DolphinDB_Linux64_V2.00.7.4.zip", false),
         ("DolphinDB_Linux64_V2.00.9.4_JIT.zip", false),
         ("DolphinDB_Linux64_V3.00.4.zip", false),
@@ -149,9 +150,10 @@ fn a_host_fetches_what_its_cluster_could_be_upgraded_to() {
         assert_eq!(needed(&bench, file), expected, "{file}");
     }
     for node in &mut bench.host(1).nodes {
-        node.version = Observed::Known(version(NEW));
+        node.version = Observed::Known(version("2.00.9.4"));
     }
-    assert!(!needed(&bench, FILE), "it runs it already");
+    bench.host(1).installed = Observed::Known(version("2.00.9.4"));
+    assert!(!needed(&bench, FILE), "it runs a newer version");
     let shown = package_lines(&bench.world.state, &bench.world.view);
     let line = shown.iter().find(|line| line.file == FILE).unwrap();
     let arrivals: Vec<&TransferState> = line.hosts.iter().map(|host| &host.arrival).collect();

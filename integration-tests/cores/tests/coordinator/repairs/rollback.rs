@@ -341,7 +341,8 @@ fn the_plan_of_an_upgrade_says_whether_it_would_be_attempted_and_upgraded_hosts_
     world.until_phase(2, HostPhase::Done);
     assert_eq!(
         [2, 1].map(|it| offers_for(&world.state, &world.view, &host(it))[0].needed),
-        [true, false]
+        [true, true],
+        "one for a rollback, the other to find edited files"
     );
 }
 

@@ -7,6 +7,7 @@ use grayfin_types::{
     cluster::{
         ChunkFacts, ClusterFacts, ClusterNode, Placement, UnderReplicatedChunks, UnsettledChunk,
     },
+    edited_files::EditedFiles,
     host::{
         AgentStatus, BackupClass, BackupPart, HostFacts, NodeFacts, NodeSpec, PackageFacts,
         ProcessIdentity, ProcessState, VolumeFacts,
@@ -371,7 +372,7 @@ impl Model {
             installed: if self.unstarted.contains(host) {
                 Observed::Unknown("it has never answered".to_owned())
             } else {
-                Observed::Known(on_disk)
+                Observed::Known(on_disk.clone())
             },
             nodes,
             configured: self.nodes.iter().map(|n| n.spec.clone()).collect(),
@@ -402,6 +403,11 @@ impl Model {
                 path: "/ddb/raft".to_owned(),
                 bytes: Observed::Known(Some(1 << 20)),
             }],
+            edited_files: Some(Observed::Known(EditedFiles {
+                base: Some(on_disk),
+                target: version(self.target),
+                files: BTreeMap::new(),
+            })),
             ..fakes::host(&cluster(), host)
         }
     }

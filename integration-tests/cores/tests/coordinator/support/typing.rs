@@ -88,6 +88,8 @@ fn parse_start(verb: &str, options: &[&str]) -> PlanRequest {
             "--accept-compat-risk" => request.accept_compat_risk = Some(value()),
             "--accept-rollback-risk" => consent.reason = value(),
             "--vendor-confirmed" => consent.vendor_reference = Some(value()),
+            "--expect-back" => request.expect_back.push(value()),
+            "--edited-files" => request.edited_files = value().parse().ok(),
             "--accept-loss" => request.accept_losses.push(value()),
             "--override" => request
                 .overrides

@@ -138,6 +138,8 @@ pub(crate) struct World {
     /// Changes the facts that a host agent reports.
     pub(crate) tamper: fn(&mut grayfin_types::host::HostFacts),
     pub(crate) leaders_host_at: Vec<HostId>,
+    /// The memory-only objects that a host reports as absent when it finishes a step.
+    pub(crate) missing_objects: BTreeMap<(HostId, Step), Vec<String>>,
     pub(crate) hooks: crate::new_version::traffic::Hooks,
     pub(crate) pipelines: PipelineFacts,
 }
@@ -171,6 +173,7 @@ impl World {
             epoch_ms: None,
             tamper: |_| {},
             leaders_host_at: Vec::new(),
+            missing_objects: BTreeMap::new(),
             hooks: crate::new_version::traffic::Hooks::default(),
             pipelines: PipelineFacts::default(),
         };
@@ -387,6 +390,14 @@ impl World {
             Said::Report(mut report) => {
                 report.at_ms =
                     self.epoch_ms.map_or(report.at_ms, |epoch_ms| epoch_ms + self.now_ms);
+                if let grayfin_types::host_sequence::ReportKind::Finished {
+                    missing_objects, ..
+                } = &mut report.happened
+                    && let Some(names) =
+                        self.missing_objects.get(&(report.host.clone(), report.step))
+                {
+                    missing_objects.clone_from(names);
+                }
                 self.apply(Cmd::Reported { report });
             }
             Said::Go(ask) => self.gos.push(ask),

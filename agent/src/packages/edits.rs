@@ -1,0 +1,280 @@
+//! Finds the site's edits of shipped files, by a three-way comparison: old package, disk, new package.
+//!
+//! Files are compared by size and CRC-32. A zip's directory has both, so no package is unpacked.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    path::{Path, PathBuf},
+};
+
+use grayfin_proto::{
+    documents,
+    packages::{Archive, ArchiveEntry, EntryKind, Plugin, can_be_description},
+};
+use grayfin_types::{
+    DdbVersion,
+    edited_files::{CPP_RUNTIME, EditKind, EditedFiles},
+    packages::PluginArchiveName,
+};
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    config::Installation,
+    files::{self, BLOCK, Disk, FileStamp, PathExt, RealDisk, encode_path},
+    packages::{
+        BINARY, Error, NEVER, PluginOverlay, find, list, open_package, plugins::PLUGINS,
+        read_plugin_descriptions,
+    },
+};
+
+const CALENDARS: &str = "marketHoliday";
+
+/// What these directories hold works with any version.
+const DATA_DIRS: [&str; 4] = [CALENDARS, "modules", "dict", "tzdb"];
+
+/// Other checks compare these: `same-software`, and `host-checks` (GF0326).
+const CHECKED_ELSEWHERE: [&str; 2] = [BINARY, "dolphindb.dos"];
+
+/// For calendars and the descriptions of plugins. A century of holidays takes some 30 KB.
+const TEXT_BYTES_MAX: u64 = 4 << 20;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Checksum {
+    bytes: u64,
+    crc32: u32,
+}
+
+impl Checksum {
+    const fn of_entry(entry: &ArchiveEntry) -> Self {
+        Self { bytes: entry.bytes, crc32: entry.crc32 }
+    }
+
+    pub fn of_file(path: &Path) -> Result<Self, files::Error> {
+        let file = RealDisk.open_read(path).map_err(files::Error::with_context("open", path))?;
+        let mut hasher = crc32fast::Hasher::new();
+        let mut buffer = vec![0; BLOCK];
+        let mut bytes = 0;
+
+        loop {
+            let length = RealDisk
+                .read(&file, path, &mut buffer)
+                .map_err(files::Error::with_context("read", path))?;
+            if length == 0 {
+                return Ok(Self { bytes, crc32: hasher.finalize() });
+            }
+            hasher.update(buffer.get(..length).unwrap_or_default());
+            bytes += length as u64;
+        }
+    }
+}
+
+/// Spares repeated probes from reading unchanged files again.
+#[derive(Debug, Default)]
+pub struct ChecksumCache(Mutex<BTreeMap<PathBuf, (FileStamp, Checksum)>>);
+
+impl ChecksumCache {
+    /// `None` unless the path is a regular file.
+    fn get(&self, path: &Path) -> Result<Option<Checksum>, files::Error> {
+        let stamp = match path.lstat() {
+            Ok(metadata) if metadata.is_file() => FileStamp::from_metadata(&metadata),
+            Ok(_) => return Ok(None),
+            Err(error)
+                if matches!(
+                    error.kind(),
+                    io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
+                ) =>
+            {
+                return Ok(None);
+            }
+            Err(error) => return Err(files::Error::with_context("inspect", path)(error)),
+        };
+        if let Some((_, checksum)) = self.0.lock().get(path).filter(|(it, _)| *it == stamp) {
+            return Ok(Some(*checksum));
+        }
+
+        let checksum = Checksum::of_file(path)?;
+        self.0.lock().insert(path.to_owned(), (stamp, checksum));
+        Ok(Some(checksum))
+    }
+}
+
+/// Whether a shipped file may outlive its version. What is not listed may not.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum FileClass {
+    Data,
+    /// The vendor's own upgrade keeps it.
+    StartScript,
+    CppRuntime,
+    Software,
+}
+
+impl FileClass {
+    fn of(path: &Path) -> Self {
+        if DATA_DIRS.iter().any(|dir| path.starts_with(dir)) {
+            Self::Data
+        } else if path == Path::new("startSingle.sh") {
+            Self::StartScript
+        } else if path == Path::new(CPP_RUNTIME) {
+            Self::CppRuntime
+        } else {
+            Self::Software
+        }
+    }
+}
+
+/// The regular files of a package.
+struct PackageIndex {
+    archive: Archive,
+    files: BTreeMap<PathBuf, ArchiveEntry>,
+}
+
+impl PackageIndex {
+    fn open(package_dir: &Path, version: &DdbVersion) -> Result<Self, Error> {
+        let archive = open_package(&RealDisk, &find(package_dir, version)?.path)?;
+        let files = archive.entries().iter().filter(|it| it.kind == EntryKind::File);
+        let files = files.map(|it| (it.path.clone(), it.clone())).collect();
+        Ok(Self { archive, files })
+    }
+
+    fn checksum(&self, path: &Path) -> Option<Checksum> {
+        self.files.get(path).map(Checksum::of_entry)
+    }
+
+    fn read_text(&mut self, path: &Path) -> Option<String> {
+        let entry = self.files.get(path).filter(|it| it.bytes <= TEXT_BYTES_MAX)?;
+        Some(documents::decode(&self.archive.read_to_vec(entry).ok()?).text)
+    }
+
+    fn plugins_in(&mut self, dir: &Path) -> BTreeSet<Plugin> {
+        let is_description =
+            |path: &&PathBuf| path.parent() == Some(dir) && can_be_description(path);
+        let paths = Vec::from_iter(self.files.keys().filter(is_description).cloned());
+        paths.iter().filter_map(|path| Plugin::parse(&self.read_text(path)?)).collect()
+    }
+}
+
+/// Compares an installation with packages in its package directory.
+#[derive(Debug)]
+pub struct EditScan<'a> {
+    pub installation: &'a Installation,
+    /// The nodes' own files and directories, which no package touches.
+    pub site_paths: &'a [PathBuf],
+    pub cache: &'a ChecksumCache,
+    /// Skip what is never kept. That is nearly all of the bytes.
+    pub only_keepable: bool,
+}
+
+impl EditScan<'_> {
+    /// A missing or damaged package of `base` only means that less is known.
+    pub fn run(
+        &self,
+        base: Option<&DdbVersion>,
+        target: &DdbVersion,
+    ) -> Result<EditedFiles, Error> {
+        let Installation { package_dir, server_dir, .. } = self.installation;
+        let mut new = PackageIndex::open(package_dir, target)?;
+        let mut old = base.and_then(|version| PackageIndex::open(package_dir, version).ok());
+        let paths: BTreeSet<PathBuf> = match &old {
+            Some(old) => old.files.keys().chain(new.files.keys()).cloned().collect(),
+            None => new.files.keys().filter(|it| it.starts_with(CALENDARS)).cloned().collect(),
+        };
+
+        let mut files = BTreeMap::new();
+        for path in paths.iter().filter(|path| self.is_compared(path)) {
+            let Some(on_disk) = self.cache.get(&server_dir.join(path))? else { continue };
+            if new.checksum(path) == Some(on_disk) {
+                continue;
+            }
+            let kind = match &mut old {
+                Some(old) => self.classify(path, on_disk, old, &new),
+                None => Some(self.classify_calendar(path, &mut new)),
+            };
+            files.extend(kind.map(|kind| (encode_path(path), kind)));
+        }
+        Ok(EditedFiles { base: old.and(base).cloned(), target: target.clone(), files })
+    }
+
+    fn is_compared(&self, path: &Path) -> bool {
+        let is_exempt = NEVER.iter().chain(&CHECKED_ELSEWHERE).any(|it| path.starts_with(it))
+            || self.site_paths.iter().any(|it| path.starts_with(it))
+            || self.only_keepable && FileClass::of(path) == FileClass::Software;
+        // Grayfin installs nothing below a link.
+        let is_link = |dir: &Path| self.installation.server_dir.join(dir).link_target().is_ok();
+        !is_exempt && !path.ancestors().skip(1).filter(|it| it.file_name().is_some()).any(is_link)
+    }
+
+    /// Judges a file that differs from the new package. `None` if no edit is at stake.
+    fn classify(
+        &self,
+        path: &Path,
+        on_disk: Checksum,
+        old: &mut PackageIndex,
+        new: &PackageIndex,
+    ) -> Option<EditKind> {
+        let (in_old, in_new) = (old.checksum(path), new.checksum(path));
+        if in_old == Some(on_disk) || in_old.is_none() && self.is_from_other_package(path, on_disk)
+        {
+            return None;
+        }
+        // No file of a plugin is retired.
+        if path.starts_with(PLUGINS)
+            && (in_new.is_none() || self.is_installed_plugin(path, on_disk, old))
+        {
+            return None;
+        }
+
+        Some(match FileClass::of(path) {
+            FileClass::Data if in_new == in_old || in_new.is_none() => EditKind::SiteOnly,
+            FileClass::StartScript => EditKind::SiteOnly,
+            FileClass::Data | FileClass::CppRuntime => EditKind::Conflict,
+            FileClass::Software => EditKind::VersionBound,
+        })
+    }
+
+    /// Without the old package, a date that only one side has counts as the site's, unless it extends the calendar.
+    fn classify_calendar(&self, path: &Path, new: &mut PackageIndex) -> EditKind {
+        let on_disk = files::read_text(&self.installation.server_dir.join(path), TEXT_BYTES_MAX);
+        let (Ok(Some(on_disk)), Some(shipped)) = (on_disk, new.read_text(path)) else {
+            return EditKind::Conflict;
+        };
+
+        let mut shipped_dates = shipped.split_whitespace();
+        let is_prefix =
+            on_disk.text.split_whitespace().all(|date| shipped_dates.next() == Some(date));
+        if is_prefix { EditKind::Superseded } else { EditKind::Conflict }
+    }
+
+    /// Whether an earlier upgrade has left the file behind.
+    fn is_from_other_package(&self, path: &Path, on_disk: Checksum) -> bool {
+        let package_dir = &self.installation.package_dir;
+        list(package_dir).unwrap_or_default().iter().any(|package| {
+            PackageIndex::open(package_dir, &package.version)
+                .is_ok_and(|it| it.checksum(path) == Some(on_disk))
+        })
+    }
+
+    /// Whether the file is of a plugin that was installed on its own. The check `plugins` judges those.
+    fn is_installed_plugin(&self, path: &Path, on_disk: Checksum, old: &mut PackageIndex) -> bool {
+        let Installation { package_dir, server_dir, .. } = self.installation;
+        let dir = PathBuf::from_iter(path.iter().take(2));
+        let installed = read_plugin_descriptions(&server_dir.join(&dir)).unwrap_or_default();
+        if BTreeSet::from_iter(installed) != old.plugins_in(&dir) {
+            return true;
+        }
+
+        // An archive may name the same version as the bundled plugin.
+        let entries = package_dir.list_dir().into_iter().flatten().flatten();
+        let names = entries.filter_map(|it| PluginArchiveName::parse(it.file_name().to_str()?));
+        let overlays = names.map(|name| PluginOverlay::new(server_dir, package_dir, &name));
+        let mut archives =
+            overlays.filter(|it| it.dir == dir).filter_map(|it| it.open(&RealDisk).ok());
+        archives.any(|archive| {
+            archive
+                .entries()
+                .iter()
+                .any(|it| dir.join(&it.path) == path && Checksum::of_entry(it) == on_disk)
+        })
+    }
+}

@@ -1,0 +1,191 @@
+//! Keeps the site's edits of shipped files, and replaces none that the plan has not named.
+//!
+//! A file may be edited days after the plan. So the host compares again before its stop, and before it replaces anything.
+
+use std::{collections::BTreeMap, path::PathBuf};
+
+use grayfin_types::{
+    Code,
+    edited_files::{EditChoice, EditKind, EditedFiles, list_files},
+    reason::Observed,
+    step::Step,
+};
+
+use crate::{
+    files::{PathExt, decode_path, display_path},
+    packages::{
+        Error,
+        edits::{Checksum, ChecksumCache, EditScan},
+    },
+    probe::init_script,
+    step_context::{Context, Key, StepError},
+    steps::support::{
+        common::{file_error, join_summaries, package_error},
+        copying::open_backup,
+        host::HostSteps,
+        site_paths::captured_site_paths,
+    },
+};
+
+/// The files that the step `upgrade` keeps, as they were before it changed anything.
+const KEPT: Key<BTreeMap<String, Checksum>> = Key::new("kept-files");
+
+fn planned_edits(ctx: &Context) -> Option<&EditedFiles> {
+    ctx.plan().edits.as_ref()?.hosts.get(&ctx.input().host)
+}
+
+fn choice(ctx: &Context) -> Option<EditChoice> {
+    ctx.plan().edits.as_ref()?.choice
+}
+
+/// Whether the operator has agreed to lose this edit. An older coordinator cannot ask.
+fn may_replace(ctx: &Context, path: &str, kind: EditKind) -> bool {
+    let is_named = planned_edits(ctx).is_some_and(|it| it.files.get(path) == Some(&kind));
+    !kind.needs_choice() || is_named || ctx.plan().edits.is_none()
+}
+
+/// Compares with the same packages as the plan did. If one of them is gone, the plan's list counts.
+fn scan(
+    ctx: &Context,
+    site_paths: &[PathBuf],
+    only_keepable: bool,
+) -> Result<BTreeMap<String, EditKind>, StepError> {
+    let planned = planned_edits(ctx);
+    let base = planned.map_or_else(|| &ctx.host_plan().from, |it| &it.base);
+    let cache = &ChecksumCache::default();
+    let scan = EditScan { installation: ctx.installation(), site_paths, cache, only_keepable };
+
+    let mut files = match scan.run(base.as_ref(), &ctx.plan().target) {
+        Ok(edits) if edits.base.is_some() => return Ok(edits.files),
+        Ok(edits) => edits.files,
+        Err(error @ Error::Files(_)) => return Err(package_error(ctx, &error)),
+        Err(Error::Missing { .. } | Error::Invalid(_) | Error::Differs { .. }) => BTreeMap::new(),
+    };
+    let listed = planned.into_iter().flat_map(|it| it.files.clone());
+    files.extend(listed.filter(|(_, kind)| *kind != EditKind::Superseded));
+
+    // The old package may have arrived since. It then only saves edits: the plan has said that they are not checked.
+    if base.is_none()
+        && let Ok(edits) = scan.run(ctx.host_plan().from.as_ref(), &ctx.plan().target)
+    {
+        files.extend(edits.files.into_iter().filter(|(_, kind)| kind.is_kept(choice(ctx))));
+    }
+    Ok(files)
+}
+
+/// Fails if an edit would be lost that the plan does not name. Returns the files that are to be kept.
+pub(in crate::steps) fn ensure_edits_named(
+    ctx: &Context,
+    site_paths: &[PathBuf],
+) -> Result<Vec<PathBuf>, StepError> {
+    // On a host without an undo, the operator knows that the software is not the package's.
+    let edits = scan(ctx, site_paths, ctx.plan().lacks_undo(&ctx.input().host))?;
+    let (kept, replaced): (Vec<_>, Vec<_>) =
+        edits.into_iter().partition(|(_, kind)| kind.is_kept(choice(ctx)));
+    let unnamed = replaced.iter().filter(|(path, kind)| !may_replace(ctx, path, *kind));
+    let unnamed = Vec::from_iter(unnamed.map(|(path, _)| path));
+    if unnamed.is_empty() {
+        return Ok(kept.iter().filter_map(|(path, _)| decode_path(path)).collect());
+    }
+
+    let rollout = &ctx.input().rollout;
+    let mut request = ctx.plan().repeat_request(rollout).as_of(grayfin_proto::clock::wall_ms());
+    request.edited_files.get_or_insert(EditChoice::Keep);
+    let files = list_files(&unnamed);
+    let commands = request.replace_commands(rollout);
+    let message = format!(
+        "the package would replace edits that the plan does not name: {files}. Undo them and retry, or read a new plan: {commands}"
+    );
+    // With a newer code, older clients would find the hash of this event wrong.
+    Err(StepError::new(Code::UpgradeFailed, message))
+}
+
+/// Fails if lines were added to `dolphindb.dos` since the plan.
+pub(in crate::steps) fn ensure_init_script_unedited(ctx: &Context) -> Result<(), StepError> {
+    let (plan, input) = (ctx.plan(), ctx.input());
+    let base =
+        planned_edits(ctx).and_then(|it| it.base.clone()).filter(|_| !plan.lacks_undo(&input.host));
+    let problem = base.and_then(|base| {
+        init_script::local_edits(ctx.installation(), &Observed::Known(base), Some(&plan.target))
+    });
+
+    match problem.filter(|it| !plan.accepts_finding(&input.host, it.code, &it.subject)) {
+        Some(problem) => {
+            Err(StepError::new(problem.code, format!("{}: {}", problem.subject, problem.detail)))
+        }
+        None => Ok(()),
+    }
+}
+
+/// Writes down what is to be kept. Call it only while no file is replaced. A conflict that nobody was asked about is kept.
+pub(in crate::steps) fn record_kept_files(ctx: &Context) -> Result<(), StepError> {
+    let mut kept = BTreeMap::new();
+    for (path, kind) in scan(ctx, &captured_site_paths(ctx)?, true)? {
+        let file = installed_path(ctx, &path);
+        if (kind.is_kept(choice(ctx)) || !may_replace(ctx, &path, kind)) && file.is_regular_file() {
+            let checksum =
+                Checksum::of_file(&file).map_err(|e| file_error(ctx, Code::UpgradeFailed, &e))?;
+            kept.insert(path, checksum);
+        }
+    }
+
+    if kept != recorded_files(ctx)? {
+        ctx.append_journal(&KEPT, &kept)?;
+    }
+    Ok(())
+}
+
+fn recorded_files(ctx: &Context) -> Result<BTreeMap<String, Checksum>, StepError> {
+    Ok(ctx.read_journal(Step::Upgrade, &KEPT)?.pop().unwrap_or_default())
+}
+
+fn installed_path(ctx: &Context, encoded: &str) -> PathBuf {
+    ctx.installation().server_dir.join(decode_path(encoded).unwrap_or_default())
+}
+
+/// Relative to the installation.
+pub(in crate::steps) fn kept_paths(ctx: &Context) -> Result<Vec<PathBuf>, StepError> {
+    Ok(recorded_files(ctx)?.keys().filter_map(|path| decode_path(path)).collect())
+}
+
+/// Describes the kept files that are not as they were.
+pub(in crate::steps) fn changed_kept_files(ctx: &Context) -> Result<Option<String>, StepError> {
+    let mut files = recorded_files(ctx)?;
+    files.retain(|path, checksum| {
+        Checksum::of_file(&installed_path(ctx, path)).ok() != Some(*checksum)
+    });
+    let names = list_files(&Vec::from_iter(files.keys()));
+    Ok((!files.is_empty())
+        .then(|| format!("these edited files were to be kept, and have changed: {names}")))
+}
+
+/// Says what was kept, and where the site's copies of the other edits are.
+pub(in crate::steps) fn describe_edits(
+    host: &HostSteps,
+    ctx: &Context,
+) -> Result<String, StepError> {
+    let kept = recorded_files(ctx)?;
+    let mut summaries = Vec::new();
+    if !kept.is_empty() {
+        summaries.push(format!(
+            "edits that are kept: {files}",
+            files = list_files(&Vec::from_iter(kept.keys()))
+        ));
+    }
+
+    let planned = planned_edits(ctx).into_iter().flat_map(|it| &it.files);
+    let replaced = planned.filter(|(path, kind)| kind.needs_choice() && !kept.contains_key(*path));
+    let replaced = Vec::from_iter(replaced.map(|(path, _)| path));
+    if !replaced.is_empty() {
+        summaries.push(format!("edits that are replaced: {files}", files = list_files(&replaced)));
+
+        // The host must start even if the backup volume is gone by now.
+        if let Ok(Some(backup)) = open_backup(host, ctx)
+            && let Some((_, part)) = backup.present_parts().find(|(_, it)| it.part.id == "software")
+        {
+            let dir = display_path(&backup.copy_path(part));
+            summaries.push(format!("your copies are in {dir}"));
+        }
+    }
+    Ok(join_summaries(summaries).0)
+}

@@ -1,0 +1,228 @@
+//! No edit of a shipped file vanishes unasked.
+
+use std::{collections::BTreeMap, fs};
+
+use grayfin_agent::{
+    packages::edits::{ChecksumCache, EditScan},
+    steps::Executor,
+    testing::Fault,
+};
+use grayfin_types::{
+    edited_files::{
+        EditChoice,
+        EditKind::{self, Conflict, SiteOnly, Superseded, VersionBound},
+        EditPlan, EditedFiles,
+    },
+    plan::Plan,
+    step::Step,
+};
+
+use crate::{
+    common::{Host, NEW, OLD},
+    plugins::add_archive,
+    script::use_vendor_script,
+};
+
+const CALENDAR: &str = "marketHoliday/XSHG.csv";
+const MODULE: &str = "modules/ta.dos";
+const PAGE: &str = "web/index.html";
+
+/// A path, its content in the old package, on disk and in the new package, and what it is. Empty means absent.
+type File = (&'static str, [&'static str; 3], Option<EditKind>);
+
+const EDITS: [File; 4] = [
+    (CALENDAR, ["2026", "2026\n2027", "2026"], Some(SiteOnly)),
+    ("marketHoliday/DROPPED.csv", ["old", "ours", ""], Some(SiteOnly)),
+    (MODULE, ["old", "ours", "new"], Some(Conflict)),
+    (PAGE, ["old", "ours", "new"], Some(VersionBound)),
+];
+
+fn host_with(files: &[File]) -> Host {
+    let mut host = Host::still("dolphindb");
+    let column = |index: usize| {
+        let present = files.iter().filter(|(_, contents, _)| !contents[index].is_empty());
+        Vec::from_iter(present.map(|(path, contents, _)| (*path, contents[index].as_bytes())))
+    };
+    host.add_to_package(OLD, &column(0));
+    host.add_to_package(NEW, &column(2));
+    column(1).into_iter().for_each(|(path, content)| write(&host, path, content));
+    host
+}
+
+fn write(host: &Host, path: &str, content: &[u8]) {
+    let file = host.installation.server_dir.join(path);
+    fs::create_dir_all(file.parent().unwrap()).unwrap();
+    fs::write(file, content).unwrap();
+}
+
+fn contents(host: &Host) -> [String; 4] {
+    EDITS.map(|(path, ..)| fs::read_to_string(host.installation.server_dir.join(path)).unwrap())
+}
+
+fn kinds(files: &[File]) -> BTreeMap<String, EditKind> {
+    files.iter().filter_map(|(path, _, kind)| Some(((*path).to_owned(), (*kind)?))).collect()
+}
+
+fn scan(host: &Host) -> EditedFiles {
+    let scan = EditScan {
+        installation: &host.installation,
+        site_paths: &["etc".into()],
+        cache: &ChecksumCache::default(),
+        only_keepable: false,
+    };
+    scan.run(Some(&OLD.parse().unwrap()), &NEW.parse().unwrap()).unwrap()
+}
+
+fn remove_old_package(host: &Host) {
+    fs::remove_file(host.installation.package_dir.join(format!("DolphinDB_Linux64_V{OLD}.zip")))
+        .unwrap();
+}
+
+fn name_edits(plan: &mut Plan, choice: EditChoice, files: &[File]) {
+    let edits =
+        EditedFiles { base: OLD.parse().ok(), target: plan.target.clone(), files: kinds(files) };
+    plan.edits = Some(EditPlan {
+        choice: Some(choice),
+        hosts: [(plan.hosts[0].host.clone(), edits)].into(),
+    });
+}
+
+async fn backed_up(is_script: bool, adjust_plan: fn(&mut Plan)) -> Host {
+    let mut host = host_with(&EDITS);
+    host.adjust_plan = adjust_plan;
+    if is_script {
+        use_vendor_script(&mut host);
+    }
+    host.run_to(Step::Backup).await;
+    host
+}
+
+fn keep(plan: &mut Plan) {
+    name_edits(plan, EditChoice::Keep, &EDITS);
+}
+
+#[test]
+fn files_are_compared_three_ways() {
+    let more = [
+        ("modules/unedited.dos", ["old", "old", "new"], None),
+        ("modules/merged.dos", ["old", "new", "new"], None),
+        ("modules/deleted.dos", ["old", "", "new"], None),
+        ("modules/own.dos", ["", "ours", ""], None),
+        ("modules/同名.dos", ["", "ours", "new"], Some(Conflict)),
+        ("startSingle.sh", ["old", "ours", "new"], Some(SiteOnly)),
+        ("libstdc++.so.6", ["old", "ours", "old"], Some(Conflict)),
+        ("libSame.so", ["old", "our", "old"], Some(VersionBound)),
+        ("dolphindb.dos", ["old", "ours", "old"], None),
+        ("dolphindb.lic", ["old", "ours", "new"], None),
+        ("etc/node.cfg", ["old", "ours", "new"], None),
+        ("plugins/zip/libPluginZip.so", ["old", "ours", "new"], Some(VersionBound)),
+        ("plugins/odbc/P.txt", ["odbc,lib.so,2.00.8", "odbc,lib.so,2.00.8.3", "new"], None),
+    ];
+    let files = [&EDITS[..], &more].concat();
+    assert_eq!(scan(&host_with(&files)).files, kinds(&files));
+    assert_eq!(scan(&host_with(&[])).files, kinds(&[]));
+}
+
+#[test]
+fn what_grayfin_has_installed_is_no_edit() {
+    let mut host = host_with(&[
+        ("plugins/zip/libPluginZip.so", ["old", "archive", "new"], None),
+        (MODULE, ["", "rolled back", "new"], None),
+    ]);
+    assert_eq!(scan(&host).files.len(), 2);
+
+    let description = format!("zip,libPluginZip.so,{OLD}\n");
+    add_archive(
+        &mut host,
+        "zip-Linux-X86-2.00.8-2.00.8.10.zip",
+        &[("PluginZip.txt", &description), ("libPluginZip.so", "archive")],
+    );
+    host.add_to_package("2.00.8.11", &[(MODULE, b"rolled back")]);
+    assert_eq!(scan(&host).files, kinds(&[]));
+}
+
+#[test]
+fn without_the_old_package_calendars_are_still_named() {
+    let files = [
+        (CALENDAR, ["2026", "2026\n2027", "2026"], Some(Conflict)),
+        ("marketHoliday/XSHE.csv", ["2026", "\u{feff}2026\r\n", "2026\n2027"], Some(Superseded)),
+        ("marketHoliday/CCFX.csv", ["1\n2\n3", "1\n3", "1\n2\n3"], Some(Conflict)),
+        (MODULE, ["old", "old", "new"], None),
+    ];
+    let host = host_with(&files);
+    remove_old_package(&host);
+    let edits = scan(&host);
+    assert_eq!((edits.base, edits.files), (None, kinds(&files)));
+}
+
+#[tokio::test]
+async fn both_modes_follow_the_choice_and_an_undo_restores_every_edit() {
+    let replace: fn(&mut Plan) = |plan| name_edits(plan, EditChoice::Replace, &EDITS);
+    for is_script in [false, true] {
+        for (adjust_plan, module) in [(replace, "new"), (keep, "ours")] {
+            let host = backed_up(is_script, adjust_plan).await;
+            let before = host.software();
+
+            let summary = host.run(Step::Upgrade).await.unwrap().0;
+            assert_eq!(contents(&host), ["2026\n2027", "ours", module, "new"]);
+            let copies = summary.rsplit('`').nth(1).unwrap();
+            assert_eq!(fs::read(format!("{copies}/{PAGE}")).unwrap(), b"ours");
+
+            host.undo(Step::Upgrade).await.unwrap();
+            assert!(host.software() == before);
+        }
+    }
+}
+
+#[tokio::test]
+async fn kept_files_survive_a_crash_and_are_verified() {
+    for is_script in [false, true] {
+        for operation in (0..).step_by(7) {
+            let mut host = backed_up(is_script, keep).await;
+            let (result, _) = host.run_with(Fault::Crash(operation), Step::Upgrade).await;
+            host.run(Step::Upgrade).await.unwrap();
+            assert_eq!(contents(&host), ["2026\n2027", "ours", "ours", "new"], "{operation}");
+
+            write(&host, CALENDAR, b"2026");
+            let error =
+                host.steps.verify(Step::Upgrade, &host.context(Step::Upgrade)).await.unwrap_err();
+            assert!(error.message.contains(CALENDAR), "{error}");
+            if result.is_ok() {
+                break;
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn the_plan_counts_if_the_old_package_was_removed_since() {
+    let host = backed_up(false, keep).await;
+    remove_old_package(&host);
+    host.run(Step::Upgrade).await.unwrap();
+    assert_eq!(contents(&host), ["2026\n2027", "ours", "ours", "new"]);
+}
+
+#[tokio::test]
+async fn an_edit_after_the_plan_holds_the_stop_or_is_kept() {
+    let mut host = host_with(&EDITS);
+    host.adjust_plan = |plan| name_edits(plan, EditChoice::Replace, &EDITS[3..]);
+    let message = host.run(Step::Stage).await.unwrap_err().message;
+    assert!(message.contains(&format!("«{MODULE}»")), "{message}");
+
+    write(&host, MODULE, b"old");
+    host.run_to(Step::Stop).await;
+    write(&host, MODULE, b"late");
+    host.run(Step::Backup).await.unwrap();
+    host.run(Step::Upgrade).await.unwrap();
+    assert_eq!(contents(&host), ["2026\n2027", "ours", "late", "new"]);
+}
+
+#[tokio::test]
+async fn a_line_that_was_added_to_the_init_script_after_the_plan_holds_the_stop() {
+    let mut host = host_with(&[("dolphindb.dos", ["old", "old\ndef fee(x){}", "new"], None)]);
+    host.adjust_plan = keep;
+    assert_eq!(
+        host.run(Step::Stage).await.unwrap_err().code,
+        grayfin_types::Code::InitScriptChanged
+    );
+}

@@ -1,0 +1,151 @@
+//! A name is not a cluster. Windows, freezes and history are stored by name, and a name can be changed or used again.
+
+use std::collections::BTreeSet;
+
+use grayfin_types::{
+    ClusterId, HostId,
+    text::{join_names, pluralize, quoted},
+};
+
+use crate::{
+    apply::{Applier, data_loss},
+    state::{
+        State,
+        commands::{Cmd, Response},
+        joining::Admission,
+        upgrades::controller_addresses,
+    },
+    view::View,
+};
+
+impl Applier<'_> {
+    /// Called before a host enrols. Under a name without hosts it may bring another cluster, which inherits no rollback
+    /// target. Failed versions and lost rows only ask for care, so they stay.
+    pub(super) fn detach_upgrade_record(&mut self, cluster: &ClusterId) {
+        if !self.is_after_format_15() || self.state.hosts_of(cluster).next().is_some() {
+            return;
+        }
+        let Some(mut record) = self.state.upgrade_record(cluster) else { return };
+
+        if record.controllers.is_empty() {
+            let hosts =
+                self.state.newest_rollout(Some(cluster)).into_iter().flat_map(|it| &it.plan.hosts);
+            record.controllers = controller_addresses(hosts.flat_map(|it| &it.nodes));
+        }
+        self.state.upgrades.remove(cluster);
+        self.state.detached_upgrades.insert(cluster.clone(), record);
+    }
+
+    pub(super) fn reattach_upgrade_record(&mut self, cluster: &ClusterId) -> Response {
+        if let Some(record) = self.state.detached_upgrades.remove(cluster) {
+            self.state.upgrades.insert(cluster.clone(), record);
+        }
+        Response::Done
+    }
+}
+
+/// Finds the names whose hosts report a controller of the earlier cluster.
+pub(crate) fn returned_clusters(state: &State, view: &View) -> Vec<Cmd> {
+    let returned = state.detached_upgrades.iter().filter(|(cluster, record)| {
+        // A new host may have the name of one that has left, whose last facts are still known.
+        let facts = state.hosts_of(cluster).filter_map(|enrolment| {
+            let facts = &view.facts(&enrolment.host, cluster)?.value;
+            (facts.standing.generation == enrolment.generation).then_some(facts)
+        });
+        let nodes = facts.flat_map(|it| &it.nodes).map(|it| &it.spec);
+        !controller_addresses(nodes).is_disjoint(&record.controllers)
+    });
+    returned
+        .map(|(cluster, _)| Cmd::Admission(Admission::ClusterReturned { cluster: cluster.clone() }))
+        .collect()
+}
+
+/// Says what a known host's clusters lose if it joins with these names in place of its earlier ones.
+pub fn rename_warnings(
+    state: &State,
+    host: &HostId,
+    clusters: &BTreeSet<ClusterId>,
+    wall_ms: u64,
+) -> Vec<String> {
+    let enrolled = state.hosts.get(host).into_iter().flat_map(|it| &it.clusters);
+    let former = state.joining.hosts.get(host).into_iter().flat_map(|it| &it.former_clusters);
+    let earlier: BTreeSet<ClusterId> = enrolled.chain(former).cloned().collect();
+
+    let mut warnings = Vec::new();
+    for old in earlier.difference(clusters) {
+        for new in clusters.difference(&earlier) {
+            let limits = lost_limits(state, old, new, wall_ms);
+            let history = lost_history(state, old);
+            if limits.is_empty() && history.is_empty() {
+                continue;
+            }
+
+            let mut lines = vec![format!(
+                "This host was in `{old}`. If `{new}` is the same cluster, it loses:"
+            )];
+            lines.extend(limits.iter().chain(&history).map(|loss| format!("  {loss}")));
+            if !limits.is_empty() {
+                lines.push(format!("To keep windows, freezes and partners, give `{new}` the settings of `{old}`: `grayfin fleet apply FILE`"));
+            }
+            if !history.is_empty() {
+                lines.push(format!("The history stays with the name `{old}`"));
+            }
+            warnings.push(lines.join("\n"));
+        }
+    }
+    warnings
+}
+
+/// What holds the rollouts of `old` back, and not those of `new`.
+fn lost_limits(state: &State, old: &ClusterId, new: &ClusterId, wall_ms: u64) -> Vec<String> {
+    let fleet = &state.fleet;
+    let windows = |cluster| {
+        fleet.settings().and_then(|it| it.clusters.get(cluster)).map_or(&[][..], |it| &it.windows)
+    };
+    let mut losses = Vec::new();
+    for window in windows(old).iter().filter(|it| !windows(new).contains(it)) {
+        losses.push(format!(
+            "the maintenance window at {time} ({zone})",
+            time = window.start,
+            zone = window.zone
+        ));
+    }
+
+    for freeze in fleet.freezes_of(old).filter(|it| it.until_ms > wall_ms) {
+        if fleet.freezes_of(new).all(|it| it.id != freeze.id) {
+            losses.push(format!(
+                "freeze {id}, for {reason}",
+                id = freeze.id,
+                reason = quoted(&freeze.reason)
+            ));
+        }
+    }
+
+    let partners = join_names(
+        fleet.partners(old).filter(|partner| fleet.partners(new).all(|it| it != *partner)),
+    );
+    losses.extend((!partners.is_empty()).then(|| format!("its partners `{partners}`")));
+    losses
+}
+
+fn lost_history(state: &State, old: &ClusterId) -> Vec<String> {
+    let rollouts = state.rollouts.values().filter(|it| it.cluster == *old).count();
+    let failed_versions = join_names(state.failed_versions(old).iter().map(|it| &it.version));
+    let failed_hosts = join_names(state.failed_hosts(old).map(|it| &it.failure.host));
+
+    let losses = [
+        (rollouts > 0)
+            .then(|| format!("the record of {count}", count = pluralize(rollouts, "rollout"))),
+        state
+            .upgrade_record(old)
+            .map(|it| format!("its rollback target, {version}", version = it.previous)),
+        (!failed_versions.is_empty())
+            .then(|| format!("the record of its failed versions, `{failed_versions}`")),
+        (!failed_hosts.is_empty())
+            .then(|| format!("the record of its failed hosts, `{failed_hosts}`")),
+        data_loss::blocking_losses(state, old)
+            .next()
+            .map(|_| "the record of its lost rows".to_owned()),
+    ];
+    losses.into_iter().flatten().collect()
+}

@@ -1,0 +1,185 @@
+//! The check that no edit of a shipped file is lost unasked (S5).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use grayfin_types::{
+    Code, HostId, SCHEMA_SITE_STATE,
+    edited_files::{CPP_RUNTIME, EditChoice, EditKind, EditPlan, EditedFiles},
+    host::HostFacts,
+    packages::TransferState,
+    reason::{Observed, Reason},
+    text::join_names,
+};
+
+use crate::{
+    gates::{
+        GateInput, GateResult, check_each_host, is_target,
+        new_version::serving::not_judged,
+        software::{added_packages, transfer_state},
+    },
+    legacy,
+};
+
+pub(in crate::gates) fn edited_files(input: &GateInput<'_>) -> GateResult {
+    let plan = plan_edits(input);
+    let mut verdict = check_each_host(input, |host, facts, verdict| {
+        if is_too_old(facts) && plan.choice == Some(EditChoice::Keep) {
+            verdict.block(legacy::peers::too_old_for_option(host, "--edited-files keep"));
+        }
+        if let Some(Observed::Unknown(why)) = &facts.edited_files {
+            return Err(GateInput::unknown_host_fact(host, "which files were edited", why));
+        }
+        await_old_package(input, facts)
+    });
+
+    // The old package may still show that nobody needs to choose.
+    if plan.choice.is_none() && verdict.waits.is_empty() {
+        verdict.blocks.extend(choice_reason(input, &plan));
+    }
+    verdict.note = note(input, &plan);
+    Ok(verdict)
+}
+
+fn is_too_old(facts: &HostFacts) -> bool {
+    facts.schema_max < Some(SCHEMA_SITE_STATE)
+}
+
+fn reported_edits<'a>(input: &GateInput<'_>, facts: &'a HostFacts) -> Option<&'a EditedFiles> {
+    facts.edited_files.as_ref()?.known().filter(|it| is_target(&it.target, input.target))
+}
+
+/// What the hosts report, with the operator's choice. A repair inherits from the rollout that failed.
+pub(crate) fn plan_edits(input: &GateInput<'_>) -> EditPlan {
+    let earlier = || input.repaired_plans().filter_map(|it| it.edits.as_ref());
+    let choice =
+        input.request.and_then(|it| it.edited_files).or_else(|| earlier().find_map(|it| it.choice));
+
+    let mut hosts = BTreeMap::new();
+    for host in input.hosts {
+        let Ok(facts) = input.host_facts(host) else { continue };
+        let Some(mut edits) = reported_edits(input, facts).cloned() else { continue };
+        if edits.base.is_none() {
+            for plan in earlier() {
+                let files = plan.hosts.get(host).into_iter().flat_map(|it| it.files.clone());
+                edits.files.extend(files.filter(|(_, kind)| kind.is_kept(plan.choice)));
+            }
+        }
+        // The check `same-software` names the libraries beside the executable, and has its own consent.
+        if facts.has_software_drift() {
+            edits.files.retain(|path, kind| *kind != EditKind::VersionBound || path.contains('/'));
+        }
+        hosts.insert(host.clone(), edits);
+    }
+    EditPlan { choice, hosts }
+}
+
+/// Waits while the installed version's package is on its way. A repair does not.
+fn await_old_package(input: &GateInput<'_>, facts: &HostFacts) -> Result<(), Reason> {
+    let host = &facts.host;
+    let is_lacking = reported_edits(input, facts).is_some_and(|it| it.base.is_none());
+    let Some(installed) = facts
+        .installed
+        .known()
+        .filter(|_| is_lacking && !input.state.has_failed_hosts(input.cluster))
+    else {
+        return Ok(());
+    };
+
+    let is_coming =
+        |file: &&String| match transfer_state(input.state, input.view, host, input.cluster, file) {
+            TransferState::InTransit { .. } | TransferState::Unknown => true,
+            // It may have arrived since the probe.
+            TransferState::Present => facts.packages.iter().all(|it| it.file != **file),
+            TransferState::Stuck { .. }
+            | TransferState::OtherPlatform
+            | TransferState::NotNeeded => false,
+        };
+    added_packages(input.state, installed).map(|(file, _)| file).find(is_coming).map_or(
+        Ok(()),
+        |file| {
+            let evidence =
+                format!("`{file}` shows which files were edited, and has not arrived yet");
+            Err(Reason::new(
+                Code::PackageTravels,
+                host.as_str(),
+                evidence,
+                "`grayfin package list` shows its progress",
+            ))
+        },
+    )
+}
+
+fn choice_reason(input: &GateInput<'_>, plan: &EditPlan) -> Option<Reason> {
+    let conflicts = plan.describe(|kind| kind == EditKind::Conflict);
+    let version_bound = plan.describe(|kind| kind == EditKind::VersionBound);
+    let remedy = match (&conflicts, &version_bound) {
+        (None, None) => return None,
+        (None, Some(_)) => "undo the edits, or add `--edited-files replace`",
+        (Some(_), _) => {
+            "choose for all hosts: `--edited-files keep` leaves your copies, without the vendor's changes, and `--edited-files replace` installs the vendor's"
+        }
+    };
+
+    let has_runtime = plan.hosts.values().any(|it| it.files.contains_key(CPP_RUNTIME));
+    let evidence = [
+        conflicts
+            .map(|files| format!("the package has other content for these edited files: {files}")),
+        version_bound.map(|files| {
+            format!("these edited files belong to one version, and are always replaced: {files}")
+        }),
+        plan.has_doubtful_conflicts().then(|| "a calendar may also differ because the vendor has corrected it: the package of the installed version would tell".to_owned()),
+        has_runtime.then(|| "the new version may not start with a libstdc++ that is older than its own".to_owned()),
+        Some(describe_backups(input)),
+    ];
+    let evidence = Vec::from_iter(evidence.into_iter().flatten()).join("; ");
+    Some(Reason::new(Code::FilesEdited, input.cluster.as_str(), evidence, remedy))
+}
+
+fn describe_backups(input: &GateInput<'_>) -> String {
+    let facts = input.hosts.iter().filter_map(|host| input.host_facts(host).ok());
+    let volumes = facts.flat_map(|it| &it.volumes).filter(|it| it.purpose == "backup");
+    let dirs = join_names(BTreeSet::from_iter(volumes.map(|it| &it.path)));
+    format!("your copies go into each host's backup, below `{dirs}`")
+}
+
+/// Says what becomes of each edit, and what was not checked.
+pub(crate) fn note(input: &GateInput<'_>, plan: &EditPlan) -> Option<String> {
+    let mut notes = describe_unchecked(input, plan);
+    if plan.hosts.is_empty() && !notes.is_empty() {
+        return Some(not_judged(&notes.join("; ")));
+    }
+
+    if let Some(files) = plan.describe(|kind| kind.is_kept(plan.choice)) {
+        notes.push(format!("edits that are kept: {files}"));
+    }
+    let is_replaced =
+        |kind: EditKind| plan.choice.is_some() && kind.needs_choice() && !kind.is_kept(plan.choice);
+    if let Some(files) = plan.describe(is_replaced) {
+        notes.extend([format!("edits that are replaced: {files}"), describe_backups(input)]);
+    }
+    if let Some(files) = plan.describe(|kind| kind == EditKind::Superseded) {
+        notes.push(format!("these calendars differ from the package's, which have all their dates and replace them: {files}"));
+    }
+    (!notes.is_empty()).then(|| notes.join("; "))
+}
+
+fn describe_unchecked(input: &GateInput<'_>, plan: &EditPlan) -> Vec<String> {
+    let mut hosts_by_cause: BTreeMap<&str, Vec<&HostId>> = BTreeMap::new();
+    for facts in input.hosts.iter().filter_map(|host| input.host_facts(host).ok()) {
+        let cause = match plan.hosts.get(&facts.host) {
+            Some(edits) if edits.base.is_some() => continue,
+            Some(_) => {
+                "only calendars were checked for edits. To check dolphindb.dos and all other files, add the package of the installed version"
+            }
+            None if is_too_old(facts) => {
+                "the host agent is too old to look for edited files, and replaces them, calendars too"
+            }
+            None => "no file was compared with the new package yet",
+        };
+        hosts_by_cause.entry(cause).or_default().push(&facts.host);
+    }
+    hosts_by_cause
+        .into_iter()
+        .map(|(cause, hosts)| format!("{}: {cause}", join_names(hosts)))
+        .collect()
+}

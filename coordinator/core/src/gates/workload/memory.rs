@@ -1,0 +1,333 @@
+//! The check of what is only in memory (S13), and its two consents.
+//!
+//! `--accept-loss` permits the stop and excuses the absence. `--expect-back` only permits the stop.
+
+use std::{borrow::Cow, collections::BTreeSet};
+
+use grayfin_types::{
+    Code, HostId, SCHEMA_SITE_STATE,
+    host::{HostFacts, MemoryObject},
+    memory::{ExpectedBack, UNGROUPED_MAX, describe_objects, is_shared_kind},
+    plan::{HostPlan, Plan, PlanRequest},
+    reason::{Decision, Finding, Observed, Reason},
+    rollout::RolloutState,
+    rule::check_rule,
+    text::pluralize,
+    vouch::VouchedFact,
+};
+
+use crate::{
+    apply::failures::acknowledge_target,
+    gates::{
+        Gate, GateInput, GatePhase, GateResult, GateVerdict, check_each_host,
+        new_version::serving::not_judged, remedies::accept_loss_remedy, workload::pipelines,
+    },
+    legacy,
+};
+
+pub(in crate::gates) fn memory_loss(input: &GateInput<'_>) -> GateResult {
+    let consent = consent(input);
+    let mut verdict = check_each_host(input, |host, facts, verdict| {
+        if input.phase == GatePhase::After {
+            check_restored(input, facts, verdict);
+        } else {
+            check_at_risk(input, facts, consent.as_deref(), verdict);
+        }
+        ensure_listed(input, host, facts)
+    });
+
+    if input.phase == GatePhase::Start {
+        verdict.list_all();
+    }
+    verdict.note = check_note(input, consent.as_deref());
+    pipelines::check_graph_state(input, &mut verdict);
+    Ok(verdict)
+}
+
+/// Fails if the host's list may lack objects.
+fn ensure_listed(input: &GateInput<'_>, host: &HostId, facts: &HostFacts) -> Result<(), Reason> {
+    let Observed::Unknown(why) = &facts.memory else { return Ok(()) };
+
+    // The host agent judges it again before the stop.
+    let is_excused = facts.partial_memory.as_ref().is_some_and(|inventory| {
+        let unstable = input.unstable_nodes();
+        inventory.gaps.iter().all(|gap| unstable.contains(&gap.node))
+    });
+    if is_excused || input.is_vouched(host, VouchedFact::Memory) {
+        return Ok(());
+    }
+
+    let unknown = GateInput::unknown_host_fact(host, "what lives only in memory", why);
+    Err(input.offer_vouch(host, VouchedFact::Memory, unknown))
+}
+
+/// The objects on the hosts that are to be stopped.
+fn objects<'a>(input: &GateInput<'a>) -> impl Iterator<Item = &'a MemoryObject> {
+    let facts = input.hosts.iter().filter_map(|host| input.view.facts(host, input.cluster));
+    facts.flat_map(|it| it.value.known_memory())
+}
+
+/// The list that a new consent would cover. Accepted losses stay in it, so that they do not change its digest.
+fn current_list(input: &GateInput<'_>) -> ExpectedBack {
+    let unprovided = objects(input).filter(|it| !it.provided_for && !it.is_batch_job());
+    let names: BTreeSet<String> = unprovided.map(MemoryObject::loss_name).collect();
+
+    // It tells a changed list, and is no secret.
+    let mut hasher = crc32fast::Hasher::new();
+    for name in names.iter().map(String::as_str).chain([input.cluster.as_str()]) {
+        hasher.update(name.as_bytes());
+        hasher.update(&[0]);
+    }
+    ExpectedBack { digest: format!("{:08x}", hasher.finalize()), names }
+}
+
+/// The consent in force. A digest stands for the current list, or for one that an earlier plan has stored.
+fn consent<'a>(input: &GateInput<'a>) -> Option<Cow<'a, ExpectedBack>> {
+    if let Some(rollout) = input.rollout {
+        return rollout.plan.expected_back.as_ref().map(Cow::Borrowed);
+    }
+    let digests = &input.request.filter(|_| input.kind.controls_nodes())?.expect_back;
+    if digests.is_empty() {
+        return input.repaired_plans().find_map(|it| it.expected_back.as_ref()).map(Cow::Borrowed);
+    }
+
+    let current = current_list(input);
+    if digests.contains(&current.digest) {
+        return Some(Cow::Owned(current));
+    }
+    stored_consents(input).find(|it| digests.contains(&it.digest)).map(Cow::Borrowed)
+}
+
+/// Those of the cluster's earlier plans, newest first.
+fn stored_consents<'a>(input: &GateInput<'a>) -> impl Iterator<Item = &'a ExpectedBack> {
+    let mut rollouts =
+        Vec::from_iter(input.state.rollouts.values().filter(|it| it.cluster == *input.cluster));
+    rollouts.sort_by_key(|it| it.started_ms);
+    rollouts.into_iter().rev().filter_map(|it| it.plan.expected_back.as_ref())
+}
+
+/// What a plan stores, and repairs inherit: no accepted loss, but the earlier names of the hosts that stay up.
+pub(crate) fn consent_to_store(input: &GateInput<'_>, hosts: &[HostPlan]) -> Option<ExpectedBack> {
+    let mut consent = consent(input)?.into_owned();
+    if let Some(earlier) = stored_consents(input).next() {
+        for host in hosts.iter().filter(|it| it.already_done) {
+            consent.names.extend(earlier.for_nodes(&host.nodes, &[]).names);
+        }
+    }
+    consent.names.retain(|name| !input.accepted_losses.contains(name));
+    Some(consent)
+}
+
+pub(crate) fn is_expected(object: &MemoryObject, consent: Option<&ExpectedBack>) -> bool {
+    object.provided_for || consent.is_some_and(|it| it.names.contains(&object.loss_name()))
+}
+
+fn check_at_risk(
+    input: &GateInput<'_>,
+    facts: &HostFacts,
+    consent: Option<&ExpectedBack>,
+    verdict: &mut GateVerdict,
+) {
+    for object in facts.known_memory().iter().filter(|it| !is_expected(it, consent)) {
+        if !check_rule("loss-accepted", input.accepted_losses.contains(&object.loss_name())) {
+            verdict.block_at_start(input, at_risk_reason(input, object));
+        }
+    }
+
+    if let Some(consent) = consent.filter(|_| facts.schema_max < Some(SCHEMA_SITE_STATE)) {
+        let nodes = Vec::from_iter(facts.nodes.iter().map(|it| it.spec.clone()));
+        if !consent.for_nodes(&nodes, input.accepted_losses).names.is_empty() {
+            verdict.block_at_start(
+                input,
+                legacy::peers::too_old_for_option(&facts.host, "--expect-back"),
+            );
+        }
+    }
+}
+
+fn at_risk_reason(input: &GateInput<'_>, object: &MemoryObject) -> Reason {
+    let name = object.loss_name();
+    let accept = accept_loss_remedy(input, &name);
+    if object.is_batch_job() {
+        let evidence = object.user.as_ref().map_or_else(
+            || "this batch job is running: a restart ends it".to_owned(),
+            |user| format!("this batch job of `{user}` is running: a restart ends it"),
+        );
+        let remedy = format!("wait for its end, or accept the loss with {accept}");
+        return Reason::new(Code::MemoryLoss, name, evidence, remedy);
+    }
+    Reason::new(
+        Code::MemoryLoss,
+        name,
+        "it exists only in memory, and was not found in the startup scripts",
+        format!("have startup.dos create it, or accept the loss with {accept}"),
+    )
+}
+
+/// Offers `--expect-back` in a plan's findings, where many objects become one reason. Returns the digest that the
+/// rollout needs, or has.
+pub(crate) fn offer_consent(input: &GateInput<'_>, findings: &mut [Finding]) -> Option<String> {
+    let given_digest = consent(input).map(|it| it.digest.clone());
+    let finding = findings.iter_mut().find(|it| it.gate == Gate::MemoryLoss.name())?;
+    let Decision::Block { reasons } = &mut finding.decision else { return given_digest };
+
+    let list = current_list(input);
+    let (mut uncovered, others): (Vec<Reason>, Vec<Reason>) =
+        std::mem::take(reasons).into_iter().partition(|why| list.names.contains(&why.subject));
+    if uncovered.len() > UNGROUPED_MAX {
+        uncovered = vec![merge_reasons(input, &uncovered)];
+    }
+    let offer = describe_offer(input, &list.digest);
+    let is_needed = !uncovered.is_empty() && finding.overridden.is_none();
+    if let Some(first) = uncovered.first_mut() {
+        first.remedy = format!("{offer}. Otherwise, {remedy}", remedy = first.remedy);
+    }
+
+    *reasons = [uncovered, others].concat();
+    if is_needed { Some(list.digest) } else { given_digest }
+}
+
+fn merge_reasons(input: &GateInput<'_>, reasons: &[Reason]) -> Reason {
+    let count = reasons.len();
+    let names = describe_objects(reasons.iter().map(|why| &why.subject));
+    let accept = accept_loss_remedy(input, "NODE/KIND/NAME");
+    Reason::new(
+        Code::MemoryLoss,
+        input.cluster.as_str(),
+        format!(
+            "{count} objects exist only in memory, and were not found in the startup scripts: {names}"
+        ),
+        format!(
+            "have startup.dos create what was made by hand, or take it out of the list with {accept}; `--verbose` in the plan shows these names"
+        ),
+    )
+}
+
+fn describe_offer(input: &GateInput<'_>, digest: &str) -> String {
+    let request = input.repeat_request();
+    let action = if request.for_fleet && input.state.fleet.active().is_some() {
+        // The other clusters still need theirs.
+        let digest = [request.expect_back, vec![digest.to_owned()]].concat().join(",");
+        format!("`grayfin fleet stop`, and start again with `--expect-back {digest}`")
+    } else if request.for_fleet || request.expect_back.is_empty() {
+        format!("add `--expect-back {digest}`")
+    } else {
+        let command =
+            PlanRequest { expect_back: vec![digest.to_owned()], ..request }.start_command();
+        format!("your digest is of another list, so start with `{command}`")
+    };
+    format!(
+        "check the names, above all of shared tables: a mistake loses one host's objects, and then the rollout halts. If your scripts create them all, {action}"
+    )
+}
+
+/// What a passed check must not hide: losses, and objects whose return is only assumed.
+fn check_note(input: &GateInput<'_>, consent: Option<&ExpectedBack>) -> Option<String> {
+    let is_unread = |host| {
+        input
+            .host_facts(host)
+            .is_ok_and(|it| it.memory.known().is_none() && it.known_memory().is_empty())
+    };
+    if !input.hosts.is_empty() && input.hosts.iter().all(is_unread) {
+        return Some(not_judged("what is in memory cannot be read"));
+    }
+
+    if input.phase == GatePhase::After {
+        let runs = input.hosts.iter().filter_map(|host| input.rollout?.host(host));
+        let missing = Vec::from_iter(runs.flat_map(|run| &run.missing_objects));
+        return (!missing.is_empty()).then(|| {
+            format!("stayed missing from memory: {names}", names = describe_objects(missing))
+        });
+    }
+
+    let (lost, others): (Vec<_>, Vec<_>) =
+        objects(input).partition(|it| input.accepted_losses.contains(&it.loss_name()));
+    let mut notes = Vec::new();
+    if !lost.is_empty() {
+        notes.push(format!(
+            "the loss of {count} is accepted",
+            count = pluralize(lost.len(), "object")
+        ));
+    }
+    let covered = others.iter().filter(|it| !it.provided_for && is_expected(it, consent)).count();
+    if covered > 0 {
+        notes.push(format!("`--expect-back` covers {count}", count = pluralize(covered, "object")));
+    }
+
+    let mut shared = others;
+    shared.retain(|it| it.provided_for && is_shared_kind(&it.kind));
+    if !shared.is_empty() && input.phase == GatePhase::Start {
+        let names = describe_objects(shared.into_iter().map(MemoryObject::loss_name));
+        notes.push(format!(
+            "expected back only because a startup script mentions the name: {names}"
+        ));
+    }
+    (!notes.is_empty()).then(|| notes.join("; "))
+}
+
+/// Names what a plan merely expects back. Scheduled jobs are on disk.
+pub(crate) fn plan_note(plan: &Plan) -> Option<String> {
+    let objects = plan.hosts.iter().filter(|it| !it.already_done).flat_map(|it| &it.memory);
+    let expected = objects.filter(|it| it.provided_for && it.kind != "scheduled_job");
+    let mut names = Vec::from_iter(expected.map(MemoryObject::loss_name));
+    names.retain(|name| !plan.accepted_losses.contains(name));
+
+    (!names.is_empty()).then(|| {
+        let count = pluralize(names.len(), "object");
+        let names = describe_objects(names);
+        format!("the rollout expects {count} back in memory, and compares after each host: {names}")
+    })
+}
+
+/// The objects that a restarted host must have again, and lacks.
+pub(crate) fn missing_objects<'a>(
+    input: &GateInput<'a>,
+    facts: &HostFacts,
+) -> Vec<&'a MemoryObject> {
+    let run = input.rollout.and_then(|it| it.host(&facts.host));
+    let owed = owed_objects(input, &facts.host);
+    let planned = input
+        .rollout
+        .and_then(|it| it.plan.host(&facts.host))
+        .into_iter()
+        .flat_map(|it| &it.memory);
+    let expected = planned
+        .filter(|it| it.provided_for && !owed.contains(it))
+        .filter(|it| !run.is_some_and(|run| run.was_gone_before_stop(&it.loss_name())))
+        .chain(owed);
+
+    let mut missing = match (&facts.memory, &facts.partial_memory) {
+        (Observed::Known(now), _) => MemoryObject::missing(expected, now),
+        (Observed::Unknown(_), Some(partial)) => partial.missing(expected),
+        (Observed::Unknown(_), None) => Vec::new(),
+    };
+
+    // An abort goes on without the objects too, but accepts no loss.
+    let is_aborting = input.rollout.is_some_and(|it| it.state == RolloutState::Aborting);
+    missing.retain(|object| {
+        let name = object.loss_name();
+        let is_given_up = !is_aborting && run.is_some_and(|it| it.missing_objects.contains(&name));
+        !check_rule("memory-there-again", is_given_up || input.accepted_losses.contains(&name))
+    });
+    missing
+}
+
+/// What a failed host had. No later plan lists what it has lost.
+fn owed_objects<'a>(input: &GateInput<'a>, host: &HostId) -> &'a [MemoryObject] {
+    input.state.failed_host(input.cluster, host).map_or(&[], |it| &it.memory)
+}
+
+fn check_restored(input: &GateInput<'_>, facts: &HostFacts, verdict: &mut GateVerdict) {
+    for object in missing_objects(input, facts) {
+        let remedy = if owed_objects(input, &facts.host).contains(object) {
+            let place = acknowledge_target(input.state, input.cluster, &facts.host);
+            format!(
+                "create it by hand; the node's log has the errors of startup.dos. Only if you give up what is missing: `grayfin host acknowledge {place} --reason REASON`"
+            )
+        } else {
+            "create it by hand; the node's log has the errors of startup.dos".to_owned()
+        };
+        let evidence = "it was there before the restart, and is missing now";
+        verdict.wait(Reason::new(Code::MemoryLoss, object.loss_name(), evidence, remedy));
+    }
+}

@@ -1,0 +1,104 @@
+//! What follows a preflight: the command that starts the rollout, and when its first host may stop.
+
+use grayfin_types::{
+    Code,
+    edited_files::{EditChoice, EditKind},
+    plan::{Plan, PlanRequest, PlanResponse, REPAIR_WINDOW},
+    rollback::RollbackConsent,
+    start_command::YOUR_REASON,
+    status_view::{Preflight, PreflightOutcome},
+    text::quoted,
+};
+
+use crate::{
+    apply::windows::{WindowFit, clock_reason, closed_reason, first_fit, with_margin},
+    gates::{self, Gate, GateInput},
+};
+
+/// The start command with the missing consents, if `is_ready` finds nothing else against it. An override or an accepted loss
+/// switches a comparison off, so a request that has one gets no command to paste.
+pub(super) fn start_command(
+    request: &PlanRequest,
+    response: &PlanResponse,
+    is_ready: impl Fn(&PlanRequest) -> bool,
+) -> Option<String> {
+    if !request.overrides.is_empty() || !request.accept_losses.is_empty() {
+        return None;
+    }
+    let preflight =
+        response.preflight.as_ref().filter(|it| it.outcome != PreflightOutcome::NothingToDo)?;
+    let plan =
+        response.plan.as_ref().filter(|it| it.kind().controls_nodes() && !request.for_fleet)?;
+    let reasons = gates::failures(&response.findings);
+    let lacks = |code| reasons.iter().any(|why| why.code == code);
+
+    let mut completed = request.clone();
+    completed.accept_proof |= lacks(Code::ProofNew);
+    if lacks(Code::CompatRisk) {
+        completed.accept_compat_risk = Some(YOUR_REASON.to_owned());
+    }
+    if lacks(Code::MemoryLoss) {
+        completed.expect_back = preflight.expect_back.iter().cloned().collect();
+    }
+    if lacks(Code::FilesEdited) {
+        // Without the old package a calendar may be unedited, and neither choice is safe to suggest.
+        let edits = plan.edits.as_ref().filter(|it| !it.has_doubtful_conflicts())?;
+        let conflicts = edits.describe(|kind| kind == EditKind::Conflict);
+        completed.edited_files =
+            Some(if conflicts.is_some() { EditChoice::Keep } else { EditChoice::Replace });
+    }
+    if let Some(consent) = completed.rollback.as_mut().filter(|it| it.reason.is_empty()) {
+        YOUR_REASON.clone_into(&mut consent.reason);
+    }
+
+    // The placeholder of the vendor's reference confirms nothing, so the trial needs another value.
+    let mut trial = completed.clone();
+    if lacks(Code::RollbackUnconfirmed) {
+        completed.rollback.as_mut()?.vendor_reference =
+            RollbackConsent::template(true).vendor_reference;
+        trial.rollback.as_mut()?.vendor_reference = Some(YOUR_REASON.to_owned());
+    }
+    (trial != *request && is_ready(&trial)).then(|| completed.start_command() + " --watch")
+}
+
+/// Says when the first host may stop, by `--not-before`, windows and freezes. `None` if at once.
+pub(super) fn first_stop(
+    input: &GateInput<'_>,
+    plan: &Plan,
+    preflight: &Preflight,
+) -> Option<String> {
+    let GateInput { state, view, cluster, .. } = *input;
+    let first = preflight.hosts.first()?;
+    let not_before = plan.schedule.not_before.as_ref().filter(|it| it.at_ms > view.fleet.wall_ms);
+    let from = |time: &String| format!("The first host may stop from {time} on");
+
+    let ignores_windows = input.is_overridden(Gate::Window.name())
+        || input.is_overridden(REPAIR_WINDOW) && input.is_failed_host(&first.host);
+    if ignores_windows || !state.fleet.has_time_limits(cluster) {
+        return not_before.map(|it| from(&it.text));
+    }
+    let is_clock_right = clock_reason(state, view, cluster, first.ms).is_none();
+    let Some(openings) = view.fleet.openings.get(cluster).filter(|_| is_clock_right) else {
+        let (why, _) = closed_reason(state, view, cluster, first.ms)?;
+        return Some(format!("When the first host may stop is unknown: {why}", why = why.evidence));
+    };
+
+    let earliest_ms = not_before.map_or(view.fleet.wall_ms, |it| it.at_ms);
+    let time =
+        match first_fit(openings.iter().map(|it| it.span), earliest_ms, with_margin(first.ms)) {
+            WindowFit::Now => return not_before.map(|it| from(&it.text)),
+            WindowFit::From(at_ms) => {
+                from(&openings.iter().find(|it| it.span.from_ms == at_ms)?.begins)
+            }
+            WindowFit::Never => "No host may stop in the next two months".to_owned(),
+        };
+    let cause = match state
+        .fleet
+        .freezes_of(cluster)
+        .find(|it| (it.from_ms..it.until_ms).contains(&earliest_ms))
+    {
+        Some(freeze) => format!("freeze {} is in force: {}", freeze.id, quoted(&freeze.reason)),
+        None => "no earlier maintenance window has time for it".to_owned(),
+    };
+    Some([time, cause].join("; "))
+}

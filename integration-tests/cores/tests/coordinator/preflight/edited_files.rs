@@ -1,0 +1,136 @@
+//! Edits that a package would replace need one choice for all hosts (S5).
+
+use grayfin_coordinator_core::packages::offers_for;
+use grayfin_types::{
+    Code, SCHEMA_REPAIR,
+    edited_files::{EditChoice, EditKind, EditedFiles},
+    host::HostFacts,
+    plan::PlanRequest,
+    reason::Observed,
+    status_view::{Check, CheckResult},
+};
+
+use crate::{
+    new_version::serving::CANARY,
+    preflight::{
+        expected_back::{only_refusal, site},
+        packages::add,
+    },
+    repairs::{
+        failures::{FIX, restart},
+        halts::fail_join,
+    },
+    support::{
+        model::{NEW, OLD, host, version},
+        world::{World, request},
+    },
+};
+
+fn report(facts: &mut HostFacts, base: Option<&str>, target: &str, files: &[(&str, EditKind)]) {
+    let files = files.iter().map(|(path, kind)| ((*path).to_owned(), *kind)).collect();
+    facts.edited_files = Some(Observed::Known(EditedFiles {
+        base: base.map(version),
+        target: version(target),
+        files,
+    }));
+}
+
+pub(crate) fn with_edits(facts: &mut HostFacts) {
+    report(
+        facts,
+        Some(OLD),
+        NEW,
+        &[("modules/ta.dos", EditKind::Conflict), ("web/index.html", EditKind::VersionBound)],
+    );
+}
+
+fn choosing(choice: EditChoice) -> PlanRequest {
+    PlanRequest { edited_files: Some(choice), ..request(CANARY) }
+}
+
+fn check(world: &World, request: &PlanRequest) -> Check {
+    let checks = world.plan(request).preflight.unwrap().checks;
+    checks.into_iter().find(|it| it.name == "edited-files").unwrap()
+}
+
+#[test]
+fn an_edit_that_only_the_site_has_made_is_kept_without_a_question() {
+    let world = site(|facts| report(facts, Some(OLD), NEW, &[("XSHG.csv", EditKind::SiteOnly)]));
+    assert!(world.plan(&request(CANARY)).ready);
+    assert_eq!(
+        check(&world, &request(CANARY)).seen,
+        "edits that are kept: «XSHG.csv» (db1, db2, db3)"
+    );
+}
+
+#[test]
+fn other_edits_are_named_and_no_choice_keeps_what_belongs_to_one_version() {
+    let world = site(with_edits);
+    let why = only_refusal(&world, &request(CANARY));
+    assert!(
+        ["modules/ta.dos", "web/index.html", "backup, below `/"]
+            .iter()
+            .all(|it| why.evidence.contains(it)),
+        "{why:?}"
+    );
+    assert!(world.plan(&restart()).ready);
+
+    for (choice, kept) in [(EditChoice::Keep, &["modules/ta.dos"][..]), (EditChoice::Replace, &[])]
+    {
+        let response = world.plan(&choosing(choice));
+        assert!(response.ready);
+        assert!(response.plan.unwrap().edits.unwrap().kept_files(&host(1)).eq(kept));
+    }
+}
+
+#[test]
+fn an_older_host_agent_is_not_judged_and_cannot_promise_to_keep_a_file() {
+    let world = site(|facts| (facts.schema_max, facts.edited_files) = (Some(SCHEMA_REPAIR), None));
+    let unjudged = check(&world, &request(CANARY));
+    assert!(unjudged.result == CheckResult::NotJudged && unjudged.seen.contains("too old"));
+    assert!(world.plan(&request(CANARY)).ready);
+    assert!(!world.plan(&choosing(EditChoice::Keep)).ready);
+}
+
+#[test]
+fn the_installed_package_is_fetched_last_and_awaited_once_it_is_added() {
+    let mut world = site(|facts| report(facts, None, NEW, &[]));
+    assert!(world.plan(&request(CANARY)).ready);
+    assert!(check(&world, &request(CANARY)).seen.contains("only calendars"));
+
+    let files = [NEW, OLD].map(|it| format!("DolphinDB_Linux64_V{it}.zip"));
+    for file in &files {
+        add(&mut world, file, "ab");
+    }
+    let offers = offers_for(&world.state, &world.view, &host(1));
+    assert!(offers.iter().filter(|it| it.needed).map(|it| &it.file).eq(&files));
+    assert_eq!(check(&world, &request(CANARY)).code, Some(Code::PackageTravels));
+}
+
+#[test]
+fn a_repair_inherits_the_choice_and_does_not_wait_for_the_old_package() {
+    let mut world = site(with_edits);
+    assert!(world.start(&choosing(EditChoice::Keep)).ready);
+    fail_join(&mut world, 2, Code::JoinFailed);
+    world.agents.get_mut(&host(2)).unwrap().fault = None;
+    world.abort();
+
+    add(&mut world, &format!("DolphinDB_Linux64_V{NEW}.zip"), "ab");
+    world.model.target = FIX;
+    world.tamper = |facts| report(facts, None, FIX, &[("XSHG.csv", EditKind::Conflict)]);
+    let response = world.start_next(&PlanRequest {
+        target: FIX.to_owned(),
+        repair: vec![host(2)],
+        ..request(CANARY)
+    });
+    assert!(response.ready, "{:?}", response.preflight);
+    assert!(
+        response
+            .plan
+            .unwrap()
+            .edits
+            .unwrap()
+            .kept_files(&host(2))
+            .eq(["XSHG.csv", "modules/ta.dos"])
+    );
+}

@@ -1,0 +1,266 @@
+//! `--expect-back` permits a stop, and excuses no absence (S13). The order of hosts is db2, db3, db1.
+
+use grayfin_coordinator_core::{
+    Response, fleet, gates::failures, state::commands::ControlAction, ways_out,
+};
+use grayfin_types::{
+    Code, SCHEMA_REPAIR,
+    fleet::RolloutOptions,
+    host::{HostFacts, MemoryObject},
+    ids::NodeRole,
+    plan::PlanRequest,
+    reason::{Observed, Reason},
+    rollout::RolloutState,
+    step::Step,
+    ways_out::{Consent, WayKind, WaysOut, WaysRequest},
+};
+
+use crate::{
+    new_version::serving::CANARY,
+    repairs::{
+        failures::{FIX, records, refusals, restart},
+        halts::fail_join,
+    },
+    support::{
+        model::{NEW, cluster, host, version},
+        typing::type_command,
+        world::{World, request},
+    },
+};
+
+fn add_object(facts: &mut HostFacts, kind: &str, name: &str) {
+    let node = facts.nodes.iter().find(|it| it.spec.role == NodeRole::DataNode).unwrap();
+    let Observed::Known(memory) = &mut facts.memory else { return };
+    memory.push(MemoryObject {
+        node: node.spec.alias.clone(),
+        kind: kind.into(),
+        name: name.into(),
+        provided_for: false,
+        user: None,
+    });
+}
+
+/// Each node has 13 objects whose names its startup script computes.
+pub(crate) fn with_feed(facts: &mut HostFacts) {
+    without_engine(facts);
+    add_object(facts, "engine", "bars");
+}
+
+fn without_engine(facts: &mut HostFacts) {
+    (1..=12).for_each(|number| add_object(facts, "stream_table", &format!("ticks{number}")));
+}
+
+fn with_manual_table(facts: &mut HostFacts) {
+    with_feed(facts);
+    if facts.host == host(3) {
+        add_object(facts, "shared_table", "manual");
+    }
+}
+
+fn new_version_drops_engine(facts: &mut HostFacts) {
+    let is_new = facts.running_versions().contains(&version(NEW));
+    if is_new { without_engine(facts) } else { with_feed(facts) }
+}
+
+fn db2_lacks_engine(facts: &mut HostFacts) {
+    if facts.host == host(2) { without_engine(facts) } else { with_feed(facts) }
+}
+
+pub(crate) fn site(tamper: fn(&mut HostFacts)) -> World {
+    let mut world = World::new(3);
+    world.tamper = tamper;
+    world.look_around(NEW);
+    world
+}
+
+fn with_consent(world: &World, request: PlanRequest) -> PlanRequest {
+    let digest = world.plan(&request).preflight.unwrap().expect_back.unwrap();
+    PlanRequest { expect_back: vec![digest], ..request }
+}
+
+fn started(tamper: fn(&mut HostFacts), request: PlanRequest) -> World {
+    let mut world = site(tamper);
+    assert!(world.start(&with_consent(&world, request)).ready);
+    world
+}
+
+pub(crate) fn only_refusal(world: &World, request: &PlanRequest) -> Reason {
+    let [reason] = failures(&world.plan(request).findings).try_into().unwrap();
+    reason
+}
+
+fn ways(world: &World) -> WaysOut {
+    ways_out::find(&world.state, &world.view, &WaysRequest::new(cluster()), world.now_ms).unwrap()
+}
+
+fn report_engine_missing(world: &mut World, step: Step) {
+    world.missing_objects.insert((host(2), step), vec!["node2/engine/bars".to_owned()]);
+    world.agents.get_mut(&host(2)).unwrap().fault = None;
+}
+
+#[test]
+fn preflight_counts_and_names_every_object_with_shared_tables_first() {
+    let why = only_refusal(&site(with_manual_table), &request(CANARY));
+    assert!(why.evidence.starts_with("40 objects"), "{why:?}");
+    let positions =
+        ["manual", "bars", "ticks12", "ticks9"].map(|it| why.evidence.find(it).unwrap());
+    assert!(positions.is_sorted(), "{why:?}");
+    assert!(
+        why.remedy.find("loses one host's objects").unwrap()
+            < why.remedy.find("--expect-back").unwrap()
+    );
+}
+
+#[test]
+fn the_consent_finishes_an_upgrade_and_a_restart() {
+    for request in [request(CANARY), restart()] {
+        started(with_feed, request).finish(RolloutState::Succeeded);
+    }
+}
+
+#[test]
+fn a_version_that_drops_an_object_reaches_no_second_host() {
+    let mut world = started(new_version_drops_engine, request(CANARY));
+    assert_eq!(world.until_waiting(Code::MemoryLoss).subject, "node2/engine/bars");
+    world.steps(200);
+    assert_eq!(world.granted(), [host(2)]);
+}
+
+#[test]
+fn an_accepted_loss_leaves_the_digest_as_it_is() {
+    let mut world = site(with_manual_table);
+    let accept_losses = vec!["node3/shared_table/manual".to_owned()];
+    assert!(
+        world.start(&PlanRequest { accept_losses, ..with_consent(&world, request(CANARY)) }).ready
+    );
+    world.tamper = with_feed;
+    world.finish(RolloutState::Succeeded);
+
+    let stored = world.state.rollouts[&world.id].plan.expected_back.as_ref().unwrap();
+    assert!(!stored.names.contains("node3/shared_table/manual"), "a repair would expect it back");
+}
+
+#[test]
+fn a_stale_digest_prints_the_command_for_the_new_list() {
+    let stale = with_consent(&site(with_feed), request(CANARY));
+    let mut world = site(with_manual_table);
+    let why = only_refusal(&world, &stale);
+    let command = why.remedy.split('`').find(|it| it.starts_with("grayfin ")).unwrap();
+    assert_eq!(type_command(&mut world, command, FIX), []);
+}
+
+#[test]
+fn the_consent_covers_no_later_object_and_no_batch_job() {
+    let mut world = started(with_feed, request(CANARY));
+    world.tamper = with_manual_table;
+    assert_eq!(world.until_waiting(Code::MemoryLoss).subject, "node3/shared_table/manual");
+    world.abort();
+    world.look_around(NEW);
+    let repeated = world.state.rollouts[&world.id].repeat_request();
+    assert_eq!(only_refusal(&world, &repeated).subject, "node3/shared_table/manual");
+
+    let world = site(|facts| {
+        with_feed(facts);
+        add_object(facts, "batch_job", "import");
+    });
+    assert_eq!(
+        refusals(&world.plan(&with_consent(&world, request(CANARY)))),
+        [Code::MemoryLoss; 3]
+    );
+}
+
+#[test]
+fn an_object_that_was_gone_before_the_stop_is_neither_awaited_nor_reported() {
+    let mut world = started(with_feed, request(CANARY));
+    world.tamper = db2_lacks_engine;
+    report_engine_missing(&mut world, Step::Quiesce);
+    report_engine_missing(&mut world, Step::Join);
+    world.finish(RolloutState::Succeeded);
+    assert!(world.status().hosts.iter().all(|it| it.missing_objects.is_empty()));
+}
+
+#[test]
+fn a_retry_gives_up_the_named_objects_on_that_host_only() {
+    let mut world = started(new_version_drops_engine, request(CANARY));
+    fail_join(&mut world, 2, Code::MemoryLoss);
+    world.steps(30);
+    assert!(ways(&world).way(WayKind::Retry).unwrap().title.contains("node2/engine/bars"));
+
+    report_engine_missing(&mut world, Step::Join);
+    assert_eq!(world.control(ControlAction::Retry), Response::Done);
+    world.until_at_work(3);
+    assert_eq!(world.until_waiting(Code::MemoryLoss).subject, "node3/engine/bars");
+    assert!(world.screen().now.contains("1 object stayed missing"));
+}
+
+#[test]
+fn a_retry_is_not_recommended_while_objects_are_missing() {
+    let mut world = started(with_feed, restart());
+    world.tamper = db2_lacks_engine;
+    fail_join(&mut world, 2, Code::MemoryLoss);
+    world.steps(30);
+    assert_eq!(ways(&world).recommended, None);
+
+    world.tamper = with_feed;
+    world.steps(30);
+    assert!(ways(&world).recommended.is_some());
+}
+
+#[test]
+fn a_repair_inherits_the_names_and_still_owes_what_the_abort_went_on_without() {
+    let mut world = started(new_version_drops_engine, request(CANARY));
+    fail_join(&mut world, 2, Code::MemoryLoss);
+    world.steps(30);
+    let risks = Vec::from_iter(ways(&world).ways.into_iter().flat_map(|it| it.risks));
+    assert!(!risks.iter().any(|it| matches!(it.consent, Consent::Loss(_))), "{risks:?}");
+    report_engine_missing(&mut world, Step::Join);
+    world.abort();
+
+    world.missing_objects.clear();
+    world.tamper = db2_lacks_engine;
+    assert_eq!(
+        type_command(&mut world, "grayfin rollout start trade --to FIXED_VERSION --host db2", FIX),
+        []
+    );
+    assert_eq!(world.until_waiting(Code::MemoryLoss).subject, "node2/engine/bars");
+    world.tamper = with_feed;
+    world.finish(RolloutState::Succeeded);
+    assert_eq!(records(&world).0, []);
+}
+
+#[test]
+fn an_older_host_agent_refuses_only_this_consent() {
+    let mut world = site(|facts| {
+        add_object(facts, "engine", "bars");
+        if facts.host == host(3) {
+            facts.schema_max = Some(SCHEMA_REPAIR);
+        }
+    });
+    let mut request = with_consent(&world, request(CANARY));
+    assert_eq!(only_refusal(&world, &request).subject, "db3");
+
+    request.accept_losses.push("node3/engine/bars".to_owned());
+    let plan = world.start(&request).plan.unwrap();
+    assert_eq!([2, 3].map(|it| plan.for_host(&host(it)).schema() > SCHEMA_REPAIR), [true, false]);
+    world.finish(RolloutState::Succeeded);
+}
+
+#[test]
+fn a_fleet_takes_the_digests_and_losses_of_several_clusters() {
+    let world = site(with_feed);
+    let plan = |options: &RolloutOptions| {
+        world.plan(&options.plan_request(&cluster(), &version(NEW), "ann"))
+    };
+    let digest = fleet::preflight_outcome(&plan(&RolloutOptions::default())).expect_back.unwrap();
+
+    let topic = "node1/subscription/db1:8902:node1/ticks/save";
+    let response = plan(&RolloutOptions {
+        expect_back: vec!["0badcafe".to_owned(), digest],
+        accept_losses: ["trade:node2/engine/bars", "test:node3/engine/bars", topic]
+            .map(str::to_owned)
+            .into(),
+        ..RolloutOptions::default()
+    });
+    assert!(response.ready);
+    assert_eq!(response.plan.unwrap().accepted_losses, ["node2/engine/bars", topic]);
+}

@@ -1,0 +1,110 @@
+//! Preflight tells the truth, and the next step.
+
+use grayfin_coordinator_core::view::OpenWindow;
+use grayfin_types::{
+    events::EventBody,
+    plan::{CanarySpec, PauseAfter, PlanRequest, StartTime},
+    rollout::RolloutState,
+    status_view::CheckResult,
+    windows::Span,
+};
+
+use crate::{
+    new_version::serving::CANARY,
+    preflight::{
+        edited_files::with_edits,
+        expected_back::{site, with_feed},
+    },
+    scheduling::windows::{freeze, tell},
+    support::{
+        model::{NEW, alias},
+        typing::type_command,
+        world::{World, request},
+    },
+};
+
+fn start_command(world: &World, request: &PlanRequest) -> Option<String> {
+    world.plan(request).preflight.unwrap().start_command
+}
+
+#[test]
+fn one_command_has_every_missing_consent_and_keeps_the_precautions() {
+    let mut world = site(|facts| {
+        with_feed(facts);
+        with_edits(facts);
+    });
+    let command =
+        start_command(&world, &PlanRequest { pause_after: PauseAfter::First, ..request(CANARY) })
+            .unwrap();
+    assert!(
+        command.contains("--edited-files keep")
+            && !command.contains("--accept-loss")
+            && !command.contains("--override"),
+        "{command}"
+    );
+    assert_eq!(type_command(&mut world, &command, NEW), []);
+    world.until_state(RolloutState::Paused);
+}
+
+#[test]
+fn no_command_is_printed_if_nothing_or_more_than_a_consent_is_missing() {
+    assert_eq!(start_command(&site(|_| {}), &request(CANARY)), None);
+
+    let mut world = site(with_feed);
+    let accept_losses = vec!["node1/engine/bars".to_owned()];
+    assert_eq!(start_command(&world, &PlanRequest { accept_losses, ..request(CANARY) }), None);
+
+    world.model.set_up(&alias("node3"), false, world.now_ms);
+    world.look_around(NEW);
+    assert_eq!(start_command(&world, &request(CANARY)), None);
+}
+
+#[test]
+fn preflight_says_when_the_first_host_may_stop_and_stays_ready() {
+    const HOUR_MS: u64 = 3_600_000;
+    let mut world = site(|_| {});
+    freeze(&mut world);
+    let now_ms = world.view.fleet.wall_ms;
+    let window = |hour: u64, begins: &str| OpenWindow {
+        span: Span { from_ms: now_ms + hour * HOUR_MS, until_ms: now_ms + (hour + 2) * HOUR_MS },
+        begins: begins.to_owned(),
+    };
+    tell(&mut world, vec![window(1, "Monday"), window(25, "Tuesday")]);
+
+    for (not_before_hour, expected) in [
+        (None, "from Monday on; freeze 1"),
+        (Some(2), "from then on"),
+        (Some(5), "from Tuesday on"),
+        (Some(30), "No host may stop"),
+    ] {
+        let mut request = request(CANARY);
+        request.schedule.not_before = not_before_hour
+            .map(|hour| StartTime { at_ms: now_ms + hour * HOUR_MS, text: "then".to_owned() });
+        let response = world.plan(&request);
+        let text = response.preflight.unwrap().text;
+        assert!(response.ready && text.contains(expected), "{text}");
+    }
+}
+
+#[test]
+fn without_a_canary_no_probe_counts_as_passed_and_none_blocks() {
+    let mut world = World::started(3, CanarySpec::Off);
+    world.finish(RolloutState::Succeeded);
+
+    for check in
+        ["serves", "serving-elsewhere", "old-nodes-serve", "accepts-writes", "latency", "canary"]
+    {
+        let mut outcomes = Vec::new();
+        for body in world.bodies() {
+            let EventBody::Gates { findings, .. } = body else { continue };
+            for mut finding in findings.iter().filter(|it| it.gate == check).cloned() {
+                outcomes.push(finding.outcome(&[]));
+                // As format 15 has stored it.
+                finding.note.take_if(|_| ["canary", "old-nodes-serve"].contains(&check));
+                outcomes.push(finding.outcome(findings));
+            }
+        }
+        outcomes.dedup();
+        assert_eq!(outcomes, [CheckResult::NotJudged], "{check}");
+    }
+}

@@ -1,0 +1,233 @@
+//! An ordinary site that has been in use, upgraded by an operator who types what is printed.
+//!
+//! Needs the stand-in.
+
+use std::{collections::BTreeSet, fs};
+
+use anyhow::{Context, ensure};
+use grayfin_types::rollout::RolloutState;
+use integration_tests::{
+    Lab, Options,
+    lab::lived_in::{self, EDITS, FROM, TO},
+    suite::{self, CANARY, ROLLOUT_LIMIT},
+};
+use standin::{config::Role, faults::Kind};
+
+use crate::{
+    clients::official_client::{Client, python},
+    repairs::{
+        goals::{choose, ensure_healthy},
+        repair::run,
+    },
+    rollouts::restarts::show,
+};
+
+fn options(version: &str) -> Options {
+    // Each automatic attempt waits half a minute for missing objects.
+    let policy_cfg = vec!["start_attempts=1".to_owned()];
+    Options { lived_in: true, version: version.to_owned(), policy_cfg, ..Options::default() }
+}
+
+async fn add_packages(lab: &Lab, versions: [&str; 2]) -> anyhow::Result<()> {
+    let [old, new] = versions
+        .map(|it| format!("{}/DolphinDB_Linux64_V{it}.zip", lived_in::downloads(lab).display()));
+    run(lab, &["package", "add", &old, &new], 0).await.map(drop)
+}
+
+/// What the nodes themselves list.
+async fn objects(lab: &Lab) -> anyhow::Result<BTreeSet<String>> {
+    let mut objects = BTreeSet::new();
+    for node in lab.cluster().with_role(Role::DataNode) {
+        for script in [
+            "objs(true).name",
+            "getStreamingStat().subWorkers.topic",
+            "getStreamEngineStat().ReactiveStreamEngine.name",
+            "getStreamEngineStat().TimeSeriesEngine.name",
+            "getLoadedPlugins().plugin",
+            "getScheduledJobs().jobId",
+        ] {
+            let names = lab.ddb(node.alias())?.texts(script).await?;
+            objects.extend(names.iter().map(|name| format!("{} {name}", node.alias())));
+        }
+    }
+    Ok(objects)
+}
+
+fn printed_digest(screen: &str) -> anyhow::Result<&str> {
+    screen
+        .split_once("--expect-back ")
+        .and_then(|(_, rest)| rest.get(..8))
+        .context("no consent is offered")
+}
+
+fn ensure_edits_kept(lab: &Lab) -> anyhow::Result<()> {
+    for host in &lab.topology().hosts {
+        for (file, line) in EDITS {
+            let content =
+                fs::read_to_string(lab.paths().server(&host.name, lab.cluster()).join(file))?;
+            ensure!(content.ends_with(line), "{file} on {} has lost its edit", host.name);
+        }
+    }
+    Ok(())
+}
+
+/// Runs a preflight, and returns its last line.
+async fn printed_command(lab: &Lab, options: &[&str]) -> anyhow::Result<String> {
+    let screen = lab.cli(&[&["preflight"], options].concat()).await?.ensure_answered()?.out;
+    suite::print_line(&screen);
+    let command = screen.lines().last().unwrap_or_default().trim();
+    if !command.starts_with("grayfin rollout ") && screen.contains(" WAIT ") {
+        return Err(integration_tests::verdict::MaybeFlaky("a check waits".to_owned()).into());
+    }
+    ensure!(command.starts_with("grayfin rollout ") && command.len() <= 200, "{command}");
+    Ok(command.to_owned())
+}
+
+/// Pastes a command into a terminal, and answers its questions. Returns the rollout that it has started.
+async fn paste(lab: &Lab, command: &str, answers: &str) -> anyhow::Result<String> {
+    let earlier = lab.rollout_ids().await?;
+    let output = lab
+        .cli_at_terminal(&Vec::from_iter(command.split(' ').skip(1)), answers, ROLLOUT_LIMIT)
+        .await?;
+    suite::print_line(&output.out);
+    ensure!(output.code == Some(0), "`{command}` exits with {:?}", output.code);
+    lab.rollout_ids().await?.into_iter().find(|id| !earlier.contains(id)).context("no rollout")
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn one_preflight_and_one_start_upgrade_the_site_while_the_official_client_writes() {
+    let Some(python) = python() else { return };
+    suite::in_lab(&options(FROM), async |lab| {
+        let mut client = Client::start(lab, &python)?;
+        client.create_for_today().await?;
+        client.write_every("0.1").await?;
+        client.rows(5).await?;
+        let before = objects(lab).await?;
+        ensure!(before.len() == 3 * 34 + 1, "{before:?}");
+
+        add_packages(lab, [FROM, TO]).await?;
+        let command = printed_command(lab, &["--to", TO]).await?;
+        let observer = lab.observer()?;
+        let id = paste(lab, &command, "tested on staging\ny\n").await?;
+        lab.wait_succeeded(&id, TO, observer).await?;
+
+        client.rows(5).await?;
+        let rows = client.finish().await?;
+        client.ensure_rows_stored(rows).await?;
+        ensure!(objects(lab).await? == before);
+        ensure_edits_kept(lab)
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn the_vendors_script_and_a_rollback_keep_every_object_and_edit() {
+    const OLD: &str = "3.00.2.1";
+    suite::in_lab(&options(OLD), async |lab| {
+        let before = objects(lab).await?;
+        add_packages(lab, [OLD, FROM]).await?;
+
+        // No choice covers this file.
+        let init_script =
+            lab.paths().server(&lab.host(2)?.name, lab.cluster()).join("dolphindb.dos");
+        let shipped = fs::read(&init_script)?;
+        lived_in::append(&init_script, "def siteFee(x){ return x * 2 }\n")?;
+        let screen = run(lab, &["preflight", "--to", FROM, "--edited-files", "keep"], 1).await?;
+        ensure!(screen.contains("GF0326") && !screen.contains("Only your consent"));
+        fs::write(&init_script, shipped)?;
+
+        paste(lab, &printed_command(lab, &["--to", FROM, "--mode", "script"]).await?, "y\n")
+            .await?;
+        ensure_edits_kept(lab)?;
+
+        for node in &lab.cluster().nodes {
+            lab.inject_fault(node.alias(), Kind::ReadNewerPatch, "")?;
+        }
+        let command = printed_command(lab, &["--rollback"]).await?;
+        let unedited = Vec::from_iter(command.split(' ').skip(1).chain(["--yes"]));
+        ensure!(run(lab, &unedited, 2).await?.contains("`YOUR_REASON` is a placeholder"));
+
+        // A rollback pauses after its first host.
+        let command = command.replace(" --watch", "");
+        let id = paste(lab, &command, "no fix\nticket 7\ny\ntrade\n").await?;
+        lab.wait_state(&id, RolloutState::Paused).await?;
+        lab.steer("resume", &id).await?;
+        lab.wait_state(&id, RolloutState::Succeeded).await?;
+        ensure_healthy(lab, OLD).await?;
+        ensure!(objects(lab).await? == before);
+        ensure!(
+            run(lab, &["package", "remove", OLD], 0).await?.contains("a rollback of `trade` needs")
+        );
+        ensure_edits_kept(lab)
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn a_version_that_drops_the_subscriptions_halts_after_one_host_and_a_fix_brings_them_back() {
+    const BAD: &str = "3.00.5";
+    const FIX: &str = "3.00.5.1";
+    suite::in_lab(&options(TO), async |lab| {
+        let before = objects(lab).await?;
+        add_packages(lab, [TO, BAD]).await?;
+        for node in lab.cluster().with_role(Role::DataNode) {
+            lab.inject_fault(node.alias(), Kind::DropSubscriptions, BAD)?;
+        }
+
+        let screen = show(lab, &["preflight", "--to", BAD]).await?;
+        let consents = [
+            "--accept-compat-risk",
+            "tested",
+            "--edited-files",
+            "keep",
+            "--expect-back",
+            printed_digest(&screen)?,
+        ];
+        let id = lab.start_rollout(BAD, &[&consents[..], &CANARY].concat()).await?;
+        lab.wait_halted(&id, &["GF0411", "10 objects", "Trade9/save9"]).await?;
+        show(lab, &["rollout", "status"]).await?;
+        ensure!(lab.versions().await?.values().filter(|it| *it == BAD).count() == 3);
+        ensure!(before.difference(&objects(lab).await?).count() == 10);
+
+        add_packages(lab, [BAD, FIX]).await?;
+        choose(lab, "3", &["give up 10 objects"]).await?;
+        choose(lab, "1", &["Nothing is left to do"]).await?;
+        ensure_healthy(lab, FIX).await?;
+        ensure!(objects(lab).await? == before);
+        ensure_edits_kept(lab)
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn a_retry_gives_up_a_table_on_the_last_host_and_what_was_dropped_in_a_pause_is_not_awaited()
+{
+    suite::in_lab(&options(FROM), async |lab| {
+        let last = lab.alias(lab.leader(lab.cluster()).await?.host, Role::DataNode)?;
+        // The startup script has the word `Trade`, as a part of other names.
+        let by_hand = r#"share table(1..3 as x) as Trade; syncDict(INT, INT, "scratch"); subscribeTable(tableName="Order1", actionName="debug")"#;
+        lab.ddb(&last)?.run(by_hand).await?;
+        let screen = show(lab, &["preflight", "--restart"]).await?;
+        ensure!(["92 objects", "«scratch»", "«Trade»"].iter().all(|it| screen.contains(it)));
+
+        let consent = ["--expect-back", printed_digest(&screen)?, "--pause-after", "first"];
+        ensure!(show(lab, &[&["plan", "--restart"], &consent[..]].concat()).await?.contains("«Trade»"));
+        let id = lab.start_restart(&[consent, CANARY].concat()).await?;
+        lab.wait_state(&id, RolloutState::Paused).await?;
+        lab.ddb(&last)?.run(r#"undef("scratch", SHARED); unsubscribeTable(tableName="Order1", actionName="debug")"#).await?;
+        lab.steer("resume", &id).await?;
+
+        let table = format!("{last}/shared_table/Trade");
+        lab.wait_halted(&id, &["GF0411", "1 object", &table]).await?;
+        choose(lab, "1", &["1. continue: retry, and give up"]).await?;
+        let status = lab.wait_state(&id, RolloutState::Succeeded).await?;
+        ensure!(status.hosts.iter().flat_map(|it| &it.missing_objects).eq([&table]));
+        ensure!(show(lab, &["rollout", "status"]).await?.contains("1 object stayed missing"));
+        ensure_healthy(lab, FROM).await
+    })
+    .await;
+}
