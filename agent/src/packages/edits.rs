@@ -214,8 +214,9 @@ impl EditScan<'_> {
         new: &PackageIndex,
     ) -> Option<EditKind> {
         let (in_old, in_new) = (old.checksum(path), new.checksum(path));
-        if in_old == Some(on_disk) || in_old.is_none() && self.is_from_other_package(path, on_disk)
-        {
+        // Data from another package is an edit: the site may have taken its calendar from there.
+        let may_be_leftover = in_old.is_none() || FileClass::of(path) == FileClass::Software;
+        if in_old == Some(on_disk) || may_be_leftover && self.is_from_other_package(path, on_disk) {
             return None;
         }
         // No file of a plugin is retired.
@@ -246,7 +247,7 @@ impl EditScan<'_> {
         if is_prefix { EditKind::Superseded } else { EditKind::Conflict }
     }
 
-    /// Whether an earlier upgrade has left the file behind.
+    /// Whether an earlier upgrade or a hotfix has left the file behind.
     fn is_from_other_package(&self, path: &Path, on_disk: Checksum) -> bool {
         let package_dir = &self.installation.package_dir;
         list(package_dir).unwrap_or_default().iter().any(|package| {

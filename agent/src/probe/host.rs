@@ -513,7 +513,7 @@ impl Inner {
             self.exits.observe(&spec.alias, local.process_state(spec), &self.log_path(local, spec));
         }
         let installed = self.installed_version(local, own, answers);
-        // After a file was replaced by hand, only the nodes tell which package the others are from.
+        // After a hotfix of the executable, the oldest node tells which package the other files are from.
         let running_version = answers.iter().filter_map(|it| it.version.known()).min();
         let (mut volumes, mut problems) =
             self.host_cache.volumes.probe(&self.installation, &self.state_dir);
@@ -553,7 +553,7 @@ impl Inner {
             self.host_cache.edits.refresh(
                 &self.installation,
                 &site_paths,
-                installed.known().or(running_version),
+                running_version.or_else(|| installed.known()),
                 target,
             );
         }

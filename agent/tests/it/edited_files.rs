@@ -142,6 +142,17 @@ fn what_grayfin_has_installed_is_no_edit() {
 }
 
 #[test]
+fn software_that_a_hotfix_has_left_behind_is_no_edit() {
+    let files = [
+        (PAGE, ["old", "other", "new"], None),
+        (CALENDAR, ["old", "other", "old"], Some(SiteOnly)),
+    ];
+    let mut host = host_with(&files);
+    host.add_to_package("2.00.8.9", &[(PAGE, b"other"), (CALENDAR, b"other")]);
+    assert_eq!(scan(&host).files, kinds(&files));
+}
+
+#[test]
 fn without_the_old_package_calendars_are_still_named() {
     let files = [
         (CALENDAR, ["2026", "2026\n2027", "2026"], Some(Conflict)),
