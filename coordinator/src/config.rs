@@ -7,6 +7,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use grayfin_coordinator_core::view::timers::SiteLimits;
 use grayfin_language::Language;
 use grayfin_proto::{certificate_files, certificates::Identity, documents};
 use grayfin_types::{ClusterId, plan::Policy, text};
@@ -370,6 +371,17 @@ impl Config {
     /// Returns the effective policy of a cluster.
     pub fn policy(&self, cluster: &ClusterId) -> &Policy {
         self.policies.get(cluster).unwrap_or(&self.policy)
+    }
+
+    pub(crate) fn site_limits(&self) -> SiteLimits {
+        let ages_ms = self.policies.values().map(|policy| policy.fact_age_max_ms);
+        SiteLimits {
+            wait_ms: self
+                .notify
+                .as_ref()
+                .map_or_else(|| SiteLimits::default().wait_ms, |it| text::millis(it.wait)),
+            fact_age_max_ms: ages_ms.fold(self.policy.fact_age_max_ms, u64::max),
+        }
     }
 
     /// Checks that the certificate is this coordinator's, and returns its identity.

@@ -210,6 +210,7 @@ async fn run_round(
     let (Decision { commands, wanted, waiting }, tempo) = ctx.view.update_silently(|view| {
         let now = monotonic_ms();
         windows::update_view(view, clock, openings);
+        view.limits = ctx.config.site_limits();
         view.tick(&state, now);
         view.track_down_nodes(&state, now);
         let mut decision = decide(&state, view, now);

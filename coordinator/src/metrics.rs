@@ -20,7 +20,7 @@ use axum::{
 use grayfin_coordinator_core::{
     State, View,
     apply::failures,
-    fleet,
+    fleet, health,
     status_view::{self, impact, lists},
 };
 use grayfin_proto::{
@@ -30,6 +30,7 @@ use grayfin_proto::{
 };
 use grayfin_types::{
     fleet::FleetRolloutState,
+    health::HealthLevel,
     rollout::{RolloutState, RolloutStatus},
     status_view::{HostGroup, RolloutHealth},
 };
@@ -135,6 +136,7 @@ fn gather(ctx: &CoordinatorContext, leads: bool) -> prometheus::Result<String> {
         for status in newest.values() {
             gather_rollout(&mut out, ctx, (&state, &view, now_ms), status)?;
         }
+        gather_health(&mut out, &state, &view, now_ms)?;
         gather_fleet(&mut out, &state, &view)?;
     }
     TextEncoder::new().encode_to_string(&out.registry.gather())
@@ -153,7 +155,8 @@ fn gather_hosts(out: &mut Samples, state: &State, view: &View, now_ms: u64) -> W
             let age = seconds(now_ms.saturating_sub(seen.at_ms));
             out.set(Metric::HostFactsAge, &at, age)?;
             out.set(Metric::HostProblems, &at, line.problems.len() as f64)?;
-            for node in &seen.value.nodes {
+            let is_fresh = now_ms.saturating_sub(seen.at_ms) <= view.limits.fact_age_max_ms;
+            for node in seen.value.nodes.iter().filter(|_| is_fresh) {
                 let role = node.spec.role.to_string();
                 let at = [at[0], at[1], ("node", node.spec.alias.as_str()), ("role", &role)];
                 if let Some(runs) = lists::is_running(node) {
@@ -227,6 +230,22 @@ fn gather_rollout(
         out.set(Metric::CanaryLostRows, &at, canary.lost as f64)?;
         let gap = seconds(canary.longest_gap_ms);
         out.set(Metric::CanaryLongestGap, &at, gap)?;
+    }
+    Ok(())
+}
+
+fn gather_health(out: &mut Samples, state: &State, view: &View, now_ms: u64) -> WriteResult {
+    for cluster in state.hosts.clusters() {
+        let health = health::summarize(state, view, &cluster, now_ms);
+        let label = ("cluster", cluster.as_str());
+        for level in HealthLevel::WORST_FIRST {
+            out.set(
+                Metric::ClusterHealth,
+                &[label, ("level", level.name())],
+                level == health.level,
+            )?;
+        }
+        out.set(Metric::ClusterAlarm, &[label], health.alarm)?;
     }
     Ok(())
 }

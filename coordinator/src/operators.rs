@@ -7,6 +7,7 @@ use grayfin_coordinator_core::{
     apply::{dead_hosts, left_down, lost_state},
     decide::vouching,
     gates::Gate,
+    health,
     state::{
         Rollout,
         commands::{Control, ControlAction},
@@ -181,9 +182,16 @@ impl OperatorService {
             {
                 return Ok(control_answer(refusal));
             }
-            ControlAction::Readmit { host, .. } | ControlAction::AcknowledgeHost { host, .. } => {
-                rollout_for_host(&state, host)
+            ControlAction::MuteHost { host, cluster }
+                if let Some(refusal) = self.ctx.view.read(|view| {
+                    health::review_mute(&state, view, host, cluster.as_ref(), monotonic_ms())
+                }) =>
+            {
+                return Ok(control_answer(refusal));
             }
+            ControlAction::Readmit { host, .. }
+            | ControlAction::AcknowledgeHost { host, .. }
+            | ControlAction::MuteHost { host, .. } => rollout_for_host(&state, host),
             ControlAction::Pause
             | ControlAction::Resume
             | ControlAction::Abort
@@ -408,6 +416,10 @@ const BOOT_ID_MAX: usize = 128;
 
 fn parse_simple_action(request: &ControlRequest) -> Result<ControlAction, Status> {
     let host = || HostId::new(request.host.clone()).map_err(|e| bad_request(&e.to_string()));
+    let cluster = || {
+        let cluster = Some(request.cluster.clone()).filter(|it| !it.is_empty()).map(ClusterId::new);
+        cluster.transpose().map_err(|e| bad_request(&e.to_string()))
+    };
     Ok(match request.action() {
         v1::ControlAction::Unspecified
         | v1::ControlAction::LeaveDown
@@ -431,15 +443,13 @@ fn parse_simple_action(request: &ControlRequest) -> Result<ControlAction, Status
             ControlAction::AwaitReboot { boot_id: request.boot_id.clone() }
         }
         v1::ControlAction::AcknowledgeHost => ControlAction::acknowledge(host()?),
-        v1::ControlAction::AcknowledgeFailure => {
-            let cluster =
-                Some(request.cluster.clone()).filter(|it| !it.is_empty()).map(ClusterId::new);
-            let cluster = cluster.transpose().map_err(|e| bad_request(&e.to_string()))?;
-            ControlAction::AcknowledgeHost {
-                host: host()?,
-                cluster,
-                clears_version: request.clears_version,
-            }
+        v1::ControlAction::AcknowledgeFailure => ControlAction::AcknowledgeHost {
+            host: host()?,
+            cluster: cluster()?,
+            clears_version: request.clears_version,
+        },
+        v1::ControlAction::MuteHost => {
+            ControlAction::MuteHost { host: host()?, cluster: cluster()? }
         }
         v1::ControlAction::AcknowledgeLoss => ControlAction::AcknowledgeLoss,
         v1::ControlAction::BreakHold if request.token == 0 || request.reason.trim().is_empty() => {

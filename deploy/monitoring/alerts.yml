@@ -16,11 +16,11 @@ groups:
           summary: "Acknowledged test rows are missing in {{ $labels.cluster }}"
           description: "Call whoever is responsible for DolphinDB. Type: grayfin rollout list"
       - alert: GrayfinDatabaseInDoubt
-        expr: grayfin_rollout_urgent == 1
+        expr: grayfin_rollout_urgent == 1 or grayfin_cluster_alarm == 1
         for: 3m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.cluster }} is being upgraded and may not serve"
+          summary: "{{ $labels.cluster }} may not serve"
           description: "This cannot wait. Type: grayfin rollout list"
       - alert: GrayfinRolloutHalted
         expr: grayfin_rollout_state{state="halted"} == 1

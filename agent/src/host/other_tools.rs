@@ -30,7 +30,7 @@ const START_SLACK_MS: i64 = 2_000;
 /// Detects such tools under the directory `root`. `now_ms` is the wall clock.
 pub(crate) fn running_tools(root: &Path, now_ms: u64) -> Vec<Problem> {
     let found = [
-        ("shutdown", scheduled_shutdown(root, now_ms)),
+        (Problem::SHUTDOWN, scheduled_shutdown(root, now_ms)),
         ("package manager", active_package_manager(root)),
     ];
     let problem = |(subject, detail): (&str, Option<String>)| {

@@ -3,6 +3,7 @@
 //! That is the executable and the libraries beside it. Those of the system and of plugins write no metadata.
 
 use std::{
+    cell::LazyCell,
     collections::{BTreeMap, BTreeSet},
     fs::{self, File},
     io,
@@ -19,7 +20,7 @@ use procfs_core::{
 use crate::{
     config::Installation,
     host::started_ms,
-    process::{self, DELETED, installation::HELD, proc_path},
+    process::{self, DELETED, installation::HELD, launch::read_dynstr, proc_path},
 };
 
 /// Where the system keeps its own libraries.
@@ -79,6 +80,8 @@ impl InstalledFiles {
         });
         let mut loaded = BTreeMap::from([(self.executable.clone(), is_same)]);
         let mappings = library_mappings(process.pid);
+        let linked_names = LazyCell::new(|| self.linked_names(process, &mappings));
+
         for (name, (path, _)) in &self.files {
             if mappings.contains_key(path) {
                 loaded.insert(name.clone(), true);
@@ -87,6 +90,9 @@ impl InstalledFiles {
             {
                 let is_same = is_same_library(process.pid, former, path).unwrap_or(false);
                 *loaded.entry(name.clone()).or_insert(true) &= is_same;
+            } else if self.is_newer_than(name, process) && linked_names.contains(name) {
+                let is_same = self.compare_renamed(name, process, &mappings, &linked_names);
+                loaded.extend(is_same.map(|is_same| (name.clone(), is_same)));
             }
         }
         if process::has_exited(process) { BTreeMap::new() } else { loaded }
@@ -99,31 +105,86 @@ impl InstalledFiles {
     /// Whether a mapped file is the one that had this name: it was deleted, or moved aside as in `libx.so.bak`.
     fn was_at(&self, mapped: &Path, name: &str, process: &ProcessIdentity) -> bool {
         let deleted = mapped.to_str().and_then(|it| it.strip_suffix(DELETED)).map(Path::new);
-        let is_new = || {
-            let changed_ms = fs::symlink_metadata(self.server_dir.join(name)).map(|it| {
-                it.ctime().saturating_mul(1_000).saturating_add(it.ctime_nsec() / 1_000_000)
-            });
-            changed_ms.ok() > started_ms(process)
-        };
         deleted.is_some_and(|it| self.get(name).is_some_and(|(path, _)| path == it))
             || mapped.file_name().is_some_and(|it| it.to_string_lossy().starts_with(name))
-                && !SYSTEM_LIBRARY_DIRS.iter().any(|dir| mapped.starts_with(dir))
-                && !mapped.iter().any(|part| part == "plugins")
-                && is_new()
+                && may_be_own(mapped)
+                && self.is_newer_than(name, process)
+    }
+
+    fn is_newer_than(&self, name: &str, process: &ProcessIdentity) -> bool {
+        let changed_ms = fs::symlink_metadata(self.server_dir.join(name))
+            .map(|it| it.ctime().saturating_mul(1_000).saturating_add(it.ctime_nsec() / 1_000_000));
+        changed_ms.ok() > started_ms(process)
+    }
+
+    /// The installed libraries that the loaded files name: as their dependency, or as their own name.
+    fn linked_names(&self, process: &ProcessIdentity, mappings: &Mappings) -> BTreeSet<String> {
+        let libraries = mappings.keys().filter(|it| may_be_own(it)).cloned();
+        let files = libraries.chain([proc_path(process.pid, "exe")]);
+
+        let mut linked = BTreeSet::new();
+        for table in files.filter_map(|path| read_dynstr(&mut File::open(path).ok()?)) {
+            let names = table.split(|byte| *byte == 0).filter_map(|it| str::from_utf8(it).ok());
+            linked.extend(
+                names
+                    .filter(|it| *it != self.executable && self.files.contains_key(*it))
+                    .map(str::to_owned),
+            );
+        }
+        linked
+    }
+
+    /// Compares a linked library that is not mapped under its name with the mapped files that no name accounts for, such
+    /// as `libx_old.so` or `.nfs0001`. `None` if it was loaded from elsewhere.
+    fn compare_renamed(
+        &self,
+        name: &str,
+        process: &ProcessIdentity,
+        mappings: &Mappings,
+        linked_names: &BTreeSet<String>,
+    ) -> Option<bool> {
+        if mappings
+            .keys()
+            .filter_map(|it| it.file_name())
+            .any(|it| it.to_string_lossy().starts_with(name))
+        {
+            return None;
+        }
+        let is_linked = |mapped: &Path| {
+            linked_names.iter().filter_map(|it| self.get(it)).any(|(path, _)| path == mapped)
+        };
+        let (path, _) = self.get(name)?;
+        let renamed =
+            mappings.iter().filter(|(mapped, _)| may_be_own(mapped) && !is_linked(mapped));
+        renamed.map(|(_, former)| is_same_library(process.pid, former, path).unwrap_or(false)).max()
     }
 }
 
-fn library_mappings(pid: u32) -> BTreeMap<PathBuf, Vec<MemoryMap>> {
+/// Whether a mapped file is neither the system's nor a plugin's.
+fn may_be_own(mapped: &Path) -> bool {
+    !SYSTEM_LIBRARY_DIRS.iter().any(|dir| mapped.starts_with(dir))
+        && !mapped.iter().any(|part| part == "plugins")
+}
+
+type Mappings = BTreeMap<PathBuf, Vec<MemoryMap>>;
+
+/// The files with code that a process has mapped, whatever their names are now, without its executable.
+fn library_mappings(pid: u32) -> Mappings {
     let bytes = fs::read(proc_path(pid, "maps")).unwrap_or_default();
     let text = String::from_utf8_lossy(&bytes);
-    let mut mappings: BTreeMap<PathBuf, Vec<MemoryMap>> = BTreeMap::new();
-    for line in text.lines().filter(|line| line.contains(".so")) {
+    let mut mappings = Mappings::new();
+    for line in text.lines().filter(|line| line.contains('/')) {
         for mapping in MemoryMaps::from_read(line.as_bytes()).into_iter().flatten() {
             if let MMapPath::Path(path) = &mapping.pathname {
                 mappings.entry(path.clone()).or_default().push(mapping);
             }
         }
     }
+
+    let executable = fs::read_link(proc_path(pid, "exe")).unwrap_or_default();
+    mappings.retain(|path, parts| {
+        *path != executable && parts.iter().any(|it| it.perms.contains(MMPermissions::EXECUTE))
+    });
     mappings
 }
 
@@ -193,6 +254,21 @@ mod tests {
             (format!("mkdir {HELD} && mv $PROGRAM {HELD}"), ""),
             (format!("{patch} && mv new libown.so"), "libown.so"),
             (format!("{patch} && mv libown.so libown.so.bak && mv new libown.so"), "libown.so"),
+            (format!("{patch} && mv libown.so libown_old.so && mv new libown.so"), "libown.so"),
+            (format!("{patch} && mv libown.so libown.bak && mv new libown.so"), "libown.so"),
+            (format!("{patch} && mv libown.so .nfs0001 && mv new libown.so"), "libown.so"),
+            (
+                format!("{patch} && mkdir old && mv libown.so old/x && mv new libown.so"),
+                "libown.so",
+            ),
+            ("mv libown.so libown_old.so && cp libown_old.so libown.so".to_owned(), ""),
+            (
+                "mv libown.so .nfs0001 && cp .nfs0001 libown.so && echo x > libunused.so"
+                    .to_owned(),
+                "",
+            ),
+            ("chmod 755 libown.so && echo x > libunused.so".to_owned(), ""),
+            (format!("{patch} && mv new libown_next.so"), ""),
             ("mv $PROGRAM old && cp old $PROGRAM && echo >> $PROGRAM".to_owned(), "testnode"),
             ("rm $PROGRAM".to_owned(), "testnode"),
         ] {
@@ -206,7 +282,9 @@ mod tests {
                 command.env("PROGRAM", "testnode").env("LIBRARY", library);
                 command
             };
-            let start = "cp /bin/bash $PROGRAM && cp $LIBRARY libown.so && \
+            // The copy gets its file's name as its SONAME.
+            let start = "cp /bin/bash $PROGRAM && \
+                LC_ALL=C sed 's/libgcc_s.so.1/libown.so\\x00\\x00\\x00\\x00/' $LIBRARY > libown.so && \
                 export LD_PRELOAD=$PWD/libown.so && exec ./$PROGRAM -c 'echo; read'";
             let mut child =
                 shell(start).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();

@@ -6,6 +6,7 @@
 //!   until it is fresh (S9).
 //! - [`decide()`] computes what should happen next: commands to propose and requests to send. [`permit()`] answers a
 //!   host agent that wants to take nodes down. Both use the [`gates`].
+//! - [`health`] says whether a cluster serves, whatever its rollout is doing.
 //! - [`status_view`] describes all of that as text: the model that every view renders.
 //!
 //! The driver (in `grayfin-coordinator`) does the rest: it puts observations into the view, calls [`View::tick`] and
@@ -25,6 +26,7 @@ pub mod decide;
 pub mod fleet;
 mod forecast;
 pub mod gates;
+pub mod health;
 pub mod legacy;
 pub mod packages;
 pub mod plan;
@@ -57,7 +59,7 @@ pub use view::View;
 /// hosts and versions; rollbacks. 14: calendars know their years; commands name
 /// their format; failures have a cause, and count in other clusters. 15: hosts without an undo; pipelines that are no
 /// longer judged; baselines know their time. 16: objects that are expected back, or stayed missing;
-/// edited files; a rollback target belongs to controllers, not to a name.
+/// edited files; a rollback target belongs to controllers, not to a name; alarms, muted hosts and the clocks of waits.
 pub const FORM: u8 = 16;
 
 /// Computes SHA-256 in hex. The caller supplies it, so that the core needs no cryptography.

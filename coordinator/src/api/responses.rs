@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use grayfin_coordinator_core::status_view::lists;
-use grayfin_coordinator_core::{State, View, apply::failures};
+use grayfin_coordinator_core::{State, View, apply::failures, health};
 use grayfin_types::{
     Code, DdbVersion, RolloutKind,
     events::{Event, EventBody},
     fleet::ClusterLine,
+    health::{ClusterHealth, HealthLevel},
     host_sequence::{Report, ReportKind},
     ids::NodeRole,
     plan::PlanResponse,
@@ -22,6 +23,7 @@ use grayfin_types::{
 use crate::{
     api::v1::{self, event::Detail},
     event_text::describe_event,
+    raft::monotonic_ms,
 };
 
 fn duration(ms: u64) -> Option<prost_types::Duration> {
@@ -44,6 +46,7 @@ pub(super) fn cluster(
     found: Option<WaysOut>,
 ) -> v1::Cluster {
     v1::Cluster {
+        health: Some(cluster_health(health::summarize(state, view, &line.cluster, monotonic_ms()))),
         ways_out: ways(found),
         failed_hosts: state
             .failed_hosts(&line.cluster)
@@ -62,6 +65,27 @@ pub(super) fn cluster(
         window_open: line.window.open,
         window_text: line.window.text,
     }
+}
+
+fn cluster_health(ClusterHealth { level, text, alarm, notes, .. }: ClusterHealth) -> v1::Health {
+    let level = match level {
+        HealthLevel::Serves => v1::HealthLevel::Serves,
+        HealthLevel::Degraded => v1::HealthLevel::Degraded,
+        HealthLevel::Outage => v1::HealthLevel::Outage,
+        HealthLevel::Unknown => v1::HealthLevel::Unknown,
+    };
+    v1::Health { level: level.into(), text, alarm, notes }
+}
+
+/// A wait that has halted the rollout or is past its deadline needs a person, whatever its code.
+fn waits(status: &RolloutStatus) -> Vec<v1::Reason> {
+    let mut waits = reasons(&status.waiting);
+    for (wait, reason) in waits.iter_mut().zip(&status.waiting) {
+        let mut shown = status.situation.iter().flat_map(|it| &it.waits);
+        wait.needs_person |=
+            shown.any(|it| it.code == reason.code && it.who != Responsible::Automatic);
+    }
+    waits
 }
 
 fn ways(found: Option<WaysOut>) -> Vec<v1::WayOut> {
@@ -153,7 +177,8 @@ pub(super) fn rollout(status: RolloutStatus) -> v1::Rollout {
         state: state(status.state).into(),
         ended: status.state.is_final(),
         hosts: status.hosts.iter().map(rollout_host).collect(),
-        waits: reasons(&status.waiting),
+        waits: waits(&status),
+        health: status.situation.as_ref().and_then(|it| it.health.clone()).map(cluster_health),
         canary: Some(canary),
         unacknowledged_loss: status.unacknowledged_loss().is_some(),
         unverified_rows: status.unverified_rows.is_some(),

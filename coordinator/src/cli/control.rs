@@ -113,6 +113,9 @@ fn describe_outcome(request: &ControlRequest) -> String {
         ControlAction::AcknowledgeHost | ControlAction::AcknowledgeFailure => {
             format!("{host} no longer counts as failed. A version that has failed still does.")
         }
+        ControlAction::MuteHost => format!(
+            "{host} is muted until it is healthy or locked again. That clears no failure. If nothing else is unfinished, its cluster gets no more alarms."
+        ),
         ControlAction::Readmit => format!("{host} may be upgraded again."),
     }
 }
@@ -133,6 +136,7 @@ pub(super) const fn action_names(action: ControlAction) -> (&'static str, &'stat
         ControlAction::GiveBack | ControlAction::AwaitReboot => "turn --end",
         ControlAction::BreakHold => return ("lock break", "hold break"),
         ControlAction::AttestPoweredOff => return ("host declare-dead", "hold attest"),
+        ControlAction::MuteHost => "host mute",
         ControlAction::Readmit => "host readmit",
     };
     (word, word)

@@ -364,6 +364,9 @@ pub(crate) fn render_status(status: &FleetRolloutStatus, layout: &FleetLayout) -
         format_duration(took)
     );
     out.paragraph(Tone::Plain, "", &text, width);
+    if let Some(health) = status.health.as_ref().filter(|it| it.is_notable()) {
+        super::status_view::draw_health(&mut out, health, true, width);
+    }
     out.blank_line();
     let all = status.waves.iter().map(|wave| wave.clusters.len()).sum::<usize>();
     let mut rows = vec![TableRow::new(Tone::Title, ["WAVE", "CLUSTER", "STATE", ""])];

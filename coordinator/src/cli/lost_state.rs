@@ -56,6 +56,15 @@ pub(crate) struct AcknowledgeArgs {
 pub(crate) enum HostCommand {
     /// Say that a host which failed in a rollout is healthy, so that it no longer needs attention
     Acknowledge(AcknowledgeArgs),
+    /// End the alarms for a host that is meant to stay down. It stays failed, or left down
+    Mute {
+        /// Its name; with the cluster, its other clusters are left as they are
+        #[arg(value_name = "[CLUSTER/]HOST")]
+        place: HostInCluster,
+        /// The reason, which `grayfin hosts` shows
+        #[arg(long)]
+        reason: String,
+    },
     /// Let a host agent work again that is read-only, or that has a lock which the coordinators do not
     /// know. All nodes of the host must run and answer
     Readmit {
@@ -214,6 +223,21 @@ pub(crate) async fn acknowledge(
         clears_version: args.clear_version,
         reason: args.reason.clone(),
         ..ControlRequest::default()
+    };
+    control::send_control(client, request, output).await
+}
+
+pub(crate) async fn mute(
+    client: &Client,
+    HostInCluster { cluster, host }: &HostInCluster,
+    reason: &str,
+    output: Output,
+) -> Result<Exit, Error> {
+    let request = ControlRequest {
+        request_id: new_request_id(),
+        cluster: cluster.as_ref().map(ToString::to_string).unwrap_or_default(),
+        reason: reason.to_owned(),
+        ..control::control_request(ControlAction::MuteHost, Some(host))
     };
     control::send_control(client, request, output).await
 }

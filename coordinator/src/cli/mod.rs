@@ -307,6 +307,9 @@ async fn run_remote(client: &Client, cli: &Cli, output: Output) -> Result<Exit, 
         Command::Host(HostCommand::Acknowledge(args)) => {
             lost_state::acknowledge(client, args, output).await
         }
+        Command::Host(HostCommand::Mute { place, reason }) => {
+            lost_state::mute(client, place, reason, output).await
+        }
         Command::Host(HostCommand::Remove { host, reason }) => {
             joining::remove_host(client, host, reason, output).await
         }
@@ -403,7 +406,7 @@ enum Command {
     Turn(turn::TurnArgs),
     /// List hosts, their host agents and nodes
     Hosts,
-    /// Acknowledge a failed host; readmit one whose agent is read-only; declare one dead; remove one
+    /// Acknowledge or mute a failed host; readmit one whose agent is read-only; declare one dead; remove one
     #[command(subcommand)]
     Host(HostCommand),
     /// Show which host is locked, or break the lock

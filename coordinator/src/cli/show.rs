@@ -337,8 +337,9 @@ pub(crate) fn draw_explanation(explained: &Explanation, width: usize) -> Text {
     }
     draw_waits(&mut out, &now.waits, StatusLayout::full(width));
     status_view::draw_traffic(&mut out, now, width);
-    if let Some(found) = &explained.ways_out {
-        ways_out::draw_impact(&mut out, found, width);
+    match explained.ways_out.as_ref().filter(|it| it.is_repair()) {
+        Some(found) => ways_out::draw_impact(&mut out, found, width),
+        None => status_view::draw_rollout_health(&mut out, now, true, width),
     }
     draw_failed_notifications(&mut out, now, width);
     out.blank_line();
@@ -449,6 +450,9 @@ pub(crate) fn draw_hosts(hosts: &[HostLine], width: usize) -> Text {
         draw_host_notes(&mut out, host, width);
     }
     draw_disconnected(&mut out, hosts, width);
+    for health in hosts.iter().flat_map(|host| &host.health).filter(|it| it.is_notable()) {
+        status_view::draw_health(&mut out, health, true, width);
+    }
     for found in hosts.iter().flat_map(|host| &host.ways_out) {
         ways_out::append(&mut out, found, width);
     }
@@ -526,6 +530,7 @@ mod tests {
 
     fn line(host: &str, cluster: &str) -> HostLine {
         HostLine {
+            health: Vec::new(),
             host: host.parse().unwrap(),
             clusters: vec![cluster.parse().unwrap()],
             connected: false,

@@ -5,6 +5,7 @@ mod halt;
 use grayfin_coordinator_core::status_view::lists;
 use grayfin_types::{
     Code, RolloutKind,
+    health::{ClusterHealth, HealthLevel},
     plan::PlanResponse,
     reason::{Finding, Responsible},
     rollout::{RolloutState, RolloutStatus},
@@ -105,6 +106,7 @@ pub(crate) fn draw_rollout(status: &RolloutStatus, layout: StatusLayout) -> Text
     }
     out.paragraph(Tone::Plain, "canary: ", &now.canary, layout.width);
     draw_traffic(&mut out, now, layout.width);
+    draw_rollout_health(&mut out, now, status.kind().is_turn(), layout.width);
     let waited_ms = status.waiting_since_ms.map_or(0, |since| now_ms.saturating_sub(since));
     draw_waits(
         &mut out,
@@ -317,6 +319,38 @@ fn draw_wait(out: &mut Text, wait: &Wait, cause: &str, lines_max: usize, layout:
         let label = format!("  {}: ", responsible_label(wait.who));
         out.paragraph(Tone::Plain, &label, &wait.remedy, layout.width);
     }
+}
+
+/// A rollout that goes well, or has gone well, needs no line for a healthy cluster.
+pub(super) fn draw_rollout_health(
+    out: &mut Text,
+    now: &StatusView,
+    names_cluster: bool,
+    width: usize,
+) {
+    let stands = matches!(now.standing, RolloutHealth::NeedsOperator | RolloutHealth::Halted);
+    if let Some(health) = now.health.as_ref().filter(|it| stands || it.is_notable()) {
+        draw_health(out, health, names_cluster, width);
+    }
+}
+
+pub(super) fn draw_health(
+    out: &mut Text,
+    health: &ClusterHealth,
+    names_cluster: bool,
+    width: usize,
+) {
+    let tone = match health.level {
+        HealthLevel::Serves => Tone::Plain,
+        HealthLevel::Degraded if !health.alarm => Tone::Wait,
+        HealthLevel::Degraded | HealthLevel::Outage | HealthLevel::Unknown => Tone::Bad,
+    };
+    if names_cluster {
+        out.named_paragraph(tone, health.cluster.as_str(), &health.text, width);
+    } else {
+        out.paragraph(tone, "", &health.text, width);
+    }
+    health.notes.iter().for_each(|note| out.paragraph(Tone::Plain, "", note, width));
 }
 
 /// Draws the hosts that are out of the site's load balancer, and the failed ones that are not.

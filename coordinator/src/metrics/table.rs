@@ -44,7 +44,7 @@ metrics! {
     HostProblems: "grayfin_host_problems" ["cluster", "host"]
         => "The number of problems that `grayfin hosts` names.",
     NodeUp: "grayfin_node_up" ["cluster", "host", "node", "role"]
-        => "1 if the node has a process.",
+        => "1 if the node has a process. Absent while its host agent is silent.",
     NodeInfo: "grayfin_node_info" ["cluster", "host", "node", "version"]
         => "Always 1; the label has the version that the node answers with.",
     RolloutInfo: "grayfin_rollout_info" ["cluster", "rollout", "target", "kind"]
@@ -71,6 +71,10 @@ metrics! {
         => "The longest time without an acknowledged test row.",
     WindowOpen: "grayfin_window_open" ["cluster"]
         => "1 if the cluster's hosts may be stopped now.",
+    ClusterHealth: "grayfin_cluster_health" ["cluster", "level"]
+        => "1 for the cluster's health, 0 for the other levels: serves, degraded, outage or unknown.",
+    ClusterAlarm: "grayfin_cluster_alarm" ["cluster"]
+        => "1 while the cause of an alarm lasts.",
     ClusterMixedVersions: "grayfin_cluster_mixed_versions" ["cluster"]
         => "1 if the cluster's hosts run different versions outside an upgrade.",
     FailedVersionInfo: "grayfin_failed_version_info" ["cluster", "version"]

@@ -1,5 +1,5 @@
-//! Notifications: the leader notifies the site when a rollout halts, waits for an operator or ends, and when a fleet
-//! rollout waits for an operator.
+//! Notifications: the leader notifies the site when a rollout halts, is overdue or ends, when an alarm begins or ends,
+//! and when a fleet rollout waits for an operator.
 //!
 //! Pending notifications are part of the replicated state, written atomically with their cause, and removed only after
 //! delivery on every channel. Until then, each new leader sends them on all channels, as it does not know what its
@@ -50,14 +50,11 @@ async fn delivery_loop(ctx: &CoordinatorContext) {
             continue;
         }
         let state = ctx.store.state();
-        let mut commands: Vec<Cmd> = Vec::new();
         let mut pending: Vec<Notice> = state.notices.pending.iter().cloned().collect();
         // Without `[notify]`, pending notifications are dropped, so a site that configures it later gets no stale ones.
         let mut ids: Vec<String> = pending.iter().map(|notice| notice.id.clone()).collect();
         if let Some(settings) = &ctx.config.notify {
             let (now_ms, wait_ms) = (wall_ms(), millis(settings.wait));
-            commands
-                .extend(waits.overdue_waits(&state, now_ms, wait_ms).into_iter().map(Cmd::Notice));
             pending.extend(waits.overdue_fleet_notice(&state, now_ms, wait_ms));
             let message = &|notice: &Notice| build_message(ctx, &state, notice);
             let since_ms = ctx.view.read(|view| view.fleet.since_ms);
@@ -68,11 +65,9 @@ async fn delivery_loop(ctx: &CoordinatorContext) {
             ids.retain(|id| over.contains(id));
         }
         drop(state);
-        if !ids.is_empty() {
-            commands.push(Cmd::Notice(NoticeAction::Delivered { ids }));
-        }
-        if !commands.is_empty()
-            && let Err(refused) = ctx.store.propose_all(commands).await
+        if !ids.is_empty()
+            && let Err(refused) =
+                ctx.store.propose(Cmd::Notice(NoticeAction::Delivered { ids })).await
         {
             tracing::debug!(%refused, "what was told is not recorded yet");
         }
@@ -86,8 +81,8 @@ fn can_send(led_ms: u64, message: impl FnOnce() -> Message) -> bool {
 
 fn build_message(ctx: &CoordinatorContext, state: &State, notice: &Notice) -> Message {
     let rollout = notice.rollout.as_ref().and_then(|id| state.rollouts.get(id));
-    let outlook = ctx.view.read(|view| match rollout {
-        Some(rollout) => impact::for_rollout(state, view, rollout, monotonic_ms()),
+    let outlook = ctx.view.read(|view| match &notice.cluster {
+        Some(cluster) => impact::for_cluster(state, view, cluster, rollout, monotonic_ms()),
         None => impact::for_fleet(state, view, monotonic_ms()),
     });
     let path = rollout.map_or_else(|| "fleet".to_owned(), |it| format!("rollout/{}", it.id));

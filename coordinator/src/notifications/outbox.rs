@@ -56,7 +56,9 @@ impl Priority {
             (true, false) => Self::UrgentFailure,
             (true, true) => Self::UrgentSuccess,
             (false, true) => Self::Success,
-            (false, false) if is_pause(notice) => Self::Pause,
+            (false, false) if is_pause(notice) || notice.event == NoticeKind::Resolved => {
+                Self::Pause
+            }
             (false, false) if notice.event == NoticeKind::Waiting => Self::Wait,
             (false, false) => Self::Failure,
         }

@@ -12,6 +12,7 @@ use std::{
 
 use grayfin_coordinator_core::{
     apply::notices::{is_pause, is_success},
+    state::alarms::is_alarm,
     status_view::impact::ImpactSummary,
 };
 use grayfin_language::Language;
@@ -230,7 +231,10 @@ impl Message {
 
     /// Whether it is good news, or a pause that somebody asked for.
     fn is_routine(&self) -> bool {
-        !self.outlook.urgent && (is_success(&self.notice) || is_pause(&self.notice))
+        !self.outlook.urgent
+            && (is_success(&self.notice)
+                || is_pause(&self.notice)
+                || self.notice.event == NoticeKind::Resolved)
     }
 
     /// The subject line, which a phone's lock screen shows.
@@ -245,6 +249,12 @@ impl Message {
                 say(&format!("Grayfin: {} rollouts have succeeded", self.merged.len() + 1))
             }
             _ if is_pause(notice) => format!("{urgent}Grayfin: {about} {}", say("paused")),
+            (NoticeKind::Resolved, _) => {
+                format!("{urgent}Grayfin: {about} {}", say("alarm has ended"))
+            }
+            _ if notice.code.is_some_and(is_alarm) => {
+                format!("{urgent}Grayfin: {about} {}", say("needs you"))
+            }
             (NoticeKind::Waiting, _) | (_, None) => {
                 format!("{urgent}Grayfin: {about} {}", say("waits"))
             }

@@ -93,6 +93,7 @@ fn fleet_rollout_section(page_ctx: &PageContext<'_>, status: &FleetRolloutStatus
         h2 { (translate(&format!("Fleet rollout to {}", status.target))) }
         p.lead { (badge(tone, word)) " " (LocalizedText(&status.text)) }
         (remedy_note(render_remedy(status.who, &status.remedy)))
+        @if let Some(health) = status.health.as_ref().filter(|it| it.is_notable()) { (super::page::render_health(health)) }
         @for found in &status.ways_out { (super::page::render_ways_out(found, &Markup::default())) }
         p.faint { (translate(&format!("Started by {} on {}{end}.", status.by, page_ctx.format_date(status.started_ms)))) }
         @for wave in &status.waves {

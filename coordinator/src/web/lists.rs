@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_coordinator_core::{
     apply::{data_loss, failures},
-    fleet,
+    fleet, health,
     status_view::{self, lists},
     ways_out,
 };
@@ -13,6 +13,7 @@ use grayfin_language::translate;
 use grayfin_types::{
     ClusterId, DdbVersion,
     fleet::ClusterLine,
+    health::{ClusterHealth, HealthLevel},
     host::{NodeFacts, NodeSpec},
     reason::{Observed, Reason},
     rollout::{HostLine, RolloutStatus},
@@ -23,7 +24,10 @@ use maud::{Markup, html};
 
 use crate::{
     event_text::rollout_title,
-    web::page::{LocalizedText, Page, PageContext, Query, Tone, badge, health_label, row, tile},
+    web::page::{
+        LocalizedText, Page, PageContext, Query, Tone, badge, health_label, health_tone,
+        render_health, row, tile,
+    },
 };
 
 type ClusterSummary = (RolloutStatus, StatusView);
@@ -48,9 +52,9 @@ fn rollout_summaries(
     all.filter_map(with_words).collect()
 }
 
-/// Counts of a cluster's nodes that are up, down and unknown.
-#[derive(Default)]
-struct NodeHealth {
+/// A cluster's health, and counts of its processes.
+struct ClusterOverview {
+    health: ClusterHealth,
     up: usize,
     down: usize,
     /// Host agents that are disconnected, or do not know whether a node is running.
@@ -61,12 +65,17 @@ struct NodeHealth {
     versions: BTreeSet<String>,
 }
 
-impl NodeHealth {
+impl ClusterOverview {
     fn for_cluster(page_ctx: &PageContext<'_>, cluster: &ClusterId) -> Self {
         let mut sum = Self {
             failed_hosts: page_ctx.state.failed_hosts(cluster).count(),
             mixed_versions: failures::mixed_versions(page_ctx.state, page_ctx.view, cluster),
-            ..Self::default()
+            health: health::summarize(page_ctx.state, page_ctx.view, cluster, page_ctx.now_ms),
+            up: 0,
+            down: 0,
+            unknown: 0,
+            problems: 0,
+            versions: BTreeSet::new(),
         };
         let age_max_ms = page_ctx.ctx.config.policy(cluster).fact_age_max_ms;
         for host in page_ctx.state.hosts_of(cluster) {
@@ -90,14 +99,16 @@ impl NodeHealth {
     }
 
     fn tone_and_label(&self) -> (Tone, &'static str) {
-        match self {
-            Self { down: 1.., .. } => (Tone::Bad, "nodes down"),
-            Self { failed_hosts: 1.., .. } => (Tone::Bad, "failed host"),
-            Self { unknown: 1.., .. } => (Tone::Wait, "not known"),
-            Self { mixed_versions: Some(_), .. } => (Tone::Wait, "mixed versions"),
-            Self { problems: 1.., .. } => (Tone::Wait, "problems"),
-            Self { up: 0, .. } => (Tone::Plain, "no hosts"),
-            Self { .. } => (Tone::Good, "up"),
+        match self.health.level {
+            _ if self.up + self.down + self.unknown == 0 => (Tone::Plain, "no hosts"),
+            HealthLevel::Outage => (Tone::Bad, "outage"),
+            _ if self.down > 0 => (Tone::Bad, "nodes down"),
+            _ if self.failed_hosts > 0 => (Tone::Bad, "failed host"),
+            HealthLevel::Unknown => (health_tone(&self.health), "not known"),
+            HealthLevel::Degraded => (health_tone(&self.health), "degraded"),
+            HealthLevel::Serves if self.mixed_versions.is_some() => (Tone::Wait, "mixed versions"),
+            HealthLevel::Serves if self.problems > 0 => (Tone::Wait, "problems"),
+            HealthLevel::Serves => (Tone::Good, "up"),
         }
     }
 
@@ -128,10 +139,14 @@ pub(super) fn overview_page(page_ctx: &PageContext<'_>, query: &Query) -> Page {
     let shown: BTreeMap<&ClusterId, &ClusterSummary> =
         running.iter().chain(&lost).map(|it| (&it.0.cluster, it)).collect();
     let judge = |line: ClusterLine| {
-        let (nodes, rollout) =
-            (NodeHealth::for_cluster(page_ctx, &line.cluster), shown.get(&line.cluster).copied());
-        // A rollout that goes well must not hide a failed host.
+        let (nodes, rollout) = (
+            ClusterOverview::for_cluster(page_ctx, &line.cluster),
+            shown.get(&line.cluster).copied(),
+        );
+        // A rollout that goes well must not hide a failed host, nor an outage.
         let label = rollout.map(|(status, now)| health_label(status, now));
+        let label =
+            label.filter(|(tone, _)| !nodes.health.level.may_not_serve() || *tone == Tone::Bad);
         let (tone, word) =
             match label.filter(|(tone, _)| nodes.failed_hosts == 0 || *tone <= Tone::Wait) {
                 Some(label) => label,
@@ -211,7 +226,7 @@ pub(super) fn cluster_page(page_ctx: &PageContext<'_>, name: &str, query: &Query
     if line.is_none() && rollouts.is_empty() {
         return None;
     }
-    let nodes = NodeHealth::for_cluster(page_ctx, &cluster);
+    let nodes = ClusterOverview::for_cluster(page_ctx, &cluster);
     let (tone, word) = nodes.tone_and_label();
     let ways_out = page_ctx
         .live_view()
@@ -219,6 +234,7 @@ pub(super) fn cluster_page(page_ctx: &PageContext<'_>, name: &str, query: &Query
     let sums = html! {
         (loss_alerts(page_ctx, &rollouts))
         p.lead { (badge(tone, word)) " " (nodes.describe()) }
+        (render_health(&nodes.health))
         @if let Some(why) = &nodes.mixed_versions {
             .note.wait { p { (LocalizedText(&why.evidence)) " (" (why.code) ")" } p { (LocalizedText(&why.remedy)) } }
         }

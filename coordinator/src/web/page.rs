@@ -4,6 +4,7 @@
 use grayfin_coordinator_core::{State, View};
 use grayfin_language::{Language, translate};
 use grayfin_types::{
+    health::{ClusterHealth, HealthLevel},
     reason::Responsible,
     rollout::{RolloutState, RolloutStatus},
     status_view::{RolloutHealth, StatusView},
@@ -233,6 +234,7 @@ pub(super) fn badge(tone: Tone, word: &str) -> Markup {
 pub(super) fn health_label(status: &RolloutStatus, now: &StatusView) -> (Tone, String) {
     match now.standing {
         _ if status.unacknowledged_loss().is_some() => (Tone::Bad, "rows lost".to_owned()),
+        _ if now.health.as_ref().is_some_and(|it| it.alarm) => (Tone::Bad, "alarm".to_owned()),
         RolloutHealth::Halted => (Tone::Bad, "halted".to_owned()),
         RolloutHealth::NeedsOperator if status.state != RolloutState::Paused => {
             (Tone::Wait, "needs you".to_owned())
@@ -244,6 +246,24 @@ pub(super) fn health_label(status: &RolloutStatus, now: &StatusView) -> (Tone, S
         RolloutHealth::Ended => (Tone::Wait, status.state.to_string()),
         RolloutHealth::Working | RolloutHealth::Waiting | RolloutHealth::Other => {
             (Tone::Works, status.state.to_string())
+        }
+    }
+}
+
+pub(super) const fn health_tone(health: &ClusterHealth) -> Tone {
+    match health.level {
+        _ if health.alarm => Tone::Bad,
+        HealthLevel::Outage => Tone::Bad,
+        HealthLevel::Degraded | HealthLevel::Unknown => Tone::Wait,
+        HealthLevel::Serves => Tone::Good,
+    }
+}
+
+pub(super) fn render_health(health: &ClusterHealth) -> Markup {
+    html! {
+        div class={ "note " (health_tone(health)) } {
+            p { b { (health.cluster) } " " (LocalizedText(&health.text)) }
+            @for note in &health.notes { p { (LocalizedText(note)) } }
         }
     }
 }

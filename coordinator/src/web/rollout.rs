@@ -9,6 +9,7 @@ use grayfin_language::translate;
 use grayfin_types::{
     Code, RolloutId, Seq,
     events::{Event, EventBody},
+    health::HealthLevel,
     reason::{Finding, Responsible},
     rollout::{RolloutState, RolloutStatus},
     status_view::{
@@ -146,9 +147,11 @@ fn headline(
             @else { (badge(tone, &word)) " " (LocalizedText(&now.now)) }
         }
         @if let Some(outlook) = outlook {
-            div class={ "note " (if outlook.urgent { Tone::Bad } else if outlook.is_whole { Tone::Good } else { Tone::Wait }) } {
+            div class={ "note " (if outlook.urgent { Tone::Bad } else if outlook.health == Some(HealthLevel::Serves) { Tone::Good } else { Tone::Wait }) } {
                 p { (LocalizedText(&outlook.serves)) } p { b { (LocalizedText(&outlook.urgency)) } }
             }
+        } @else if let Some(health) = now.health.as_ref().filter(|it| it.is_notable()) {
+            (super::page::render_health(health))
         }
         (host_progress_bar(now))
         p.faint { (LocalizedText(&timing_summary(status, now))) }

@@ -380,6 +380,9 @@ pub struct FleetRolloutStatus {
     /// The ways out in the first clusters that have halted or failed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ways_out: Vec<crate::ways_out::WaysOut>,
+    /// The worst among the clusters that it has begun.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub health: Option<crate::health::ClusterHealth>,
 }
 
 /// One wave of a fleet rollout, as status shows it.

@@ -314,6 +314,11 @@ pub struct Problem {
     pub detail: String,
 }
 
+impl Problem {
+    /// The subject of a scheduled shutdown among [`HostFacts::other_tools`].
+    pub const SHUTDOWN: &str = "shutdown";
+}
+
 /// A host agent's version, generation and ledger position (S2, S8).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AgentStatus {
@@ -609,6 +614,10 @@ impl HostFacts {
     /// Whether the next start would give a node other software than it runs.
     pub fn has_software_drift(&self) -> bool {
         self.has_replaced_software() || self.has_mixed_versions()
+    }
+
+    pub fn announces_shutdown(&self) -> bool {
+        self.other_tools.iter().any(|tool| tool.subject == Problem::SHUTDOWN)
     }
 
     /// The newest version that a node runs, or has run from the installed files.

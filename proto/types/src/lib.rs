@@ -10,6 +10,7 @@ pub mod cluster;
 pub mod edited_files;
 pub mod events;
 pub mod fleet;
+pub mod health;
 pub mod hooks;
 pub mod host;
 pub mod host_sequence;

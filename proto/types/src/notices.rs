@@ -13,8 +13,10 @@ pub const NOTICE_FORM: u32 = 1;
 pub enum NoticeKind {
     /// A rollout has halted: an operator decides how it continues.
     Halted,
-    /// A rollout has waited for a person for a while.
+    /// A person is needed: a wait is past its deadline, or an alarm is raised.
     Waiting,
+    /// An alarm has ended.
+    Resolved,
     /// A rollout has ended, successfully or not.
     Ended,
     /// A test of whether notifications arrive.

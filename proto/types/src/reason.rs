@@ -53,6 +53,12 @@ pub enum Responsible {
 }
 
 impl Responsible {
+    /// For what no longer clears by itself.
+    #[must_use]
+    pub const fn or_operator(self) -> Self {
+        if matches!(self, Self::Automatic) { Self::You } else { self }
+    }
+
     /// A human-readable label.
     pub const fn describe(self) -> &'static str {
         match self {
@@ -195,7 +201,7 @@ codes! {
     SiteCheckWaits = "GF0430", Automatic, "the site check has not passed yet";
     SiteCheckFailed = "GF0431", You, "the site check has failed";
     SiteCheckBroken = "GF0432", You, "the site check gives no answer";
-    SecondHostDown = "GF0433", DatabaseAdmin, "another node has exited while a host is down or a rollout is halted";
+    NodeLost = "GF0433", DatabaseAdmin, "a node has gone down unexpectedly";
     ExecutableReplaced = "GF0434", HostAdmin, "the executable on disk is not the one that runs";
     NoWindow = "GF0435", You, "no maintenance window will open";
     ClientsAffected = "GF0436", DatabaseAdmin, "clients keep using a node that fails";
@@ -204,7 +210,7 @@ codes! {
     NodeHung = "GF0439", You, "a node has a process, and does not answer";
     SubscriptionFails = "GF0440", You, "a subscription on an upgraded node keeps failing or is stuck";
     JobDue = "GF0441", Automatic, "a scheduled job is due while the host would be down";
-    HaltWorsened = "GF0442", DatabaseAdmin, "the database may have stopped serving during a halt";
+    PossibleOutage = "GF0442", DatabaseAdmin, "the database may have stopped serving, or a machine is lost";
     AwaitsAdmission = "GF0443", Automatic, "a host waits for the hook `admit`";
     HostOut = "GF0444", You, "a host is out of the load balancer, or a failed one is not";
     ReplicationStopped = "GF0445", DatabaseAdmin, "replication between clusters has stopped";

@@ -344,6 +344,9 @@ pub struct HostLine {
     /// The ways out in its clusters. Only the first host of a cluster has them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ways_out: Vec<WaysOut>,
+    /// The health of its clusters. Only the first host of a cluster has it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub health: Vec<crate::health::ClusterHealth>,
 }
 
 /// A join token, without its secret.

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Code, HostId,
+    health::ClusterHealth,
     reason::Responsible,
     reason::{Decision, Finding},
     serving::{Latency, MemoryUsage},
@@ -177,6 +178,9 @@ pub struct StatusView {
     pub at_ms: u64,
     /// The rollout's health.
     pub standing: RolloutHealth,
+    /// That of its cluster. Only the leader knows it, and only the cluster's newest rollout has it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub health: Option<ClusterHealth>,
     /// What happens now.
     pub now: String,
     /// When the current activity began.

@@ -91,7 +91,7 @@ pub(crate) fn disagreement(
             "{clocks}: by their time a host may be stopped now, by the coordinator's it may not"
         )
     };
-    let remedy = "compare `date -u` on the hosts and on the leader in `grayfin coordinators`, and set the wrong clock; the rollout then continues automatically";
+    let remedy = "compare `date -u` on the hosts and on the leader in `grayfin coordinators`, and set the wrong clock; the rollout then continues";
     Some(Reason::new(Code::ClockSkew, cluster.as_str(), evidence, remedy))
 }
 

@@ -26,6 +26,9 @@ impl Applier<'_> {
         if let ControlAction::AcknowledgeHost { host, cluster, clears_version } = &control.action {
             return self.acknowledge_host(control, host, cluster.as_ref(), *clears_version);
         }
+        if let ControlAction::MuteHost { host, cluster } = &control.action {
+            return self.mute_host(control, host, cluster.as_ref());
+        }
         if let ControlAction::Readmit { host, ledger, floor, closes } = &control.action {
             return self.readmit(control, host, ledger, *floor, *closes);
         }
@@ -101,6 +104,7 @@ impl Applier<'_> {
             ControlAction::AttestPoweredOff { .. }
             | ControlAction::Readmit { .. }
             | ControlAction::AcknowledgeHost { .. }
+            | ControlAction::MuteHost { .. }
             | ControlAction::AcknowledgeLoss => Response::Done,
         };
         if response == Response::Done {

@@ -3,11 +3,13 @@
 //! No command is assumed to be applicable: it may have been decided on an older state, or be a duplicate. A command
 //! that no longer applies gets [`Response::Ignored`] and changes nothing.
 
+pub(crate) mod alarms;
 pub mod clocks;
 pub mod cluster_names;
 pub(crate) mod control;
 pub mod data_loss;
 pub mod dead_hosts;
+pub(crate) mod deadlines;
 pub mod failures;
 pub(crate) mod host_agents;
 mod invariants;
@@ -260,6 +262,7 @@ impl<'a> Applier<'a> {
         self.update_failures(rollout, to);
         let Some(entry) = self.state.rollouts.get_mut(rollout) else { return };
         entry.state = to;
+        entry.wait_clocks = None;
         // A failed or incomplete rollout retains its reason.
         if !matches!(to, RolloutState::Halted | RolloutState::Failed | RolloutState::Incomplete) {
             entry.halted = None;
@@ -306,7 +309,14 @@ impl<'a> Applier<'a> {
         }
         entry.waiting.clone_from(&reasons);
         entry.waiting_since_ms = (!reasons.is_empty()).then_some(self.at_ms);
-        self.emit(rollout, "coordinator", EventBody::Waiting { reasons });
+        self.emit_waits(rollout);
+    }
+
+    /// Older clients know alarms and deadlines only as reasons of a wait.
+    pub(crate) fn emit_waits(&mut self, id: &RolloutId) {
+        let Some(rollout) = self.state.rollouts.get(id) else { return };
+        let reasons = deadlines::shown_waits(self.state, rollout, rollout.waiting.clone());
+        self.emit(id, "coordinator", EventBody::Waiting { reasons });
     }
 
     /// Drops obsolete orders once a rollout is final, and stops a canary that still runs.

@@ -1,6 +1,6 @@
-//! Notification texts, and when a wait warrants a notification.
+//! The texts of notifications, and their queue.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 
 use grayfin_types::{
     Code, HostId, RolloutId, RolloutKind,
@@ -8,7 +8,7 @@ use grayfin_types::{
     host::{PendingSetting, describe_unapplied},
     notices::{NOTICE_FORM, Notice, NoticeKind},
     pipelines::describe_unjudged,
-    reason::{Reason, Responsible},
+    reason::Reason,
     rollout::RolloutState,
     scheduled_jobs::{MissedRuns, describe_missed},
 };
@@ -21,23 +21,11 @@ use crate::{
     },
 };
 
-/// Returns whether a wait with this code resolves automatically, however long it takes.
-const fn is_self_resolving(code: Code) -> bool {
-    matches!(
-        code,
-        Code::Soaking
-            | Code::WindowClosed
-            | Code::PartnerBusy
-            | Code::ChunksRecovering
-            | Code::ReplicasMissing
-            | Code::RecoveryRunning
-            | Code::StagingWatched
-    )
-}
-
 /// Returns whether a notification only says that a rollout has succeeded.
 pub fn is_success(notice: &Notice) -> bool {
-    notice.state == Some(RolloutState::Succeeded) && notice.code.is_none()
+    notice.state == Some(RolloutState::Succeeded)
+        && notice.code.is_none()
+        && notice.event != NoticeKind::Resolved
 }
 
 /// Returns whether a notification only says that a rollout is paused, as somebody asked.
@@ -49,55 +37,14 @@ fn is_paused(state: Option<RolloutState>, code: Option<Code>) -> bool {
     state == Some(RolloutState::Paused) && code == Some(Code::WrongState)
 }
 
-/// Returns whether the reason persists until an operator acts.
-fn needs_operator(reason: &Reason) -> bool {
-    reason.code.responsible() != Responsible::Automatic
-}
-
-/// Tracks since when each rollout has needed an operator, as observed by the leader.
-///
-/// The state only records since when a rollout has waited for exactly the current reasons. Some reasons flap, such as
-/// briefly stale facts, while a host that somebody has to start stays down.
+/// Tracks since when the fleet rollout has needed an operator, as observed by the leader.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct WaitTracker {
-    since_ms: BTreeMap<RolloutId, u64>,
     /// The id of the notification that the fleet rollout needs an operator, and since when it has needed one.
     fleet_rollout: Option<(String, u64)>,
 }
 
 impl WaitTracker {
-    /// Returns the waits that have lasted for `after_ms` and were not yet notified. A later wait of the same rollout is
-    /// notified once it has lasted as long. Call it periodically while this coordinator is the leader; `now_ms` is
-    /// wall-clock time, as in the state.
-    pub fn overdue_waits(
-        &mut self,
-        state: &State,
-        now_ms: u64,
-        after_ms: u64,
-    ) -> Vec<NoticeAction> {
-        let mut needed = BTreeMap::new();
-        let mut late = Vec::new();
-        for rollout in state.rollouts.values() {
-            let Some(since_ms) = blocked_since(rollout) else { continue };
-            let mut first_ms = since_ms;
-            if rollout.waiting.iter().any(needs_operator) {
-                let known = self.since_ms.get(&rollout.id).copied();
-                first_ms = known.unwrap_or(since_ms).min(since_ms);
-                needed.insert(rollout.id.clone(), first_ms);
-            }
-            let counts_from_ms = match state.notices.waits.get(&rollout.id).copied() {
-                Some(told_ms) if told_ms == since_ms => continue,
-                Some(told_ms) if told_ms >= first_ms => since_ms,
-                Some(_) | None => first_ms,
-            };
-            if now_ms.saturating_sub(counts_from_ms) >= after_ms || rollout.emergency().is_some() {
-                late.push(NoticeAction::Overdue { rollout: rollout.id.clone(), since_ms });
-            }
-        }
-        self.since_ms = needed;
-        late
-    }
-
     /// Returns the notification for a fleet rollout that has needed an operator for `after_ms`, for as long as it does.
     /// It is not persisted: the next leader sends it again, with the same id.
     pub fn overdue_fleet_notice(
@@ -164,27 +111,22 @@ fn fleet_notice(fleet_rollout: &FleetRollout) -> Option<Notice> {
     })
 }
 
-/// Returns since when a rollout has waited for the same reasons; `None` if it is progressing or will resume
-/// automatically.
-fn blocked_since(rollout: &Rollout) -> Option<u64> {
-    // A halt was notified when it happened.
-    let is_news = rollout.state != RolloutState::Halted || rollout.emergency().is_some();
-    let counts = !rollout.state.is_final() && is_news;
-    let stands = rollout.waiting.iter().any(|reason| !is_self_resolving(reason.code));
-    rollout.waiting_since_ms.filter(|_| counts && stands)
-}
-
 /// Builds the notification for what has just happened to a rollout.
-fn rollout_notice(rollout: &Rollout, event: NoticeKind, at_ms: u64) -> Notice {
+pub(crate) fn rollout_notice(
+    rollout: &Rollout,
+    event: NoticeKind,
+    reason: Option<&Reason>,
+    at_ms: u64,
+) -> Notice {
     let loss = crate::apply::data_loss::unacknowledged(rollout);
-    let reason = loss.as_ref().or_else(|| blocking_reason(rollout, event));
+    let reason = loss.as_ref().or(reason);
     let host = rollout.current_host().map(|run| run.host.clone());
     Notice {
         form: NOTICE_FORM,
         // The event log's sequence number is unique and increasing; a wait is notified between two events.
         id: match event {
             NoticeKind::Waiting => format!("{}-{}-waiting", rollout.id, rollout.last_seq),
-            NoticeKind::Halted | NoticeKind::Ended | NoticeKind::Test => {
+            NoticeKind::Halted | NoticeKind::Ended | NoticeKind::Resolved | NoticeKind::Test => {
                 format!("{}-{}", rollout.id, rollout.last_seq)
             }
         },
@@ -199,21 +141,6 @@ fn rollout_notice(rollout: &Rollout, event: NoticeKind, at_ms: u64) -> Notice {
         host,
         code: reason.map(|reason| reason.code),
         at_ms,
-    }
-}
-
-/// Returns what blocks the rollout. For a wait, that is the first reason that needs an operator, if any.
-fn blocking_reason(rollout: &Rollout, event: NoticeKind) -> Option<&Reason> {
-    match event {
-        NoticeKind::Halted | NoticeKind::Ended => rollout.halted.as_ref(),
-        NoticeKind::Waiting => {
-            let all = &rollout.waiting;
-            let stays = || all.iter().find(|reason| !is_self_resolving(reason.code));
-            let for_operator = || all.iter().find(|reason| needs_operator(reason));
-            let urgent = rollout.emergency().filter(|_| rollout.state == RolloutState::Halted);
-            urgent.or_else(for_operator).or_else(stays).or_else(|| all.first())
-        }
-        NoticeKind::Test => None,
     }
 }
 
@@ -298,7 +225,7 @@ fn notice_text(rollout: &Rollout, event: NoticeKind, reason: Option<&Reason>) ->
     });
     match event {
         NoticeKind::Halted => format!("{what} has halted and needs you{because}"),
-        NoticeKind::Waiting if rollout.emergency().is_some() => {
+        NoticeKind::Waiting if rollout.former_alarm().is_some() => {
             format!("{what} needs you now{because}")
         }
         NoticeKind::Waiting if is_paused(Some(rollout.state), reason.map(|it| it.code)) => {
@@ -312,7 +239,7 @@ fn notice_text(rollout: &Rollout, event: NoticeKind, reason: Option<&Reason>) ->
             format!("{what} is paused as requested, after {done} of {} hosts", runs().count())
         }
         NoticeKind::Waiting => format!("{what} does not continue{because}"),
-        NoticeKind::Ended | NoticeKind::Test => match rollout.state {
+        NoticeKind::Ended | NoticeKind::Resolved | NoticeKind::Test => match rollout.state {
             RolloutState::Succeeded if rollout.plan.kind().is_turn() => {
                 format!("{what} is over: every node is up")
             }
@@ -364,7 +291,12 @@ fn notice_text(rollout: &Rollout, event: NoticeKind, reason: Option<&Reason>) ->
 impl Applier<'_> {
     pub(crate) fn apply_notice(&mut self, act: &NoticeAction) -> Response {
         match act {
-            NoticeAction::Overdue { rollout, since_ms } => self.notify_overdue(rollout, *since_ms),
+            NoticeAction::Alarm { cluster, alarm } => self.set_alarm(cluster, alarm.as_ref()),
+            NoticeAction::Unmute { cluster, host } => self.unmute_host(cluster, host),
+            NoticeAction::Clocks { rollout, clocks } => self.record_clocks(rollout, clocks),
+            NoticeAction::Overdue { rollout, since_ms } => {
+                self.notify_former_wait(rollout, *since_ms)
+            }
             NoticeAction::Delivered { ids } => {
                 self.state.notices.pending.retain(|notice| !ids.contains(&notice.id));
                 Response::Done
@@ -382,27 +314,15 @@ impl Applier<'_> {
         }
     }
 
-    fn notify_overdue(&mut self, id: &RolloutId, since_ms: u64) -> Response {
-        let waits = self.state.rollouts.get(id).is_some_and(|rollout| {
-            !rollout.state.is_final() && rollout.waiting_since_ms == Some(since_ms)
-        });
-        if !waits || self.state.notices.waits.get(id) == Some(&since_ms) {
-            return Response::ignored("it does not wait any more, or that was told");
-        }
-        self.state.notices.waits.insert(id.clone(), since_ms);
-        self.queue_notice(id, NoticeKind::Waiting);
-        Response::Done
-    }
-
     fn queue_notice(&mut self, id: &RolloutId, event: NoticeKind) {
         let Some(rollout) = self.state.rollouts.get(id) else { return };
-        let notice: Notice = rollout_notice(rollout, event, self.at_ms);
+        let notice = rollout_notice(rollout, event, rollout.halted.as_ref(), self.at_ms);
         enqueue(&mut self.state.notices.pending, notice);
     }
 }
 
 /// A full queue drops its oldest success, or else its oldest notification.
-fn enqueue(pending: &mut VecDeque<Notice>, notice: Notice) {
+pub(crate) fn enqueue(pending: &mut VecDeque<Notice>, notice: Notice) {
     if pending.len() >= WAITING_MAX {
         pending.remove(pending.iter().position(is_success).unwrap_or(0));
     }

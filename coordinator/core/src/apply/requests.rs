@@ -37,7 +37,9 @@ pub fn digest(command: &Cmd, hasher: Hasher<'_>) -> String {
         {
             return json_digest((asked, host), hasher);
         }
-        if let ControlAction::AcknowledgeHost { .. } = &control.action {
+        if let ControlAction::AcknowledgeHost { .. } | ControlAction::MuteHost { .. } =
+            &control.action
+        {
             return json_digest((asked, &control.action), hasher);
         }
         if let ControlAction::Vouch { host, vouches, resume } = &control.action {

@@ -133,6 +133,7 @@ impl Applier<'_> {
             site_check: None,
             waiting: Vec::new(),
             waiting_since_ms: None,
+            wait_clocks: None,
             halted: None,
             halted_ms: None,
             leader: None,

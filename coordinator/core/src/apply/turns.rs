@@ -320,7 +320,7 @@ pub(crate) fn headline(
         RolloutState::Staging | RolloutState::Running | RolloutState::Verifying => {
             describe_step(phase, sequence).to_owned()
         }
-        RolloutState::Succeeded => "over, every node is up".to_owned(),
+        RolloutState::Succeeded => "over, the nodes came up again".to_owned(),
         RolloutState::Paused | RolloutState::Halted | RolloutState::Aborting => {
             format!("{state}, {}", describe_step(phase, sequence))
         }

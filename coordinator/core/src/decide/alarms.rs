@@ -1,102 +1,215 @@
-//! Raises an alarm if the database may have stopped serving during a halt. Silence counts too (S9).
+//! Raises and ends the alarms of the clusters for which Grayfin is on duty. Silence counts too (S9).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use grayfin_types::{
-    Code,
-    host::{NodeSpec, ProcessState},
-    ids::NodeRole,
-    reason::Reason,
-    rollout::RolloutState,
-};
+use grayfin_types::{ClusterId, Code, health::HealthLevel, reason::Reason};
 
 use crate::{
-    decide::RolloutDecider,
-    gates::{self, Gate, GateInput, GatePhase},
-    state::{CanaryPhase, Rollout, State},
-    view::{View, live_canary_status},
+    decide::REASONS_MAX,
+    health::{
+        self,
+        losses::{Loss, LossReview, is_healthy},
+    },
+    state::{
+        State,
+        alarms::Alarm,
+        commands::{Cmd, NoticeAction},
+    },
+    view::{View, timers::Duty},
 };
 
 /// Outlasts an election (16 s) and the restart of a host agent. Facts turn stale after 15 s, so an alarm takes less than
 /// a minute.
 const GRACE_MS: u64 = 30_000;
 
-const QUORUM: &str = "quorum";
+/// How long it takes until the end of an election is seen, at a site whose elections take longer.
+const ELECTION_LAG_MS: u64 = 14_000;
 
-fn alarm(subject: &str, evidence: String) -> Reason {
-    let remedy =
-        "call whoever is responsible for DolphinDB now; `grayfin hosts` shows which nodes are down";
-    Reason::new(Code::HaltWorsened, subject, evidence, remedy)
-}
+/// A new leader gives its host agents this long to connect. Ten thousand take half of it.
+const RECONNECT_MS: u64 = 60_000;
 
-/// What is an alarm if it lasts, one for each subject.
-fn possible_outages(input: &GateInput<'_>, rollout: &Rollout) -> Vec<(String, String)> {
-    let hosts = input.state.hosts_of(input.cluster).map(|it| &it.host);
-    let silent = hosts.filter(|host| input.host_facts(host).is_err()).map(|host| {
-        (host.to_string(), "its host agent is silent, so the machine may be lost".to_owned())
-    });
-    let quorum = input
-        .leader()
-        .err()
-        .map(|why| format!("no leading DolphinDB controller is seen: {}", why.evidence));
-    let chunk = gates::unavailable_chunk(input)
-        .map(|example| format!("no node that is up has a current copy of {example}"));
-    let is_writing = matches!(rollout.canary.phase, CanaryPhase::Writing { .. });
-    let writes = match live_canary_status(rollout, Some(input.view)).problem {
-        Some(problem) => Some(format!("test writes fail: {problem}")),
-        None => (Gate::Canary.evaluate(input).reasons().first().filter(|_| is_writing))
-            .map(|why| format!("test writes do not arrive: {}", why.evidence)),
-    };
-    let writer = rollout.canary.phase.host().and_then(|host| input.host_facts(host).ok());
-    let writes = writes.filter(|_| writer.is_none_or(|it| it.login_failure.is_none()));
-    let of_cluster = [(QUORUM, quorum), ("chunks", chunk), ("canary", writes)];
-    let of_cluster = of_cluster.into_iter().filter_map(|(it, why)| Some((it.to_owned(), why?)));
-    silent.chain(of_cluster).collect()
-}
-
-/// Counts processes, which no election changes.
-fn has_lost_quorum(input: &GateInput<'_>, rollout: &Rollout) -> bool {
-    let is_controller = |spec: &&NodeSpec| spec.role == NodeRole::Controller;
-    let hosts = || rollout.plan.hosts.iter();
-    let controllers = hosts().flat_map(|it| &it.nodes).filter(is_controller).count();
-    let nodes = hosts().filter_map(|it| input.host_facts(&it.host).ok()).flat_map(|it| &it.nodes);
-    let exited = nodes.filter(|it| it.process == ProcessState::Absent).map(|it| &it.spec);
-    controllers > 0 && exited.filter(is_controller).count() >= controllers.div_ceil(2)
-}
+/// An alarm ends after this long without its cause, so that a flapping node is notified once.
+const RECOVERY_MS: u64 = 60_000;
 
 impl View {
     pub(super) fn track_alarms(&mut self, state: &State, now_ms: u64) {
-        let mut alarms_since = BTreeMap::new();
-        for rollout in state.unfinished_rollouts().filter(|it| it.state == RolloutState::Halted) {
-            let input =
-                GateInput::for_rollout(state, self, rollout, GatePhase::Permit, None, now_ms);
-            for (subject, _) in possible_outages(&input, rollout) {
-                let key = (rollout.id.clone(), subject);
-                let since_ms = self.alarms_since.get(&key).copied().unwrap_or(now_ms);
-                alarms_since.insert(key, since_ms);
+        self.first_tick_ms.get_or_insert(now_ms);
+        let on_duty = state.clusters_on_duty();
+        let mut clusters = BTreeSet::from_iter(state.unfinished_rollouts().map(|it| &it.cluster));
+        clusters
+            .extend(on_duty.iter().copied().chain(state.alarms.keys()).chain(self.duties.keys()));
+
+        let mut duties = BTreeMap::new();
+        let mut unhealthy = BTreeSet::new();
+        for cluster in clusters {
+            let health = health::of(state, self, cluster, now_ms);
+            if health.level != HealthLevel::Serves {
+                unhealthy.insert(cluster.clone());
+            }
+            let has_work = on_duty.contains(cluster);
+            let is_kept = has_work || state.alarms.contains_key(cluster);
+            let Some(mut duty) =
+                self.duties.get(cluster).cloned().or_else(|| is_kept.then(Duty::default))
+            else {
+                continue;
+            };
+
+            duty.update(
+                &LossReview { state, view: self, cluster, health: &health, now_ms },
+                has_work,
+            );
+            if is_kept || duty.trouble.is_running() {
+                duties.insert(cluster.clone(), duty);
             }
         }
-        self.alarms_since = alarms_since;
+        self.duties = duties;
+        self.unhealthy = unhealthy;
     }
 }
 
-impl RolloutDecider<'_> {
-    pub(super) fn report_alarms(&mut self) {
-        let (rollout, input) = (self.rollout, self.gate_input(GatePhase::Permit, None));
-        if has_lost_quorum(&input, rollout) {
-            self.wait(alarm(QUORUM, "no majority of the DolphinDB controllers is up".to_owned()));
+impl Duty {
+    fn update(&mut self, review: &LossReview<'_>, has_work: bool) {
+        let LossReview { state, view, cluster, health, now_ms } = *review;
+        let stored = state.alarms.get(cluster);
+        // No mute ends the alarm of an outage that can be seen. It ends as usual, after its recovery.
+        let may_be_outage = health.level == HealthLevel::Outage
+            || health.level == HealthLevel::Degraded && stored.is_some_and(|it| it.is_outage);
+        if !has_work && !may_be_outage && review.are_all_given_up() {
+            *self = Self::default();
+            return;
         }
-        for (subject, evidence) in possible_outages(&input, rollout) {
-            let why = alarm(&subject, evidence);
-            let is_same =
-                |it: &Reason| it.code == why.code && it.subject_key() == why.subject_key();
-            let since_ms = self.view.alarms_since.get(&(rollout.id.clone(), subject));
-            // A new leader keeps the alarms of the one before it.
-            let is_due = since_ms.is_some_and(|it| self.now_ms.saturating_sub(*it) >= GRACE_MS)
-                || rollout.waiting.iter().any(is_same);
-            if is_due && !self.waiting.iter().any(is_same) {
-                self.wait(why);
+        self.remember(review);
+
+        let losses = review.unexpected_losses();
+        // A canary that has fallen silent does not show that writes work again.
+        let unproven = state.alarm_reasons(cluster).iter().find(|why| health.lacks_probes_for(why));
+        if unproven.is_some() && losses.is_empty() && state.active_rollout(cluster).is_none() {
+            *self = Self::default();
+            return;
+        }
+
+        let may_not_serve = health.level.may_not_serve() || unproven.is_some();
+        let has_trouble = may_not_serve || !losses.is_empty();
+        let grace_ms = GRACE_MS.max(self.election_ms.saturating_add(ELECTION_LAG_MS));
+        let has_trouble_lasted = self.trouble.update(has_trouble, now_ms) >= grace_ms;
+        let has_outage_lasted = self.outage.update(may_not_serve, now_ms) >= grace_ms;
+        let is_outage_seen =
+            self.seen_outage.update(health.level == HealthLevel::Outage, now_ms) >= grace_ms;
+        let has_recovered = self.calm.update(!has_trouble, now_ms) >= RECOVERY_MS;
+        let serves_again = self.serving.update(!may_not_serve, now_ms) >= RECOVERY_MS;
+
+        let is_new_leader =
+            view.first_tick_ms.is_some_and(|it| now_ms.saturating_sub(it) < RECONNECT_MS);
+        let awaits_agents = is_new_leader
+            && health.level != HealthLevel::Outage
+            && health.facts.hosts.values().any(Option::is_none);
+        let is_critical = losses.iter().any(|it| it.is_critical);
+        if awaits_agents && !is_critical {
+            self.alarm = stored.cloned();
+            return;
+        }
+
+        let is_first = has_trouble_lasted && state.alarm_reasons(cluster).is_empty();
+        let mut alarm = Alarm { reasons: Vec::new(), ..stored.cloned().unwrap_or_default() };
+        let is_outage_due = |is_lasting: bool| {
+            alarm.is_outage || has_outage_lasted || is_first || is_lasting && is_critical
+        };
+        if let Some(symptom) = health.symptom.as_ref().filter(|it| is_outage_due(it.is_lasting)) {
+            let remedy = "call whoever is responsible for DolphinDB now; `grayfin hosts` shows which nodes are down";
+            alarm.reasons.push(Reason::new(
+                Code::PossibleOutage,
+                symptom.subject,
+                &symptom.evidence,
+                remedy,
+            ));
+            alarm.is_blind = if alarm.is_outage {
+                alarm.is_blind && !is_outage_seen
+            } else {
+                health.level == HealthLevel::Unknown && !symptom.is_lasting
+            };
+            alarm.is_outage = true;
+        }
+        alarm.reasons.extend(unproven.cloned());
+        self.add_due_losses(&mut alarm, losses, has_trouble_lasted, is_first, now_ms);
+        alarm.is_outage &= !serves_again || alarm.reasons.is_empty();
+
+        let is_open = !alarm.reasons.is_empty() || stored.is_some() && !has_recovered;
+        self.alarm = is_open.then_some(alarm);
+    }
+
+    /// A host that joins an open alarm has a grace of its own.
+    fn add_due_losses(
+        &mut self,
+        alarm: &mut Alarm,
+        losses: Vec<Loss<'_>>,
+        has_trouble_lasted: bool,
+        is_first: bool,
+        now_ms: u64,
+    ) {
+        self.lost_hosts.retain(|host, _| losses.iter().any(|it| it.host == Some(host)));
+        for loss in losses.into_iter().take(REASONS_MAX) {
+            let has_lasted = loss.host.map_or(has_trouble_lasted, |host| {
+                self.lost_hosts.entry(host.clone()).or_default().update(true, now_ms) >= GRACE_MS
+                    || alarm.hosts.contains(host)
+            });
+            if has_lasted || is_first || loss.is_critical {
+                alarm.hosts.extend(loss.host.cloned());
+                alarm.reasons.push(loss.reason);
             }
         }
+    }
+
+    /// Keeps what nobody tells once it matters: a host's planned reboot, and how long an election takes.
+    fn remember(&mut self, LossReview { view, health, now_ms, .. }: &LossReview<'_>) {
+        let facts = &health.facts;
+        self.announced_ms.retain(|host, at_ms| {
+            !facts.is_up(host) && now_ms.saturating_sub(*at_ms) < view.limits.wait_ms
+        });
+        for host in facts.hosts.values().flatten().filter(|it| it.announces_shutdown()) {
+            self.announced_ms.insert(host.host.clone(), *now_ms);
+        }
+        if let Some(tick) = facts.observed.and_then(|it| it.election_tick.known()) {
+            // Up to two timeouts, in ticks of 10 ms.
+            self.election_ms = tick.saturating_mul(20);
+        }
+    }
+}
+
+/// Evidence, with its changing errors and examples, is ignored. A remedy is not: it may be typed.
+fn are_alike(one: &Alarm, other: &Alarm) -> bool {
+    let is_same = |(one, other): (&Reason, &Reason)| {
+        *one == Reason { evidence: one.evidence.clone(), ..other.clone() }
+    };
+    one.is_outage == other.is_outage
+        && one.is_blind == other.is_blind
+        && one.reasons.len() == other.reasons.len()
+        && one.reasons.iter().zip(&other.reasons).all(is_same)
+}
+
+pub(super) fn drive(state: &State, view: &View, now_ms: u64) -> Vec<Cmd> {
+    let mut actions = Vec::new();
+    for (cluster, duty) in &view.duties {
+        if !is_recorded(state, cluster, duty.alarm.as_ref()) {
+            actions
+                .push(NoticeAction::Alarm { cluster: cluster.clone(), alarm: duty.alarm.clone() });
+        }
+    }
+
+    for (cluster, hosts) in &state.muted_hosts {
+        for (host, mute) in hosts {
+            let is_locked_anew =
+                state.lock_in_force(host).is_some_and(|lock| lock.token > mute.token);
+            if is_locked_anew || is_healthy(state, view, cluster, host, now_ms) {
+                actions.push(NoticeAction::Unmute { cluster: cluster.clone(), host: host.clone() });
+            }
+        }
+    }
+    actions.into_iter().map(Cmd::Notice).collect()
+}
+
+fn is_recorded(state: &State, cluster: &ClusterId, alarm: Option<&Alarm>) -> bool {
+    match (state.alarms.get(cluster), alarm) {
+        (Some(stored), Some(alarm)) => are_alike(stored, alarm),
+        (stored, alarm) => stored == alarm,
     }
 }

@@ -29,7 +29,7 @@ use crate::{
 
 impl<'a> RolloutDecider<'a> {
     /// The nodes that have exited without consent. Only a missing process counts: an election silences nodes too.
-    pub(super) fn exited_nodes(&self) -> Vec<(&'a HostId, &'a NodeFacts)> {
+    fn exited_nodes(&self) -> Vec<(&'a HostId, &'a NodeFacts)> {
         let input = self.gate_input(GatePhase::Permit, None);
         let accepted = input.accepted_down();
         let has_exited = |node: &&NodeFacts| {
@@ -53,7 +53,6 @@ impl<'a> RolloutDecider<'a> {
             HostPhase::Working { .. } => {
                 self.run_canary(Some(&run.host));
                 self.read_back_for_retry();
-                self.report_other_hosts(&run.host);
                 self.waiting.extend(self.rollout.exits.values().cloned());
                 self.waiting.extend(data_loss::vanished_table(self.rollout));
                 if run.is_lent() {
@@ -65,15 +64,15 @@ impl<'a> RolloutDecider<'a> {
                 } else if !self.view.is_connected(&run.host) {
                     self.wait_for_agent(
                         &run.host,
-                        "it brings the host up automatically and takes nothing more down",
+                        "if it still runs, it brings the host up and takes nothing more down",
                     );
                 } else if let Some((code, why)) = self.view.problem_of(run, self.now_ms) {
                     let remedy = if code == Code::VolumeSilent {
-                        "see whether its server runs: the host agent continues automatically as soon as it answers"
+                        "see whether its server runs: the host agent continues as soon as it answers"
                     } else if code == Code::NodeHung {
                         "it continues automatically when the process answers or has ended"
                     } else {
-                        "correct what it names: the host agent continues automatically as soon as the node starts"
+                        "correct what it names: the host agent continues as soon as the node starts"
                     };
                     self.wait(Reason::new(code, run.host.to_string(), why, remedy));
                 } else {
@@ -98,16 +97,6 @@ impl<'a> RolloutDecider<'a> {
             | HostPhase::Staged
             | HostPhase::Done
             | HostPhase::Skipped => {}
-        }
-    }
-
-    fn report_other_hosts(&mut self, down: &HostId) {
-        for (host, node) in self.exited_nodes().into_iter().filter(|(host, _)| *host != down) {
-            let NodeSpec { alias, role, .. } = &node.spec;
-            let evidence =
-                format!("this {role} of {host} has exited while {down} is being worked on");
-            let remedy = operator_actions::start_now_remedy(host, node);
-            self.wait(Reason::new(Code::SecondHostDown, alias.as_str(), evidence, remedy));
         }
     }
 
@@ -349,6 +338,7 @@ impl View {
         for rollout in state.unfinished_rollouts() {
             self.sample_soak(state, &rollout.cluster, now_ms, false);
         }
+        self.track_deadlines(state, now_ms);
     }
 
     /// Holds back a rollout's wait reasons until the wait has lasted a moment. Call it after each

@@ -19,6 +19,8 @@
 //! rollout continues with 4 and 5 and begins no other host. All the while the upgraded nodes are watched: if one fails,
 //! the rollout halts as soon as no host is being worked on.
 //!
+//! Deadlines and alarms stand outside these steps, so no state of a rollout escapes them.
+//!
 //! # What the driver does with a [`Decision`]
 //!
 //! In this order:
@@ -32,6 +34,7 @@
 
 mod alarms;
 pub(crate) mod canary;
+mod deadlines;
 mod final_settings;
 mod follow;
 mod halt_causes;
@@ -72,7 +75,8 @@ use crate::{
         turns,
     },
     gates::{
-        GateInput, GatePhase, cluster::host_agents::login_failures, workload::traffic::Traffic,
+        Gate, GateInput, GatePhase, cluster::host_agents::login_failures,
+        failures::clearing_checks, workload::traffic::Traffic,
     },
     state::{
         BrokenLock, Enrolment, HostLock, HostRun, LockStage, OrderEntry, Rollout, StagingProgress,
@@ -193,6 +197,7 @@ pub fn decide(state: &State, view: &View, now_ms: u64) -> Decision {
         };
         decider.drive();
         decider.finish(&mut decision);
+        decision.commands.extend(deadlines::checkpoint(view, rollout));
     }
     // A turn whose lock was broken has ended, but its host may still be lent.
     let broken_turns = state.broken.iter().filter_map(|it| state.rollouts.get(&it.rollout));
@@ -207,6 +212,7 @@ pub fn decide(state: &State, view: &View, now_ms: u64) -> Decision {
         decision.commands.push(Cmd::CloseBroken { token: broken.token });
     }
     decision.commands.extend(temporary_settings::drive(state, view, now_ms));
+    decision.commands.extend(alarms::drive(state, view, now_ms));
     decision.commands.extend(proofs::drive(state, view, now_ms));
     decision.commands.extend(crate::apply::cluster_names::returned_clusters(state, view));
     decision.wanted = desired_requests(state, view);
@@ -402,8 +408,7 @@ impl<'a> RolloutDecider<'a> {
     }
 
     pub(crate) fn wait_for_agent(&mut self, host: &HostId, what: &str) {
-        let mut remedy =
-            format!("{}; the rollout continues automatically then", start_agent_remedy(host));
+        let mut remedy = format!("{}; the rollout then continues", start_agent_remedy(host));
         // No other host agent can finish a locked host's sequence.
         if let Some(lock) = self.state.lock_in_force(host) {
             let breaks = operator_actions::break_command(self.state, lock);
@@ -562,6 +567,8 @@ fn desired_requests(state: &State, view: &View) -> DesiredRequests {
         let package = demand.and_then(|d| d.package.clone());
         // A scan costs memory on the DolphinDB leader controller, so none is requested while nothing depends on it.
         let chunks = demand.is_some_and(|d| d.package.is_some())
+            || view.unhealthy.contains(&cluster)
+            || state.failed_hosts(&cluster).flat_map(clearing_checks).any(Gate::scans_chunks)
             || active.into_iter().chain(state.colocated_turns(&cluster)).any(|r| match r.state {
                 RolloutState::Staging => r.baseline.is_none(),
                 RolloutState::Running | RolloutState::Paused | RolloutState::Verifying => true,

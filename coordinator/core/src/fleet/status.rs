@@ -12,8 +12,12 @@ use grayfin_types::{
 };
 
 use crate::{
-    apply::windows::{self, closed_reason, wave_name},
+    apply::{
+        deadlines::shown_waits,
+        windows::{self, closed_reason, wave_name},
+    },
     fleet::eligibility::{FleetRolloutView, Reachability, ScheduleForecast},
+    health,
     state::{FleetRollout, FleetRolloutMember, FleetRolloutStage, HostRun, State},
     view::View,
 };
@@ -66,6 +70,10 @@ pub fn fleet_rollout_status(
     let count = fleet_rollout.strategy.waves.len();
     let waves: Vec<WaveStatus> = (0..count).map(|wave| look.wave_status(wave)).collect();
     let stands = look.stall_reason();
+    let begun = fleet_rollout.members.iter().filter(|(_, member)| member.rollout.is_some());
+    let is_overdue = state
+        .unfinished_rollouts()
+        .any(|it| it.is_overdue() && fleet_rollout.members.contains_key(&it.cluster));
     FleetRolloutStatus {
         id: fleet_rollout.id.clone(),
         target: fleet_rollout.target.clone(),
@@ -79,10 +87,11 @@ pub fn fleet_rollout_status(
         who: stands.as_ref().map(|why| why.code.responsible()),
         remedy: stands.as_ref().map(|why| why.remedy.clone()).unwrap_or_default(),
         text: stands.map_or_else(|| look.headline(), |why| why.evidence),
-        ends_ms: look.predicted_end_ms(),
+        ends_ms: look.predicted_end_ms().filter(|_| !is_overdue),
         waves,
         acts: fleet_rollout.acts.clone(),
         ways_out: Vec::new(),
+        health: health::worst(state, view, begun.map(|(cluster, _)| cluster), now_ms),
     }
 }
 
@@ -280,8 +289,11 @@ impl FleetRolloutView<'_> {
         let hindrance = if waiting { self.blocker(cluster, member) } else { None };
         let hindrance = hindrance.and_then(|it| self.describe(cluster, member, it));
         let until_ms = hindrance.as_ref().and_then(|(_, until_ms)| *until_ms);
-        let who = |why: &Reason| why.code.responsible();
         let rollout = member.rollout.as_ref().and_then(|id| self.state.rollouts.get(id));
+        let who = |why: &Reason| {
+            let who = why.code.responsible();
+            if rollout.is_some_and(|it| it.is_overdue()) { who.or_operator() } else { who }
+        };
         // An abort leaves no other reason.
         let aborted = || {
             let text = format!("its rollout was aborted; {}", progress());
@@ -302,7 +314,11 @@ impl FleetRolloutView<'_> {
         };
         let reason = hindrance
             .map(|(why, _)| why)
-            .or_else(|| rollout.and_then(|rollout| rollout.waiting.first().cloned()))
+            .or_else(|| {
+                rollout.and_then(|rollout| {
+                    shown_waits(self.state, rollout, rollout.waiting.clone()).into_iter().next()
+                })
+            })
             .or_else(|| member.found.reason.clone())
             .or_else(|| (member.state == ClusterState::Failed).then(aborted));
         let text = match (member.state, &reason, &member.skipped) {

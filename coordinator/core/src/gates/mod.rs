@@ -41,7 +41,7 @@ use crate::{
 pub use crate::state::gate::Gate;
 pub(crate) use cluster::after_host::{is_target, settling_times};
 pub(crate) use cluster::availability::{
-    has_unavailable_chunks, killable_controllers, last_copy_warning, unavailable_chunk,
+    has_unavailable_chunks, killable_controllers, last_copy_warning,
 };
 pub(crate) use cluster::host_agents::{nodes_down, unaccepted_down_nodes};
 pub(crate) use input::host_version;

@@ -4,6 +4,7 @@ mod advice;
 mod failures;
 pub mod halt_cause;
 mod log;
+mod notices;
 pub(crate) mod peers;
 pub(crate) mod state;
 pub mod status_view;

@@ -27,6 +27,7 @@ pub fn view_from_reasons(
         RolloutHealth::Waiting
     };
     StatusView {
+        health: None,
         at_ms: wall_ms,
         standing,
         now: state.to_string(),

@@ -26,6 +26,8 @@ use crate::{
     state::NodesByCluster,
     state::{
         StagingWatch, WatchedProcesses,
+        alarms::Alarm,
+        deadlines::WaitClocks,
         fleet::FleetCmd,
         joining::{Admission, GroupChangeRequest},
         proofs::TrialObservation,
@@ -433,6 +435,12 @@ pub enum ControlAction {
         #[serde(default, skip_serializing_if = "super::is_default")]
         clears_version: bool,
     },
+    /// A host is meant to stay down, and raises no alarm. It stays failed, or left down.
+    MuteHost {
+        host: HostId,
+        /// In this cluster only; otherwise in all of the machine.
+        cluster: Option<ClusterId>,
+    },
     /// The tool that had the host's turn has exited.
     GiveBack,
     /// The tool of a turn has exited, and the host is given back when it has left this boot.
@@ -490,6 +498,7 @@ impl ControlAction {
             Self::AcceptFailures { .. } => Self::ACCEPT_FAILURES,
             Self::AcknowledgeLoss => "acknowledge-loss",
             Self::AcknowledgeHost { .. } => "acknowledge",
+            Self::MuteHost { .. } => "mute",
             Self::GiveBack => "give back",
             Self::AwaitReboot { .. } => "await reboot",
             Self::BreakLock { .. } => "break",
@@ -620,11 +629,17 @@ pub enum PackageAction {
     Remove,
 }
 
-/// A change to the queue of notifications.
+/// A change to what the site is told.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "notice")]
 pub enum NoticeAction {
-    /// A rollout has waited for an operator for too long.
+    /// A cluster's alarm is raised, has changed, or has ended.
+    Alarm { cluster: ClusterId, alarm: Option<Alarm> },
+    /// A muted host is healthy again, or is being repaired.
+    Unmute { cluster: ClusterId, host: HostId },
+    /// A checkpoint of a rollout's clocks. A wait that has become overdue is notified.
+    Clocks { rollout: RolloutId, clocks: WaitClocks },
+    /// Up to format 15: a rollout has waited for an operator for too long.
     Overdue {
         rollout: RolloutId,
         /// When the wait began, milliseconds since 1970.

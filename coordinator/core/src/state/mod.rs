@@ -3,7 +3,9 @@
 //! Everything here is plain data with a JSON representation, versioned by [`STATE_VERSION`]. Only [`crate::apply()`]
 //! changes it.
 
+pub mod alarms;
 pub mod commands;
+pub mod deadlines;
 mod failures;
 pub mod fleet;
 pub(crate) mod gate;
@@ -108,6 +110,10 @@ pub struct State {
     /// Notifications still to be sent.
     #[serde(default, skip_serializing_if = "NoticeQueue::is_empty")]
     pub notices: NoticeQueue,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub alarms: BTreeMap<ClusterId, alarms::Alarm>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub muted_hosts: alarms::MutedHosts,
     /// Fleet settings and fleet rollouts.
     #[serde(default, skip_serializing_if = "Fleet::is_empty")]
     pub fleet: Fleet,
@@ -153,6 +159,8 @@ impl Default for State {
             rollouts: SharedMap::default(),
             packages: BTreeMap::new(),
             notices: NoticeQueue::default(),
+            alarms: BTreeMap::new(),
+            muted_hosts: BTreeMap::new(),
             fleet: Fleet::default(),
             proofs: Proofs::default(),
             failures: BTreeMap::new(),
@@ -440,7 +448,7 @@ pub const WAITING_MAX: usize = 500;
 pub struct NoticeQueue {
     /// Still to be sent, oldest first.
     pub pending: VecDeque<Notice>,
-    /// The start of the last wait that was notified, by rollout.
+    /// Up to format 15: the start of the last wait that was notified, by rollout.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub waits: BTreeMap<RolloutId, u64>,
 }

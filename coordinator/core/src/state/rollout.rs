@@ -21,6 +21,7 @@ use crate::{
     legacy::halt_cause::HaltCause,
     state::{
         OrderBody,
+        deadlines::{Milestone, WaitClass, WaitClocks},
         host_run::{HostRun, StagingProgress},
         verdicts::verdict,
         workload::HostWorkload,
@@ -130,6 +131,9 @@ pub struct Rollout {
     pub waiting: Vec<Reason>,
     /// Since when, milliseconds since 1970.
     pub waiting_since_ms: Option<u64>,
+    /// Read it with [`Self::is_overdue`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub wait_clocks: Option<WaitClocks>,
     /// Why it is halted.
     pub halted: Option<Reason>,
     /// When it halted last, milliseconds since 1970. `None` before format 15.
@@ -143,10 +147,6 @@ pub struct Rollout {
     pub last_seq: Seq,
     /// The last event's hash.
     pub last_hash: String,
-}
-
-pub const fn is_emergency(code: Code) -> bool {
-    matches!(code, Code::SecondHostDown | Code::HaltWorsened)
 }
 
 impl Rollout {
@@ -314,9 +314,33 @@ impl Rollout {
         why.code == Code::NodeDown && old.flat_map(|it| &it.nodes).any(|it| why.is_about(&it.alias))
     }
 
-    /// The first thing that has gone wrong while a host is down or the rollout is halted. It cannot wait.
-    pub fn emergency(&self) -> Option<&Reason> {
-        self.waiting.iter().find(|why| is_emergency(why.code))
+    pub(crate) fn milestone(&self) -> Milestone {
+        let locked = self.current_host().filter(|run| run.phase() != HostPhase::Granting);
+        Milestone {
+            state: self.state,
+            staged_hosts: self
+                .hosts
+                .iter()
+                .filter(|run| run.staging == StagingProgress::Done)
+                .count(),
+            ended_hosts: self.hosts.iter().filter(|run| run.has_ended()).count(),
+            phase: locked.map(|run| run.phase()),
+            is_lent: locked.is_some_and(|run| run.is_lent()),
+        }
+    }
+
+    pub(crate) fn current_clocks(&self) -> Option<&WaitClocks> {
+        self.wait_clocks.as_ref().filter(|clocks| clocks.milestone == self.milestone())
+    }
+
+    pub(crate) fn is_overdue_for(&self, class: WaitClass) -> bool {
+        self.current_clocks().is_some_and(|clocks| clocks.overdue.contains(&class))
+    }
+
+    /// Whether a wait is past its deadline, and so needs a person. A requested pause is only notified.
+    pub fn is_overdue(&self) -> bool {
+        self.current_clocks()
+            .is_some_and(|clocks| clocks.overdue.iter().any(|it| *it != WaitClass::Pause))
     }
 
     /// What a result of the site check must be about to count now; `None` without a check, while a host is down,

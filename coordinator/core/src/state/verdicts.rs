@@ -190,7 +190,7 @@ pub const fn verdict(code: Code) -> Verdict {
         Code::NotCaughtUp | Code::QuorumAtRisk => unknown(Gate::ControllersCaughtUp),
         Code::GroupBehind | Code::GroupAtRisk => unknown(Gate::GroupsCaughtUp),
         Code::GraphStopped => unknown(Gate::StreamGraphs),
-        Code::NodeDown | Code::SecondHostDown | Code::HaltWorsened | Code::PartitionCapacity => {
+        Code::NodeDown | Code::NodeLost | Code::PossibleOutage | Code::PartitionCapacity => {
             unknown(Gate::NodesUp)
         }
         Code::ScriptFailed

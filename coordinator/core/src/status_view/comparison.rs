@@ -19,6 +19,7 @@ use crate::{
         snapshot,
         workload::subscriptions,
     },
+    health::{Health, NodeState},
     state::{Rollout, State},
     view::View,
 };
@@ -31,6 +32,7 @@ pub(super) fn build(
     state: &State,
     rollout: &Rollout,
     live: Option<(&View, u64)>,
+    health: Option<&Health<'_>>,
 ) -> Option<Comparison> {
     let nodes = rollout
         .upgraded_nodes()
@@ -49,7 +51,9 @@ pub(super) fn build(
             notes: vec![format!("queries, writes and latency are {}", not_judged(why))],
         })
     };
-    let now = match (input.as_ref().map(snapshot), &rollout.probes_after) {
+    let probes = input.as_ref().map(snapshot);
+    let is_current = matches!(probes, Some(Ok(_)));
+    let now = match (probes, &rollout.probes_after) {
         _ if rollout.plan.canary == CanarySpec::Off => return unjudged("the canary is off"),
         (Some(Ok(now)), _) => now,
         (Some(Err(Unjudged::Never(why))), _) => return unjudged(why),
@@ -59,9 +63,15 @@ pub(super) fn build(
     };
     let speeds = judge(&rollout.probes_before, &now, rollout.plan.policy.slow_factor);
     let row = |alias: &NodeAlias| {
-        let results = now.upgraded.get(alias).filter(|it| !it.is_empty());
+        // The figures of an ended rollout are its record.
+        let node_state =
+            health.filter(|_| live.is_some()).map_or(NodeState::Up, |it| it.facts.state_of(alias));
+        let results =
+            now.upgraded.get(alias).filter(|it| !it.is_empty() && node_state == NodeState::Up);
         let (failed, result) = match (results, speeds.get(alias)) {
             _ if rollout.exits.contains_key(alias) => (true, "has exited".to_owned()),
+            _ if node_state.is_down() => (true, "does not answer".to_owned()),
+            _ if node_state == NodeState::Unseen => (false, "not known".to_owned()),
             (Some(it), _) if !it.serves() => (it.failing().is_some(), "fails queries".to_owned()),
             _ if now.refusing_writes.as_ref().is_some_and(|it| it.contains(alias)) => {
                 (true, "refuses writes".to_owned())
@@ -75,7 +85,8 @@ pub(super) fn build(
             (_, Some(Speed::NotJudged(why))) => {
                 (false, format!("answers; latency is {}", not_judged(why)))
             }
-            (_, Some(Speed::Fine)) => (false, "passes".to_owned()),
+            (_, Some(Speed::Fine)) if is_current => (false, "passes".to_owned()),
+            (_, Some(Speed::Fine)) => (false, "passed earlier".to_owned()),
         };
         let before = rollout.probes_before.get(alias).and_then(latency_of);
         ComparisonRow {
@@ -105,9 +116,11 @@ pub(super) fn build(
         .then(|| format!("writes are {}", not_judged("the host agent of the canary is too old")));
     let hosts = rollout.upgraded_hosts().map(|run| &run.host);
     let subscriptions = input.and_then(|input| subscriptions::unjudged_note(&input, hosts));
+    let age = (!is_current && rollout.probes_after.is_some())
+        .then(|| "these figures are from the last check, and not current".to_owned());
     Some(Comparison {
         rows: rows.collect(),
-        notes: notes.into_iter().chain(writes).chain(subscriptions).collect(),
+        notes: age.into_iter().chain(notes).chain(writes).chain(subscriptions).collect(),
     })
 }
 

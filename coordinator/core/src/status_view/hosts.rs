@@ -17,6 +17,7 @@ use crate::{
     },
     decide::{decide, next_host, permit::lost_promises},
     gates::{self, Gate, GateInput, GatePhase},
+    health::Health,
     state::{HostRun, Rollout, StagingProgress, State},
     status_view::{LeadersView, rollback, stop_advice, vouch_actions},
     view::View,
@@ -204,30 +205,31 @@ pub(super) fn annotate_failed_checks(rollout: &Rollout, lines: &mut [HostSummary
     }
 }
 
-/// A host that is down does not just wait for its turn.
+/// A host that is down does not just wait for its turn, and the last report of a silent one is no news.
 pub(super) fn annotate_down_hosts(
     state: &State,
     rollout: &Rollout,
-    view: Option<&View>,
+    health: &Health<'_>,
     lines: &mut [HostSummary],
 ) {
-    let has_exited_nodes = |host: &HostId| {
-        let facts = view.and_then(|view| view.facts(host, &rollout.cluster));
-        facts.is_some_and(|it| {
-            it.value.nodes.iter().any(|node| node.process == ProcessState::Absent)
-        })
-    };
-    let is_waiting = !rollout.state.is_final() && rollout.plan.kind().controls_nodes();
-    for line in lines.iter_mut().filter(|line| is_waiting && line.group == HostGroup::Pending) {
-        if state.is_left_down(&rollout.cluster, &line.host) {
-            "down, waits for its repair".clone_into(&mut line.step);
-        } else if has_exited_nodes(&line.host) {
-            "a node is down; waits for its turn".clone_into(&mut line.step);
-        } else if rollout.state == RolloutState::Halted
-            && view.is_some_and(|view| !view.is_connected(&line.host))
-        {
-            "its host agent is not connected".clone_into(&mut line.step);
-        }
+    let down_nodes = health.facts.nodes.values().filter(|node| node.state.is_down());
+    let down_hosts = std::collections::BTreeSet::from_iter(down_nodes.filter_map(|node| node.host));
+
+    for line in lines.iter_mut().filter(|_| rollout.plan.kind().controls_nodes()) {
+        let step = &line.step;
+        line.step = match line.group {
+            HostGroup::Pending if state.is_left_down(&rollout.cluster, &line.host) => {
+                "down, waits for its repair".to_owned()
+            }
+            _ if health.facts.is_silent(&line.host) => {
+                line.progress = None;
+                format!("no news; last seen: {step}")
+            }
+            _ if !down_hosts.contains(&line.host) => continue,
+            HostGroup::Pending => "a node is down; waits for its turn".to_owned(),
+            HostGroup::Done | HostGroup::Skipped => format!("{step}, but a node is down"),
+            HostGroup::InProgress | HostGroup::Failed | HostGroup::Other => continue,
+        };
     }
 }
 
@@ -348,6 +350,7 @@ pub fn explain(state: &State, view: &View, id: &RolloutId, now_ms: u64) -> Optio
         decide(state, view, now_ms).waiting.remove(id).unwrap_or_default()
     };
     crate::apply::dead_hosts::update_reasons(state, rollout, &mut waiting);
+    let mut waiting = crate::apply::deadlines::shown_waits(state, rollout, waiting);
     add_obstacles(state, view, rollout, &mut waiting, now_ms);
     // The node states of a host whose agent is silent are unknown.
     let is_down = |host: &HostId, alias: &NodeAlias| {

@@ -14,11 +14,12 @@ use grayfin_types::{
 
 use crate::{
     State, View,
-    apply::{data_loss, dead_hosts, failures},
+    apply::{data_loss, dead_hosts, deadlines::shown_waits, failures},
     decide::{are_same_reasons, decide},
     forecast::Forecast,
     gates::{Gate, cluster::open_locks::unknown_lock, software::same_software::describe_drift},
-    state::{HostRun, LockStage, Rollout, rollout::is_emergency},
+    health,
+    state::{HostRun, LockStage, Rollout},
     status_view::{self, hosts::explain, join_alike},
     view::{
         cluster::{Topology, join_remedy},
@@ -135,7 +136,7 @@ fn build_status(
                 leave_down: run.leave_down.clone(),
             })
             .collect(),
-        waiting,
+        waiting: shown_waits(state, rollout, waiting),
         waiting_since_ms: rollout.waiting_since_ms,
         canary: live_canary_status(rollout, view),
         data_loss: rollout.data_loss(),
@@ -170,9 +171,8 @@ fn display_phase(rollout: &Rollout, run: &HostRun) -> HostPhase {
 /// What a rollout waits for. The log has the evidence from when the wait began; while it is the same wait, `now` shows
 /// its progress.
 fn wait_reasons(rollout: &Rollout, now: &BTreeMap<RolloutId, Vec<Reason>>) -> Vec<Reason> {
-    let mut stops = data_loss::open_findings(rollout);
+    let stops = data_loss::open_findings(rollout);
     if !stops.is_empty() {
-        stops.extend(rollout.waiting.iter().filter(|why| is_emergency(why.code)).cloned());
         return stops;
     }
     let newer = now.get(&rollout.id).filter(|newer| are_same_reasons(newer, &rollout.waiting));
@@ -183,10 +183,12 @@ fn wait_reasons(rollout: &Rollout, now: &BTreeMap<RolloutId, Vec<Reason>>) -> Ve
 pub fn hosts(state: &State, view: &View, now_ms: u64) -> Vec<HostLine> {
     let mut lines = enrolled_hosts(state, view, now_ms);
     for cluster in state.clusters() {
-        if let Some(why) = failures::mixed_versions(state, view, &cluster)
-            && let Some(first) = lines.iter_mut().find(|line| line.clusters.contains(&cluster))
-        {
-            first.problems.push(to_problem(why));
+        let first_host = state.hosts.in_cluster(&cluster).next();
+        let index =
+            first_host.and_then(|it| lines.binary_search_by(|line| line.host.cmp(&it.host)).ok());
+        if let Some(first) = index.and_then(|index| lines.get_mut(index)) {
+            first.problems.extend(failures::mixed_versions(state, view, &cluster).map(to_problem));
+            first.health.push(health::summarize(state, view, &cluster, now_ms));
         }
         let (mut topology, dead) =
             (Topology::from_view(state, view, &cluster), state.dead_nodes(&cluster));
@@ -289,7 +291,14 @@ pub fn enrolled_hosts(state: &State, view: &View, now_ms: u64) -> Vec<HostLine> 
                 agent_version: enrolment.agent_version.clone(),
                 boot_id: view.boot_id(&enrolment.host).map(str::to_owned),
                 facts_age_ms: facts.iter().map(|f| now_ms.saturating_sub(f.at_ms)).max(),
-                nodes: facts.iter().flat_map(|f| f.value.nodes.iter().map(node_line)).collect(),
+                nodes: facts
+                    .iter()
+                    .flat_map(|facts| {
+                        let is_fresh =
+                            now_ms.saturating_sub(facts.at_ms) <= view.limits.fact_age_max_ms;
+                        facts.value.nodes.iter().map(move |node| node_line(node, is_fresh))
+                    })
+                    .collect(),
                 open_lock: enrolment
                     .clusters
                     .iter()
@@ -297,6 +306,7 @@ pub fn enrolled_hosts(state: &State, view: &View, now_ms: u64) -> Vec<HostLine> 
                 lent_to: facts.iter().find_map(|it| it.value.standing.lent_to.clone()),
                 problems,
                 ways_out: Vec::new(),
+                health: Vec::new(),
             }
         })
         .collect()
@@ -311,8 +321,10 @@ pub const fn is_running(node: &NodeFacts) -> Option<bool> {
     }
 }
 
-fn node_line(node: &NodeFacts) -> (String, String, String, String) {
-    let process = is_running(node).map_or("unknown", |runs| if runs { "up" } else { "down" });
+fn node_line(node: &NodeFacts, is_fresh: bool) -> (String, String, String, String) {
+    let process = is_running(node)
+        .filter(|_| is_fresh)
+        .map_or("unknown", |runs| if runs { "up" } else { "down" });
     let version = match &node.version {
         Observed::Known(version) => version.to_string(),
         Observed::Unknown(why) => why.clone(),

@@ -33,7 +33,11 @@ use crate::{
     decide::vouching,
     forecast::Forecast,
     gates::{self, Gate, GateInput, GatePhase},
-    state::{CanaryPhase, HostRun, Rollout, State, rollout::is_emergency, verdicts::verdict},
+    health,
+    state::{
+        CanaryPhase, HostRun, Rollout, State, alarms::is_alarm, deadlines::WaitClass,
+        verdicts::verdict,
+    },
     view::View,
 };
 
@@ -56,8 +60,12 @@ pub fn build(
     now.actions = available_actions(state, rollout, wall_ms);
     hosts::annotate_staging(rollout, &mut now.hosts);
     hosts::annotate_failed_checks(rollout, &mut now.hosts);
-    hosts::annotate_down_hosts(state, rollout, live.map(|(view, _)| view), &mut now.hosts);
-    now.comparison = comparison::build(state, rollout, live);
+    let current = live.filter(|_| state.is_latest(rollout));
+    let cluster_health =
+        current.map(|(view, now_ms)| health::of(state, view, &rollout.cluster, now_ms));
+    now.health = current
+        .and_then(|(view, now_ms)| health::worst(state, view, state.clusters_of(rollout), now_ms));
+    now.comparison = comparison::build(state, rollout, live, cluster_health.as_ref());
     hosts::annotate_exits(rollout, &mut now.hosts);
     if rollout.state == RolloutState::Staging {
         let (ready, all) = hosts::staging_counts(rollout);
@@ -67,7 +75,7 @@ pub fn build(
     let seen = LeadersView { state, view, rollout, now_ms, wall_ms };
     let mut reasons = status.waiting.clone();
     hosts::add_obstacles(state, view, rollout, &mut reasons, now_ms);
-    reasons.sort_by_key(|why| !is_emergency(why.code));
+    reasons.sort_by_key(|why| !is_alarm(why.code));
     now.waits = group_waits(
         &reasons,
         |reason, alike| seen.wait_progress(reason, alike),
@@ -83,12 +91,18 @@ pub fn build(
     }
     now.actions.splice(..0, vouch_actions(state, view, rollout, now_ms));
     hosts::enrich(&seen, &mut now.hosts);
+    if let Some(health) = &cluster_health {
+        hosts::annotate_down_hosts(state, rollout, health, &mut now.hosts);
+    }
     if let Some(writes) = seen.describe_writes(&status.canary) {
         now.canary = format!("{writes}; {}", now.canary);
     }
     if let Some((since_ms, limit_ms)) = seen.current_step_timing() {
         now.since_ms = Some(since_ms);
-        now.limit_ms = limit_ms;
+        // A limit that has passed is none.
+        now.limit_ms = limit_ms.filter(|limit_ms| wall_ms.saturating_sub(since_ms) <= *limit_ms);
+    } else if let Some(waited_ms) = seen.longest_wait_ms() {
+        now.since_ms = now.since_ms.map(|since_ms| since_ms.min(wall_ms.saturating_sub(waited_ms)));
     }
     now.leader = seen.leader().map(|(alias, _)| alias);
     // Nobody knows when an operator acts, or how long it is until a window opens. An abort ends the rollout early.
@@ -110,6 +124,7 @@ pub fn from_status(status: &RolloutStatus, wall_ms: u64) -> StatusView {
     StatusView {
         at_ms: wall_ms,
         standing,
+        health: None,
         now: loss_prefix(status)
             + &headline(status)
             + data_loss::unverified_suffix(status.unverified_rows.as_ref())
@@ -146,12 +161,8 @@ pub(crate) fn rollout_waits(state: RolloutState, reasons: &[Reason]) -> Vec<Wait
     let stopped =
         matches!(state, RolloutState::Halted | RolloutState::Incomplete | RolloutState::Failed);
     let clears =
-        |code: Code| if stopped { require_person(code.responsible()) } else { code.responsible() };
+        |code: Code| if stopped { code.responsible().or_operator() } else { code.responsible() };
     group_waits(reasons, |_, _| None, clears)
-}
-
-const fn require_person(who: Responsible) -> Responsible {
-    if matches!(who, Responsible::Automatic) { Responsible::You } else { who }
 }
 
 fn rollout_health(status: &RolloutStatus, waits: &[Wait]) -> RolloutHealth {
@@ -403,7 +414,7 @@ impl LeadersView<'_> {
                 "the canary does not write now"
             }
             Some(why) => why.evidence.as_str(),
-            None if self.rollout.emergency().is_some() => {
+            None if !self.state.alarm_reasons(&self.rollout.cluster).is_empty() => {
                 return Some("its writes continue, but those of clients may fail".to_owned());
             }
             None => return Some("writes continue".to_owned()),
@@ -413,7 +424,10 @@ impl LeadersView<'_> {
 
     /// Returns the progress of a wait of known duration.
     fn wait_progress(&self, reason: &Reason, alike: usize) -> Option<Progress> {
-        if self.rollout.halted.is_some() || self.rollout.plan.kind().is_turn() {
+        if self.rollout.halted.is_some()
+            || self.rollout.is_overdue()
+            || self.rollout.plan.kind().is_turn()
+        {
             // The wait failed and is over; or this is a turn, not an upgrade.
             return None;
         }
@@ -436,7 +450,10 @@ impl LeadersView<'_> {
 
     /// While the agent of a halted rollout's host is still working, nobody has to decide anything.
     fn postpone_decision(&self, waits: &mut [Wait]) {
-        let Some(halted) = &self.rollout.halted else { return };
+        let Some(halted) = self.rollout.halted.as_ref().filter(|_| !self.rollout.is_overdue())
+        else {
+            return;
+        };
         let busy = |run: &&HostRun| run.is_current() && operator_actions::is_busy(run);
         let Some(run) = self.rollout.hosts.iter().find(busy) else { return };
         for wait in waits.iter_mut().filter(|wait| wait.code == halted.code) {
@@ -448,8 +465,13 @@ impl LeadersView<'_> {
 
     /// Returns who can currently clear a reason with this code.
     fn responsible_for(&self, code: Code) -> Responsible {
-        if self.rollout.halted.as_ref().is_some_and(|why| why.code == code) {
-            return require_person(code.responsible());
+        let causes = self
+            .rollout
+            .halted
+            .iter()
+            .flat_map(|halt| self.rollout.standing_causes().into_iter().chain([halt.clone()]));
+        if self.rollout.is_overdue() || causes.map(|why| why.code).any(|it| it == code) {
+            return code.responsible().or_operator();
         }
         let away = || {
             let missing = self
@@ -463,6 +485,13 @@ impl LeadersView<'_> {
         } else {
             code.responsible()
         }
+    }
+
+    /// Unlike the time of the last change of its reasons, this does not start again.
+    fn longest_wait_ms(&self) -> Option<u64> {
+        let clocks = &self.view.wait_timers.get(&self.rollout.id)?.clocks;
+        let classes = self.rollout.waiting.iter().map(|why| WaitClass::of(why.code));
+        classes.filter_map(|class| clocks.elapsed_ms.get(&class).copied()).max()
     }
 
     /// When the current step began, and the timeout after which the rollout halts.
@@ -543,8 +572,8 @@ fn group_waits(
     // Each node that has gone down has its own start command, and each alarm its own evidence.
     let shares_line = |one: &Reason, other: &Reason| {
         one.code == other.code
-            && (!is_emergency(one.code) || one.remedy == other.remedy)
-            && (one.code != Code::HaltWorsened || one.evidence == other.evidence)
+            && (!is_alarm(one.code) || one.remedy == other.remedy)
+            && (one.code != Code::PossibleOutage || one.evidence == other.evidence)
     };
     for (at, reason) in reasons.iter().enumerate() {
         if reasons.iter().take(at).any(|earlier| shares_line(earlier, reason)) {
@@ -576,7 +605,13 @@ pub fn join_alike(alike: &[&Reason]) -> String {
     if others.iter().all(|other| other.evidence == first.evidence) {
         return format!("{}: {}", subject_list(alike), first.evidence);
     }
-    format!("{}: {} (also {})", first.subject, first.evidence, subject_list(others))
+
+    let others: Vec<&Reason> =
+        others.iter().copied().filter(|other| other.subject != first.subject).collect();
+    if others.is_empty() {
+        return format!("{}: {}", first.subject, first.evidence);
+    }
+    format!("{}: {} (also {})", first.subject, first.evidence, subject_list(&others))
 }
 
 fn subject_list(reasons: &[&Reason]) -> String {
@@ -721,7 +756,7 @@ fn describe_effect(state: &State, verb: RolloutAction, rollout: &Rollout) -> Str
             "end the rollout; the failed host is not repaired".to_owned()
         }
         RolloutAction::Abort => run.map_or_else(
-            || "end the rollout; no host is down".to_owned(),
+            || "end the rollout; it stops no further host".to_owned(),
             |run| describe_abort(run, rollout),
         ),
     }
@@ -741,7 +776,7 @@ fn describe_abort(run: &HostRun, rollout: &Rollout) -> String {
         _ if forward || lacks_undo && run.may_be_down() => {
             format!("start {host} with {target}, then end the rollout")
         }
-        _ if lacks_undo => "end the rollout; no host is down".to_owned(),
+        _ if lacks_undo => "end the rollout; it stops no further host".to_owned(),
         Some(
             SequenceState::Running { .. } | SequenceState::Lent | SequenceState::Failed { .. },
         ) => {

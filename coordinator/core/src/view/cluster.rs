@@ -69,6 +69,8 @@ pub struct ClusterView {
     pub chunks: Option<ChunkScan>,
     /// Whom each DolphinDB controller names as leader, and since when without a break.
     pub votes: BTreeMap<NodeAlias, (NodeAlias, u64)>,
+    /// When a probe last found no leader.
+    pub leaderless_ms: Option<u64>,
     /// Chunks in construction: id to version and the time of the first scan that saw that version.
     pub constructing: BTreeMap<String, (i64, u64)>,
     /// Those of them that did not move between two scans far enough apart (S7).
@@ -108,6 +110,9 @@ impl ClusterView {
                 (voter.clone(), (leader.clone(), since))
             })
             .collect();
+        if facts.leader.known().is_none() {
+            self.leaderless_ms = Some(now_ms);
+        }
         if facts.chunks.known().is_some() {
             let kept = Observed::Unknown("the next scan is not there yet".to_owned());
             // Chunks are ignored if they come from a controller that the others do not name as their leader.

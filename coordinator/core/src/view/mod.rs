@@ -7,6 +7,7 @@
 //! only ([`View::watched_clusters`]), and facts are shared, so that a copy is cheap.
 
 pub mod cluster;
+pub mod timers;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,7 +17,7 @@ use std::{
 use grayfin_types::{
     ClusterId, Code, DdbVersion, HostId, LedgerId, NodeAlias, OrderNumber, RolloutId, Token,
     cluster::ClusterFacts,
-    host::{HostFacts, ProcessState},
+    host::{HostFacts, NodeSpec, ProcessState},
     host_sequence::{Report, ReportKind},
     ids::NodeRole,
     packages::{PackageTransfer, TransferState},
@@ -89,6 +90,25 @@ pub struct HostView {
     pub ran_in: BTreeMap<ClusterId, String>,
     /// When each node's process was last seen to change.
     pub changed_ms: BTreeMap<(ClusterId, NodeAlias), u64>,
+    /// Its nodes when its last connection ended.
+    pub former_nodes: BTreeMap<ClusterId, Vec<NodeSpec>>,
+}
+
+impl HostView {
+    /// Its nodes by its last report, however old.
+    pub(crate) fn last_nodes(&self, cluster: &ClusterId) -> Vec<&NodeSpec> {
+        match self.facts.get(cluster) {
+            Some(facts) => facts.value.nodes.iter().map(|node| &node.spec).collect(),
+            None => self.former_nodes.get(cluster).into_iter().flatten().collect(),
+        }
+    }
+
+    fn forget_facts(&mut self) {
+        for (cluster, facts) in std::mem::take(&mut self.facts) {
+            self.former_nodes
+                .insert(cluster, facts.value.nodes.iter().map(|node| node.spec.clone()).collect());
+        }
+    }
 }
 
 /// A canary's transient report.
@@ -100,6 +120,8 @@ pub struct LiveCanary {
     pub epoch: u64,
     /// What it reported.
     pub status: CanaryStatus,
+    /// Its report before this one had a problem.
+    pub had_problem: bool,
 }
 
 /// The phase of the host that a rollout is working on.
@@ -156,8 +178,14 @@ pub struct View {
     pub checks_since: BTreeMap<(RolloutId, HostId, OrderNumber), u64>,
     /// Since when each rollout has waited for something other than what is recorded.
     pub waits_since: BTreeMap<RolloutId, u64>,
-    /// Since when each possible outage of a halted rollout's cluster has lasted, by its subject.
-    pub alarms_since: BTreeMap<(RolloutId, String), u64>,
+    /// When this coordinator began to lead.
+    pub first_tick_ms: Option<u64>,
+    pub limits: timers::SiteLimits,
+    /// The clusters for which Grayfin is on duty.
+    pub duties: BTreeMap<ClusterId, timers::Duty>,
+    /// The watched clusters that lack a node or a copy. Their chunks are scanned.
+    pub unhealthy: BTreeSet<ClusterId>,
+    pub wait_timers: BTreeMap<RolloutId, timers::WaitTimer>,
     /// Since when each rollout has had its lock without a change of its state.
     pub held: BTreeMap<RolloutId, Timestamped<(Token, RolloutState)>>,
     /// Since when time counts for upgrades that may prove something, with what is recorded, and whether it counts.
@@ -180,7 +208,7 @@ impl View {
             return;
         }
         // Facts of an earlier connection may be those of an earlier host agent process.
-        entry.facts.clear();
+        entry.forget_facts();
         for cluster in connection.fences.keys() {
             // A new process numbers its probes from the beginning, but its next probe is still newer.
             let last = self.clusters.get_mut(cluster).and_then(|seen| seen.facts.as_mut());
@@ -198,7 +226,7 @@ impl View {
         {
             entry.connection = None;
             entry.lost_ms = Some(now_ms);
-            entry.facts.clear();
+            entry.forget_facts();
         }
     }
 
@@ -288,7 +316,9 @@ impl View {
         if !runs_it {
             return;
         }
-        let value = LiveCanary { host: host.clone(), epoch, status };
+        let had_problem =
+            self.canaries.get(rollout).is_some_and(|it| it.value.status.problem.is_some());
+        let value = LiveCanary { host: host.clone(), epoch, status, had_problem };
         self.canaries.insert(rollout.clone(), Timestamped { at_ms: now_ms, value });
     }
 
@@ -402,20 +432,26 @@ impl View {
         }
     }
 
-    /// Returns the clusters that have to be probed: somebody queries them, or a rollout is in progress.
+    /// Returns the clusters that have to be probed: somebody queries them, a rollout is in progress, or Grayfin is on duty.
     pub fn watched_clusters(&self, state: &State) -> BTreeSet<ClusterId> {
         let active = state.unfinished_rollouts().flat_map(|r| {
             state.colocated_clusters(&r.cluster, r.plan.turn.as_ref()).chain([&r.cluster])
         });
         let asked =
             self.clusters.iter().filter(|(_, seen)| seen.demand.is_some()).map(|(id, _)| id);
-        active.chain(asked).cloned().collect()
+        active
+            .chain(asked)
+            .chain(state.clusters_on_duty())
+            .chain(self.duties.keys())
+            .cloned()
+            .collect()
     }
 
     /// Returns whether a cluster is one of [`Self::watched_clusters`].
     pub(crate) fn is_watched(&self, state: &State, cluster: &ClusterId) -> bool {
         self.clusters.get(cluster).is_some_and(|seen| seen.demand.is_some())
             || state.active_rollout(cluster).is_some()
+            || self.duties.contains_key(cluster)
             || state.colocated_turns(cluster).next().is_some()
     }
 
@@ -435,6 +471,7 @@ impl View {
             hosts: seen.map(|(host, seen)| (host.clone(), seen.clone())).collect(),
             clusters: looks.map(|(id, seen)| (id.clone(), seen.clone())).collect(),
             fleet: self.fleet.clone(),
+            limits: self.limits,
             renewals: self.renewals.clone(),
             stages: self.stages.clone(),
             packages: PackageTransfers { by_host },
@@ -492,6 +529,7 @@ impl View {
         let active = |id: &RolloutId| state.rollouts.get(id).is_some_and(|r| !r.state.is_final());
         self.canaries.retain(|id, _| active(id));
         self.soaks.retain(|id, _| active(id));
+        self.wait_timers.retain(|id, _| active(id));
         self.stages.retain(|id, _| active(id));
         self.turns.retain(|id, _| active(id));
         self.job_waits.retain(|id, _| active(id));

@@ -20,7 +20,7 @@ use crate::{
         },
     },
     state::{HostRun, Rollout, State, verdicts::verdict},
-    view::View,
+    view::{HostView, View},
 };
 
 /// Whether an operator has to choose how a rollout continues, and nothing must be done before.
@@ -28,7 +28,7 @@ pub(super) fn is_decision_due(state: &State, rollout: &Rollout) -> bool {
     let is_suspect = |code: Code| verdict(code).offers_rollback || code == Code::NodeHung;
     let stands = rollout.state == RolloutState::Halted
         || rollout.state != RolloutState::Aborting
-            && rollout.waiting.iter().any(|why| is_suspect(why.code));
+            && (rollout.is_overdue() || rollout.waiting.iter().any(|why| is_suspect(why.code)));
     let is_out_of_reach = |run: &HostRun| {
         is_busy(run) || read_only_reason(state, &rollout.cluster, &run.host, true).is_some()
     };
@@ -84,10 +84,10 @@ impl Ending {
         let restored = undone
             .and_then(|run| Some((run.host.clone(), rollout.plan.host(&run.host)?.from.clone()?)));
         let mut view = view.for_plan(state, cluster);
-        let host = locked.and_then(|run| view.hosts.get_mut(&run.host));
+        let mut host = locked.and_then(|run| view.hosts.get_mut(&run.host));
+        host.iter_mut().for_each(|it| assume_closed(it));
         if let Some(facts) = host.and_then(|it| it.facts.get_mut(cluster)) {
             let facts = &mut Arc::make_mut(facts).value;
-            facts.standing.open_lock = None;
             if let Some((_, version)) = &restored {
                 facts.installed = Observed::Known(version.clone());
                 facts.nodes.iter_mut().for_each(|node| node.version = facts.installed.clone());
@@ -117,6 +117,16 @@ impl Ending {
             state: after,
             view,
         }
+    }
+}
+
+/// A machine has one lock, which it reports for each of its clusters.
+fn assume_closed(host: &mut HostView) {
+    for facts in host.facts.values_mut() {
+        Arc::make_mut(facts).value.standing.open_lock = None;
+    }
+    for fence in host.connection.iter_mut().flat_map(|it| it.fences.values_mut()) {
+        fence.open_lock = None;
     }
 }
 

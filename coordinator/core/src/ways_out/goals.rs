@@ -13,7 +13,7 @@ use grayfin_types::{
     rollout::{HostPhase, RolloutState},
     start_command::split_override,
     text::{join_names, pluralize},
-    ways_out::{Consent, Goal, Risk, WayKind, WayOut, WayStep},
+    ways_out::{Consent, Goal, Risk, WayKind, WayOut, WayStep, repair_command},
 };
 
 use crate::{
@@ -22,9 +22,16 @@ use crate::{
         operator_actions::{RolloutAction, possible_actions, start_now_remedy},
         rollback::{has_ever_failed, is_same_release},
     },
-    gates::{self, Gate, GateInput, GatePhase, failures::is_provable, is_target, workload::memory},
+    gates::{
+        self, Gate, GateInput, GatePhase,
+        failures::{clearing_checks, is_provable},
+        is_target,
+        workload::memory,
+    },
     state::{Failure, HostRun, Rollout, verdicts::verdict},
-    ways_out::{abort::abort_blocker, progress::unrestarted_hosts, situation::Situation},
+    ways_out::{
+        abort::abort_blocker, progress::unrestarted_hosts, situation::Situation, stalled::RECOVERY,
+    },
 };
 
 /// Never an empty list.
@@ -237,7 +244,49 @@ impl Situation<'_> {
         }
     }
 
+    /// A restart makes DolphinDB begin a recovery again. It takes one host, so its overrides reach no other.
+    fn restart_despite_recovery(&self) -> Option<WayOut> {
+        let is_stalled = |check: Gate| self.judge.stalled.iter().any(|(it, _)| *it == check);
+        if !is_stalled(Gate::ChunksSettled) && !is_stalled(Gate::RecoveryIdle) {
+            return None;
+        }
+        let mut failed = self.state.failed_hosts(self.cluster);
+        let host = &failed
+            .find(|it| clearing_checks(it).any(|check| RECOVERY.contains(&check)))?
+            .failure
+            .host;
+
+        let mut request = self.restart_request(vec![host.clone()]);
+        let mut risks = Vec::new();
+        for check in RECOVERY.into_iter().filter(|it| *it != Gate::ReplicasWhole || is_stalled(*it))
+        {
+            request = request.with_override(check.name());
+            let text = if check == Gate::RecoveryIdle {
+                "the vendor promises nothing about an interrupted recovery, and writes to its chunks may block"
+            } else if check == Gate::ChunksSettled {
+                "chunks that are recovering may have only one current copy meanwhile"
+            } else {
+                "chunks that lack copies do not hold this restart back"
+            };
+            risks.push(Risk {
+                consent: Consent::Override(check.name().to_owned()),
+                text: text.to_owned(),
+            });
+        }
+
+        let command = repair_command(self.cluster);
+        let title = format!(
+            "restart {host} at a risk, only if its recovery makes no progress: writes may block. It stays failed until `{command}` has checked it without overrides"
+        );
+        let mut way = self.judge.start(WayKind::Restart, title, request);
+        way.risks.extend(risks);
+        Some(way)
+    }
+
     fn restart(&self) -> Option<WayOut> {
+        if let Some(way) = self.restart_despite_recovery() {
+            return Some(way);
+        }
         let names = self.subject();
         let title = match self.restored_version(self.host_failures().next()?) {
             Some(version) => format!("bring {version} back on {names}, and restart it once more"),
@@ -490,15 +539,19 @@ impl Situation<'_> {
     }
 
     fn stop(&self) -> Result<WayOut, String> {
-        let ending =
-            self.judge.ending.ok_or("no rollout runs, so nothing changes and no alarm is sent")?;
+        let ending = self.judge.ending.ok_or("no rollout runs, so nothing changes")?;
         let started = self.failed_step().filter(|_| ending.starts_nodes).map(|run| &run.host);
         let down = self
             .hosts()
             .filter(|host| Some(*host) != started)
             .flat_map(|host| self.down_nodes(host));
         let down = join_names(down.map(|why| why.subject));
-        let mut parts = vec!["end the rollout, and with it the watch and its alarms".to_owned()];
+        let effect = if self.failed_hosts.is_empty() {
+            "end the rollout, and with it the watch and its alarms"
+        } else {
+            "end the rollout; alarms continue until the failed host is repaired"
+        };
+        let mut parts = vec![effect.to_owned()];
         parts.extend(
             ending.restored.iter().map(|(host, version)| format!("{host} comes up with {version}")),
         );

@@ -28,6 +28,7 @@ pub(super) struct Judge<'a> {
     pub(super) ending: Option<&'a Ending>,
     /// The cluster's last rollout that is no turn.
     pub(super) last: Option<&'a Rollout>,
+    pub(super) stalled: Vec<(Gate, Reason)>,
     pub(super) request: &'a WaysRequest,
     pub(super) now_ms: u64,
 }
@@ -102,11 +103,20 @@ impl Judge<'_> {
             .find(|it| it.gate == Gate::EditedFiles.name())
             .and_then(|it| it.note.clone());
         findings.retain(|it| !gates::is_passing(it) && it.gate != Gate::LostRows.name());
-        let hung = self.hung_nodes(&request);
+        let mut obstacles = self.hung_nodes(&request);
+        let is_overridden = |check: &Gate| {
+            request.overrides.iter().any(|(name, _)| split_override(name).0 == check.name())
+        };
+        obstacles.extend(
+            self.stalled
+                .iter()
+                .filter(|(check, _)| !is_overridden(check))
+                .map(|(_, why)| why.clone()),
+        );
         steps.push(WayStep::Start(Box::new(self.limit_consent(request))));
         let mut way = self.after_abort(kind, title, steps);
         way.risks.extend(risks);
-        way.lacks = hung;
+        way.lacks = obstacles;
         way.edits_note = edits_note;
         let mut needs_package = matches!(target, Target::FixOf(_));
         for finding in &findings {

@@ -11,6 +11,7 @@ mod judge;
 mod progress;
 mod screens;
 mod situation;
+mod stalled;
 
 use std::collections::BTreeMap;
 
@@ -44,7 +45,10 @@ pub fn find(state: &State, view: &View, request: &WaysRequest, now_ms: u64) -> O
     let ending = active.map(|rollout| Ending::assume(state, view, rollout, now_ms));
     let (after, seen) = ending.as_ref().map_or((state, view), |it| (&it.state, &it.view));
     let last = last_rollout(after, cluster);
-    let judge = Judge { state: after, view: seen, ending: ending.as_ref(), last, request, now_ms };
+    let stalled =
+        last.map(|it| stalled::stalled_checks(after, seen, it, active, now_ms)).unwrap_or_default();
+    let judge =
+        Judge { state: after, view: seen, ending: ending.as_ref(), last, stalled, request, now_ms };
     let situation = Situation::new(judge, state);
     let impact =
         last_rollout(state, cluster).map(|it| impact::for_rollout(state, view, it, now_ms));
@@ -94,7 +98,11 @@ fn answer_goals(situation: &Situation<'_>, found: &mut WaysOut) {
     let is_safe = found.ways.first().is_some_and(|way| way.goal == Some(best) && !risks_data(way));
     let gives_up_objects = best == Goal::Continue
         && situation.active.and_then(Rollout::host_lacking_objects).is_some();
-    found.recommended = (is_safe && !is_rolling_back && !gives_up_objects).then_some(best);
+    // A wait that is merely overdue may still end, and a stalled one has no safe way.
+    let is_waiting = !situation.judge.stalled.is_empty()
+        || situation.failed_hosts.is_empty() && situation.active.is_some_and(Rollout::is_overdue);
+    found.recommended =
+        (is_safe && !is_rolling_back && !gives_up_objects && !is_waiting).then_some(best);
 }
 
 fn risks_data(way: &WayOut) -> bool {

@@ -1,7 +1,8 @@
 //! How far a cluster is from what was requested. The request is derived from its rollouts, and not stored.
 
 use grayfin_types::{
-    ClusterId, DdbVersion, HostId, RolloutKind, text::join_names, ways_out::Outcome,
+    ClusterId, DdbVersion, HostId, RolloutKind, health::HealthLevel, text::join_names,
+    ways_out::Outcome,
 };
 
 use crate::{
@@ -9,6 +10,7 @@ use crate::{
         data_loss,
         failures::{mixed_versions, owes_soak},
     },
+    health,
     state::{HostRun, Rollout, State},
     ways_out::{
         rollouts_of,
@@ -111,14 +113,24 @@ impl Situation<'_> {
             Some((_, kind)) if !is_fulfilled || kind.is_rollback() => {
                 format!("The upgrade was undone: every host runs {version}.")
             }
-            Some(_) | None => {
-                return (
-                    Outcome::Done,
-                    format!("Nothing is left to do. Every host runs {version}."),
-                );
-            }
+            Some(_) | None => return (Outcome::Done, self.describe_done(&version)),
         };
         (Outcome::Undone, sentence)
+    }
+
+    fn describe_done(&self, version: &DdbVersion) -> String {
+        let dead = join_names(self.state.dead_hosts(self.cluster));
+        if !dead.is_empty() {
+            return format!(
+                "Every other host runs {version}, but `{dead}` was declared dead: `grayfin hosts` says what to do."
+            );
+        }
+        let health = health::of(self.state, self.judge.view, self.cluster, self.judge.now_ms);
+        if health.level == HealthLevel::Serves {
+            format!("Nothing is left to do. Every host runs {version}.")
+        } else {
+            [format!("Every host runs {version}."), health.describe()].join(" ")
+        }
     }
 
     fn describe_remaining(&self, is_restart: bool) -> String {

@@ -3,7 +3,7 @@
 //! It must fit one small terminal; `explain` has what it leaves out.
 //! It grows beyond that rather than hide an emergency, what clients experience, or a choice that `repair` lacks.
 
-use grayfin_coordinator_core::state::rollout::is_emergency;
+use grayfin_coordinator_core::state::alarms::is_alarm;
 use grayfin_types::{
     Code, RolloutId,
     reason::Responsible,
@@ -48,7 +48,7 @@ impl Detail {
 }
 
 fn is_urgent(wait: &Wait) -> bool {
-    is_emergency(wait.code) || wait.code == Code::ClientsAffected
+    is_alarm(wait.code) || wait.code == Code::ClientsAffected
 }
 
 pub(super) struct HaltScreen<'a> {

@@ -191,6 +191,7 @@ fn hosts_fit_in_chinese() {
         let (code, subject) = (Code::AgentMissing, name.to_owned());
         let problem = Problem { code, subject, detail: detail.to_owned() };
         HostLine {
+            health: Vec::new(),
             ways_out: Vec::new(),
             host: name.parse().unwrap(),
             clusters: vec!["trade".parse().unwrap()],

@@ -66,6 +66,7 @@ pub(crate) fn fleet() -> FleetRolloutStatus {
     );
     let third = cluster("research", ClusterState::Waiting, "others of its wave come first");
     FleetRolloutStatus {
+        health: None,
         ways_out: Vec::new(),
         id: "7a01".parse().unwrap(),
         target: "2.00.8.12".parse().unwrap(),

@@ -165,6 +165,7 @@ pub(crate) fn running() -> RolloutStatus {
     let mut last = host_now("db1", HostGroup::Pending, "prepared, waits for its turn");
     (last.left_ms, last.leads) = (Some(250_000), true);
     let now = StatusView {
+        health: None,
         at_ms: START_MS + 450_000,
         standing: RolloutHealth::Working,
         now: "upgrading db3, host 2 of 3".to_owned(),

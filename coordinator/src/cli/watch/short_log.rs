@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use grayfin_coordinator_core::state::alarms::is_alarm;
 use grayfin_coordinator_core::state::verdicts::{Cause, verdict};
 use grayfin_types::{
     Code, HostId, NodeAlias, Seq,
@@ -268,7 +269,9 @@ const fn is_milestone(report: &Report) -> bool {
 /// Whether no healthy rollout waits for this.
 fn is_warning(why: &Reason) -> bool {
     let verdict = verdict(why.code);
-    matches!(verdict.cause, Cause::Node | Cause::Site) || verdict.offers_rollback
+    matches!(verdict.cause, Cause::Node | Cause::Site)
+        || verdict.offers_rollback
+        || is_alarm(why.code)
 }
 
 /// How many of the canary and its engines cannot write.

@@ -9,6 +9,7 @@
 )]
 
 mod fencing;
+mod health;
 mod mutation_cases;
 mod new_version;
 mod nights;

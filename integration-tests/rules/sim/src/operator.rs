@@ -273,6 +273,7 @@ impl World {
             | ControlAction::RollbackHost
             | ControlAction::Vouch { .. }
             | ControlAction::AcknowledgeHost { .. }
+            | ControlAction::MuteHost { .. }
             | ControlAction::AcceptFailures { .. }
             | ControlAction::AcknowledgeLoss
             | ControlAction::GiveBack

@@ -30,6 +30,9 @@ impl World {
             ControlAction::AcknowledgeHost { .. } => {
                 ("host acknowledge", "not named when it was done: host acknowledge")
             }
+            ControlAction::MuteHost { .. } => {
+                ("host mute", "not named when it was done: host mute")
+            }
             ControlAction::Skip { .. } => ("rollout skip", "not named when it was done: skip"),
             ControlAction::RollbackHost => {
                 ("rollout rollback-host", "not named when it was done: rollback-host")

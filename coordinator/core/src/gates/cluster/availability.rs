@@ -248,15 +248,6 @@ pub(crate) fn has_unavailable_chunks(input: &GateInput<'_>) -> bool {
         || others.any(|group| group.replicas == 0)
 }
 
-/// The path of such a chunk, by the last scan. That may be old: chunks are still where they were, unless they were copied.
-pub(crate) fn unavailable_chunk(input: &GateInput<'_>) -> Option<String> {
-    let chunks = input.view.clusters.get(input.cluster)?.chunks.as_ref()?;
-    let alive = input.live_nodes().ok()?;
-    let (count, example) =
-        chunks.facts.count_under_replicated(1, |node| alive.contains(node)).ok()?;
-    (count > 0).then(|| example.to_string())
-}
-
 /// The warning for upgrading a host that may have the only current replicas of some chunks.
 pub(crate) fn last_copy_warning(input: &GateInput<'_>, host: &HostId) -> String {
     format!(

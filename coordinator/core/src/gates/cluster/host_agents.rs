@@ -108,7 +108,7 @@ pub(crate) fn duplicates(input: &GateInput<'_>) -> impl Iterator<Item = Reason> 
     input.state.hosts_of(input.cluster).filter_map(|enrolment| {
         let facts = &input.view.facts(&enrolment.host, input.cluster)?.value;
         let problem = facts.problems.iter().find(|it| it.code == Code::BadIdentity)?;
-        let remedy = "it continues automatically a minute after the copy is gone";
+        let remedy = "it continues a minute after the copy is gone";
         Some(Reason::new(Code::BadIdentity, enrolment.host.as_str(), &problem.detail, remedy))
     })
 }
@@ -119,8 +119,7 @@ pub(crate) fn login_failures(input: &GateInput<'_>) -> Vec<Reason> {
     let hosts = input.state.hosts_of(input.cluster).filter(|_| is_needed).map(|it| &it.host);
     let failure = |host: &HostId| {
         let evidence = input.view.facts(host, input.cluster)?.value.login_failure.as_ref()?;
-        let remedy =
-            "correct the credentials file on every host; the host agents notice that automatically";
+        let remedy = "correct the credentials file on every host; the host agents notice that";
         Some(Reason::new(Code::CredentialsRefused, host.as_str(), evidence, remedy))
     };
     hosts.filter_map(failure).collect()
@@ -280,7 +279,7 @@ pub(in crate::gates) fn other_tools(input: &GateInput<'_>) -> GateResult {
         // Other checks report missing facts.
         let Ok(facts) = input.host_facts(host) else { continue };
         for tool in &facts.other_tools {
-            let remedy = "it continues automatically when that is over; `shutdown -c` there cancels a reboot";
+            let remedy = "it continues when that is over; `shutdown -c` there cancels a reboot";
             verdict.wait(Reason::new(
                 Code::OtherTool,
                 host.to_string(),

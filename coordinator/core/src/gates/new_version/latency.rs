@@ -123,7 +123,7 @@ pub(in crate::gates) fn latency(input: &GateInput<'_>) -> GateResult {
                     format_latency(before_us)
                 ),
                 format!(
-                    "see its log and the load of its host; it continues automatically when the node is faster. {}",
+                    "see its log and the load of its host; it continues when the node is faster. {}",
                     override_verdict(input, Gate::Latency)
                 ),
             )),

@@ -188,6 +188,9 @@ pub(in crate::gates) fn holds_back(input: &GateInput<'_>, results: &ProbeResults
 pub(in crate::gates) fn has_lasted(input: &GateInput<'_>, streak: &FailureStreak) -> bool {
     let Some(rollout) = input.rollout else { return true };
     let since_ms = input.view.stages.get(&rollout.id).map_or(input.now_ms, |stage| stage.at_ms);
+    // Without a leader every node fails, and none is to blame.
+    let leaderless_ms = input.view.clusters.get(input.cluster).and_then(|it| it.leaderless_ms);
+    let since_ms = since_ms.max(leaderless_ms.unwrap_or(0));
     let lasted_ms = streak.lasted_ms.min(input.now_ms.saturating_sub(since_ms));
     lasted_ms >= input.policy.soak_ms.clamp(FAILING_MS.0, FAILING_MS.1)
 }
@@ -223,7 +226,7 @@ pub(in crate::gates) fn probing_reason(
     } else {
         input.override_commands(gate)
     };
-    let remedy = format!("it continues automatically; only if this stays: {commands}");
+    let remedy = format!("it continues when the probes pass; only if this stays: {commands}");
     Reason::new(Code::NodeProbed, subject, evidence, remedy)
 }
 
@@ -250,7 +253,7 @@ pub(in crate::gates) fn serving_elsewhere(input: &GateInput<'_>) -> GateResult {
     }
     let remedy = match input.rollout {
         Some(rollout) => format!(
-            "repair another data node, and it continues automatically; or `grayfin rollout abort {}`, and fix the cause",
+            "repair another data node, and it continues; or `grayfin rollout abort {}`, and fix the cause",
             rollout.id
         ),
         None => "repair another data node first. If mixed versions are the cause, acknowledge this host, and finish the upgrade".to_owned(),

@@ -76,8 +76,7 @@ pub(in crate::gates) fn site_check(input: &GateInput<'_>) -> GateResult {
             verdict.block(failure);
         }
         CheckVerdict::Broken => {
-            let remedy =
-                "repair `[check]` of the leading coordinator, and it continues automatically";
+            let remedy = "repair `[check]` of the leading coordinator, and it continues";
             verdict.wait(why(Code::SiteCheckBroken, evidence, remedy));
         }
     }

@@ -149,10 +149,10 @@ fn regression_reason(
         (describe(id), describe_health(health), input.override_commands(gate));
     let remedy = match call {
         Some(call) => format!(
-            "see `{call}` on a data node; it continues automatically when the graph runs again. To continue without it: {commands}"
+            "see `{call}` on a data node; it continues when the graph runs again. To continue without it: {commands}"
         ),
         None => format!(
-            "see `getSlaveReplicationStatus()` on the standby's leading controller, fix the cause, and call `startClusterReplication()` there: it does not resume by itself. The rollout then continues automatically. To continue without it: {commands}"
+            "see `getSlaveReplicationStatus()` on the standby's leading controller, fix the cause, and call `startClusterReplication()` there: it does not resume by itself. The rollout then continues. To continue without it: {commands}"
         ),
     };
     Reason::new(

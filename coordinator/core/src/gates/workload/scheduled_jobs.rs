@@ -134,7 +134,7 @@ pub(in crate::gates) fn jobs_due(input: &GateInput<'_>) -> GateResult {
             Code::JobDue,
             job.node.as_str(),
             format!("the scheduled job {name} is due at {time}, and {host} would be down for about {downtime}"),
-            format!("it continues automatically after that run. To miss it instead: {commands}"),
+            format!("it continues after that run. To miss it instead: {commands}"),
         ));
     }
     Ok(verdict)

@@ -162,7 +162,7 @@ fn failure_reason(input: &GateInput<'_>, statuses: &[&SubscriptionStatus]) -> Op
     }
     let commands = override_verdict(input, Gate::Subscriptions);
     let remedy = format!(
-        "see `getStreamingStat().subWorkers` on that node; it continues automatically when the subscription works again. {commands}"
+        "see `getStreamingStat().subWorkers` on that node; it continues when the subscription works again. {commands}"
     );
     Some(Reason::new(Code::SubscriptionFails, status.node.as_str(), evidence.join("; "), remedy))
 }

@@ -290,7 +290,7 @@ fn admit_reason(host: &HostId, traffic: &TrafficFacts) -> Reason {
             Code::HookFailed,
             host.as_str(),
             error,
-            "repair the hook or the load balancer: the host agent retries it automatically",
+            "repair the hook or the load balancer: the host agent retries it",
         ),
         None => Reason::new(
             Code::AwaitsAdmission,

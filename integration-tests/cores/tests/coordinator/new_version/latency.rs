@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use grayfin_coordinator_core::{
-    apply::notices::WaitTracker,
     gates::new_version::latency::{Speed, judge},
     state::{commands::ControlAction, verdicts::verdict},
 };
@@ -48,8 +47,7 @@ fn a_much_slower_version_waits_after_one_host_notifies_and_continues_when_it_is_
         table(&world),
         ["node2: 3.0 ms to 210 ms much slower", "old nodes: 3.0 ms to 3.0 ms "]
     );
-    let wall_ms = 1_700_000_000_000 + world.now_ms;
-    assert_eq!(WaitTracker::default().overdue_waits(&world.state, wall_ms, 30_000).len(), 1);
+    assert_eq!(world.pass_deadline(), 1);
     behave(&mut world, |_| FAST);
     world.finish(RolloutState::Succeeded);
 }

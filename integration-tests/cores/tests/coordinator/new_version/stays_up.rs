@@ -3,6 +3,7 @@
 use grayfin_coordinator_core::{
     Cmd,
     state::{commands::ControlAction, verdicts::verdict},
+    status_view::join_alike,
 };
 use grayfin_types::{
     Code,
@@ -10,6 +11,7 @@ use grayfin_types::{
     host::{Problem, ProcessState},
     host_sequence::{Report, ReportKind},
     plan::{CanarySpec, PauseAfter, PlanRequest},
+    reason::Reason,
     rollout::{HostPhase, RolloutState},
     step::Step,
 };
@@ -72,6 +74,17 @@ fn the_operator_may_restart_the_node_during_the_halt_and_the_next_exit_halts_aga
     world.follow_remedy(&why, ControlAction::Abort);
     world.finish(RolloutState::Aborted);
     assert_eq!(world.granted(), [host(2), host(3)]);
+}
+
+#[test]
+fn a_node_with_two_findings_is_named_once() {
+    let reason = |node: &str, evidence: &str| Reason::new(Code::NodeLost, node, evidence, "");
+    let exited = reason("node2", "it has no process");
+    let silent = reason("node2", "it is silent");
+    let other = reason("node3", "it is silent");
+
+    assert_eq!(join_alike(&[&exited, &silent]), "node2: it has no process");
+    assert_eq!(join_alike(&[&exited, &silent, &other]), "node2: it has no process (also node3)");
 }
 
 #[test]

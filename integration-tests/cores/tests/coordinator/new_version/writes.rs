@@ -78,7 +78,10 @@ fn no_node_is_written_through_for_a_probe_while_a_host_is_down() {
     world.until_phase(3, HostPhase::Recovering);
     assert_eq!(named(&world), Some(vec![alias("node2"), alias("node3")]));
     world.finish(RolloutState::Succeeded);
-    assert_eq!(world.screen().comparison.unwrap().notes, [""; 0]);
+    assert_eq!(
+        world.screen().comparison.unwrap().notes,
+        ["these figures are from the last check, and not current"]
+    );
 }
 
 #[test]
@@ -88,5 +91,5 @@ fn with_an_older_host_agent_writes_are_not_judged() {
     let why = "not judged: the host agent of the canary is too old";
     assert_eq!(note(&world, "accepts-writes").as_deref(), Some(why));
     world.finish(RolloutState::Succeeded);
-    assert_eq!(world.screen().comparison.unwrap().notes, [format!("writes are {why}")]);
+    assert_eq!(world.screen().comparison.unwrap().notes[1..], [format!("writes are {why}")]);
 }

@@ -110,6 +110,11 @@ impl Night {
             (_, _, Goal::Continue) | (_, Event::Restart, _) if cause.is_version() => {
                 "nothing at the site mends a bad version"
             }
+            (
+                Cause::Hook | Cause::Login | Cause::OldNode | Cause::Host(Symptom::LosesReplicas),
+                Event::Restart,
+                _,
+            ) => "once it is mended, no node needs a restart",
             (Cause::VersionWithoutFix(_), _, Goal::OtherVersion) => "there is no fix",
             (Cause::Setting(_), _, Goal::GoBack | Goal::OtherVersion) => {
                 "a restart changes no version"

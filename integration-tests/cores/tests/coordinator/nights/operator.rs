@@ -15,7 +15,7 @@ use crate::{
     new_version::serving::CANARY,
     repairs::{failures::FIX, ways_out::way},
     support::{
-        model::{alias, host, version},
+        model::{alias, cluster, host, version},
         typing::type_command,
         world::request,
     },
@@ -87,8 +87,9 @@ impl Site {
         Ok(())
     }
 
-    fn take_if_offered(&mut self, kind: WayKind) -> Result<(), Violation> {
-        way(&self.world, kind).map_or(Ok(()), |way| self.type_all(&way.commands))
+    fn take(&mut self, kind: WayKind) -> Result<(), Violation> {
+        let missing = || Property::GoalReached.violation(&format!("no way {}", kind.name()));
+        self.type_all(&way(&self.world, kind).ok_or_else(missing)?.commands)
     }
 
     fn abort(&mut self) -> Result<(), Violation> {
@@ -109,9 +110,9 @@ impl Site {
             Event::Abort => self.abort(),
             Event::Restart => {
                 self.mend();
-                self.take_if_offered(WayKind::Restart)
+                self.take(WayKind::Restart)
             }
-            Event::Acknowledge => self.take_if_offered(WayKind::Acknowledge),
+            Event::Acknowledge => self.take(WayKind::Acknowledge),
             Event::Override => {
                 self.abort()?;
                 let checks = ["serves", "accepts-writes", "failed-version"];
@@ -145,7 +146,7 @@ impl Site {
                     self.host()
                 )])
             }
-            Event::BadFix => self.take_if_offered(WayKind::Fix),
+            Event::BadFix => self.take(WayKind::Fix),
         }
     }
 
@@ -163,7 +164,7 @@ impl Site {
         self.set_up(&nodes, true);
         self.world.connect(&lost);
         self.wait(5);
-        let emergency = self.world.state.rollouts[&self.world.id].emergency();
+        let emergency = self.world.state.alarm_reasons(&cluster()).first();
         Property::Alarm.require(emergency.is_none(), &format!("it does not end: {emergency:?}"))
     }
 

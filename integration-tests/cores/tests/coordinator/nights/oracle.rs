@@ -1,9 +1,9 @@
 //! Compares what Grayfin says and stores with the truth of a night.
 
 use grayfin_types::{
-    Code,
+    Code, HostId,
     rollout::RolloutState,
-    ways_out::{Consent, MenuItem, Outcome, WayOut},
+    ways_out::{MenuItem, Outcome, WayOut},
 };
 
 use super::{Cause, FIRST, Goal, Symptom, site::Site};
@@ -55,8 +55,11 @@ impl Property {
     }
 }
 
+/// By what it would have the operator type: old software on new metadata, or a check of the copies left out.
 fn risks_data(way: &WayOut) -> bool {
-    way.risks.iter().any(|it| it.consent == Consent::RollbackRisk)
+    let risky =
+        ["rollout rollback ", "--accept-loss", "--override chunks-", "--override replicas-"];
+    way.commands.iter().any(|command| risky.iter().any(|it| command.contains(it)))
 }
 
 impl Site {
@@ -68,12 +71,22 @@ impl Site {
         let (failed_hosts, has_failed_version) = records(&self.world);
         self.world.rollout_state().is_some_and(RolloutState::is_final)
             && match self.night.goal {
-                Goal::Stop => true,
+                Goal::Stop => self.has_only_stopped(),
                 _ if !failed_hosts.is_empty() => false,
                 Goal::Continue => self.runs(self.requested_version()) && !has_failed_version,
                 Goal::GoBack => self.runs(OLD),
                 Goal::OtherVersion => self.runs(FIX),
             }
+    }
+
+    /// No lock or temporary setting is left, and no further host was touched.
+    fn has_only_stopped(&self) -> bool {
+        let World { agents, model, .. } = &self.world;
+        let touched = agents.values().filter(|it| it.runs > 0).count();
+        touched == if self.night.host == FIRST { 1 } else { 3 }
+            && agents.values().all(|it| it.lock.is_none())
+            && model.changed().is_empty()
+            && model.has_quorum()
     }
 
     /// Whether the new version has never touched any metadata.
@@ -102,18 +115,48 @@ impl Site {
         let is_true = match found.outcome {
             Outcome::Done => self.runs(self.requested_version()) || self.runs(FIX),
             Outcome::Undone => self.runs(OLD),
-            Outcome::Open => self.world.status().ways_out.is_some(),
+            Outcome::Open => {
+                found.remaining_hosts.iter().all(|host| self.lacks_something(host))
+                    && (!found.remaining_hosts.is_empty()
+                        || self
+                            .world
+                            .model
+                            .nodes
+                            .windows(2)
+                            .all(|it| it[0].version == it[1].version))
+            }
             Outcome::Unknown => self.world.model.nodes.iter().any(|it| !it.up),
         };
         Property::DoneIsTrue.require(is_true, &found.progress)?;
         for item in found.menu().filter(|_| found.outcome == Outcome::Open) {
-            let is_answered = item.way.is_ok() || found.unavailable.contains_key(&item.goal);
-            Property::GoalReached.require(is_answered, "a goal has no answer")?;
+            let is_possible = match item.number {
+                1 => self.world.rollout_state() == Some(RolloutState::Halted),
+                2 => self.world.model.nodes.iter().any(|it| it.version == version(NEW)),
+                3 => !matches!(self.night.cause, Cause::Setting(_)),
+                _ => self.world.agents.values().any(|it| it.lock.is_some()),
+            };
+            Property::GoalReached
+                .require(item.way.is_ok() || !is_possible, &format!("{item:?}"))?;
         }
         found
             .menu()
             .filter(|it| it.is_recommended)
             .try_for_each(|it| self.check_recommendation(&it))
+    }
+
+    /// Whether a host may be said to remain: it does not answer with the new settings, or with the fix. A reboot
+    /// is no checked restart.
+    fn lacks_something(&self, host: &HostId) -> bool {
+        let model = &self.world.model;
+        let is_restart = matches!(self.night.cause, Cause::Setting(_));
+        model.of_host(host).any(|node| {
+            !node.answers
+                || if is_restart {
+                    node.settings != model.settings || model.boots.contains_key(host)
+                } else {
+                    node.version != version(FIX) || self.night.goal == Goal::GoBack
+                }
+        })
     }
 
     fn check_recommendation(&self, item: &MenuItem<'_>) -> Result<(), Violation> {

@@ -1,6 +1,6 @@
 //! The cluster of a night, and what its cause does to it.
 
-use grayfin_coordinator_core::{Cmd, apply::notices::WaitTracker, ways_out};
+use grayfin_coordinator_core::ways_out;
 use grayfin_types::{
     Code, HostId, NodeAlias,
     reason::Observed,
@@ -30,7 +30,6 @@ pub(super) struct Site {
     pub(super) is_mended: bool,
     /// A cause that strikes once has done so.
     has_struck: bool,
-    waits: WaitTracker,
 }
 
 impl Site {
@@ -42,7 +41,7 @@ impl Site {
         let is_restart = matches!(night.cause, Cause::Setting(_));
         world.model.settings = is_restart.into();
         assert!(world.start(&if is_restart { restart() } else { request(CANARY) }).ready);
-        Self { night, world, is_mended: false, has_struck: false, waits: WaitTracker::default() }
+        Self { night, world, is_mended: false, has_struck: false }
     }
 
     pub(super) fn host(&self) -> HostId {
@@ -59,9 +58,6 @@ impl Site {
         self.world.step();
         let (has_quorum, chunks) = availability(&self.world.model);
         assert!(has_quorum >= had_quorum && chunks.is_superset(&before), "S4: {:?}", self.night);
-        for action in self.waits.overdue_waits(&self.world.state, 0, u64::MAX) {
-            self.world.apply(Cmd::Notice(action));
-        }
     }
 
     pub(super) fn wait(&mut self, seconds: u64) {

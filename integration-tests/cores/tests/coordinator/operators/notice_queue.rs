@@ -1,8 +1,7 @@
 //! What is queued for the site: good news displaces no bad news, and a pause is no failure.
 
 use grayfin_coordinator_core::{
-    Cmd,
-    apply::notices::{WaitTracker, is_pause},
+    apply::notices::is_pause,
     state::{WAITING_MAX, commands::ControlAction},
 };
 use grayfin_types::{notices::Notice, plan::CanarySpec, rollout::RolloutState};
@@ -30,9 +29,7 @@ fn a_requested_pause_is_called_one() {
     world.control(ControlAction::Pause);
     world.until("the host is done", |it| it.held().is_none());
     world.steps(3);
-    for action in WaitTracker::default().overdue_waits(&world.state, u64::MAX, 1) {
-        world.apply(Cmd::Notice(action));
-    }
+    world.pass_deadline();
     let notice = &world.state.notices.pending[0];
     assert!(is_pause(notice), "{notice:?}");
     assert!(notice.text.ends_with("is paused as requested, after 1 of 3 hosts"), "{notice:?}");

@@ -2,7 +2,6 @@
 
 use grayfin_coordinator_core::{
     Cmd, Response,
-    apply::notices::WaitTracker,
     state::commands::{ControlAction, NoticeAction},
 };
 use grayfin_types::{
@@ -14,11 +13,6 @@ use grayfin_types::{
 };
 
 use crate::support::world::World;
-
-/// The wall clock of the commands.
-fn wall_ms(world: &World) -> u64 {
-    1_700_000_000_000 + world.now_ms
-}
 
 fn pending(world: &World) -> Vec<(NoticeKind, Option<RolloutState>)> {
     world.state.notices.pending.iter().map(|notice| (notice.event, notice.state)).collect()
@@ -54,69 +48,18 @@ fn a_halt_and_the_end_are_told_once_and_survive_a_change_of_the_leader() {
 }
 
 #[test]
-fn a_wait_for_a_person_is_told_once_when_it_has_lasted() {
+fn each_pause_is_told_once_when_it_has_lasted() {
     let mut world = World::started(3, CanarySpec::Off);
-    world.control(ControlAction::Pause);
-    world
-        .until("it says what it waits for", |w| w.state.rollouts[&w.id].waiting_since_ms.is_some());
-    let since_ms = world.state.rollouts[&world.id].waiting_since_ms.unwrap();
-    let late = |world: &World, after_ms| {
-        WaitTracker::default().overdue_waits(&world.state, since_ms + 900_000, after_ms)
-    };
-    assert_eq!(late(&world, 900_001), []);
-    let [act] = &late(&world, 900_000)[..] else { panic!("one wait") };
-    assert_eq!(world.apply(Cmd::Notice(act.clone())), Response::Done);
-    assert!(matches!(world.apply(Cmd::Notice(act.clone())), Response::Ignored { .. }));
-    assert_eq!(late(&world, 900_000), []);
-    let notice = told(&mut world);
-    assert_eq!((notice.event, notice.at_ms), (NoticeKind::Waiting, wall_ms(&world)));
-    assert!(notice.text.contains("is paused as requested"), "{notice:?}");
-    // The next wait is another one.
-    world.control(ControlAction::Resume);
-    world.control(ControlAction::Pause);
-    world.until("it waits again", |w| {
-        w.state.rollouts[&w.id].waiting_since_ms.is_some_and(|again| again != since_ms)
-    });
-    assert_eq!(late(&world, 0).len(), 1);
-}
+    for _ in 0..2 {
+        world.control(ControlAction::Pause);
+        world.steps(20);
+        assert_eq!(pending(&world), []);
+        assert_eq!(world.pass_deadline(), 1);
+        assert!(told(&mut world).text.contains("is paused as requested"));
 
-#[test]
-fn what_ends_by_itself_needs_nobody() {
-    let mut world = World::started(3, CanarySpec::Off);
-    let wait = |code| Cmd::Waiting {
-        rollout: world.id.clone(),
-        reasons: vec![Reason::new(code, "trade", "so it is", "wait")],
-    };
-    let (recovering, missing) = (wait(Code::ChunksRecovering), wait(Code::AgentMissing));
-    world.apply(recovering);
-    assert_eq!(WaitTracker::default().overdue_waits(&world.state, u64::MAX, 1), []);
-    world.apply(missing);
-    assert_eq!(WaitTracker::default().overdue_waits(&world.state, u64::MAX, 1).len(), 1);
-}
-
-#[test]
-fn a_host_that_stays_down_is_told_though_other_reasons_come_and_go() {
-    const AFTER_MS: u64 = 900_000;
-    let mut world = World::started(3, CanarySpec::Off);
-    let mut waits = WaitTracker::default();
-    let mut look = |world: &mut World, codes: &[Code], minutes: u64| {
-        let reasons = codes.iter().map(|code| Reason::new(*code, "db2", "so it is", "mend it"));
-        let wait = Cmd::Waiting { rollout: world.id.clone(), reasons: reasons.collect() };
-        world.apply(wait);
-        let now_ms = wall_ms(world);
-        let late = waits.overdue_waits(&world.state, now_ms, AFTER_MS);
-        world.now_ms += minutes * 60_000;
-        late
-    };
-    let (alone, beside) = ([Code::AgentMissing], [Code::FactStale, Code::AgentMissing]);
-    assert_eq!(look(&mut world, &alone, 7), []);
-    assert_eq!(look(&mut world, &beside, 7), []);
-    assert_eq!(look(&mut world, &alone, 1), []);
-    let late = look(&mut world, &beside, 7);
-    assert_eq!(late.len(), 1, "it has needed somebody for 15 minutes");
-    world.apply(Cmd::Notice(late[0].clone()));
-    assert_eq!(told(&mut world).code, Some(Code::AgentMissing), "what nobody mends comes second");
-    assert_eq!(look(&mut world, &alone, 14), [], "that was told");
-    assert_eq!(look(&mut world, &alone, 1), []);
-    assert_eq!(look(&mut world, &alone, 0).len(), 1, "it stands for another 15 minutes");
+        world.restart_coordinator();
+        assert_eq!(world.pass_deadline(), 0);
+        assert_eq!(world.status().ways_out, None);
+        world.control(ControlAction::Resume);
+    }
 }

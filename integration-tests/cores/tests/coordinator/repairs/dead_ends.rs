@@ -342,22 +342,14 @@ fn the_printed_commands_lead_out_of_every_row_of_the_table() {
         let mut world = started(&request(CANARY), |_| FAST);
         let graph = Pipeline::new(PipelineId::Graph("bars".to_owned()), PipelineHealth::Healthy);
         world.pipelines.graphs = Some(Observed::Known(vec![graph]));
+        if is_shared {
+            world.add_neighbour();
+        }
         fail_join(&mut world, number, code);
         world.agents.get_mut(&host(number)).unwrap().fault = None;
         if is_closed {
             freeze(&mut world);
             tell(&mut world, Vec::new());
-        }
-        if is_shared {
-            for number in 1..=3 {
-                world
-                    .state
-                    .hosts
-                    .get_mut(&host(number))
-                    .unwrap()
-                    .clusters
-                    .insert("test".parse().unwrap());
-            }
         }
         for _ in 0..4 {
             if !take_printed_way(&mut world, kind, &case, |world| world.until(&case, is_at_rest)) {

@@ -3,9 +3,7 @@
 use std::collections::BTreeMap;
 
 use grayfin_coordinator_core::{
-    Response,
-    apply::notices::WaitTracker,
-    fleet,
+    Response, fleet,
     gates::failures,
     state::{
         FailureCause,
@@ -97,7 +95,7 @@ fn a_running_rollout_finishes_its_host_and_each_new_failure_holds_it_back() {
         world.restart_coordinator();
         world.steps(200);
         assert_eq!((world.phase(number), world.granted().len()), (HostPhase::Done, number - 1));
-        assert_eq!(WaitTracker::default().overdue_waits(&world.state, u64::MAX, 1).len(), 1);
+        assert_eq!(world.pass_deadline(), 1);
         if number == 2 {
             assert_eq!(world.control(consent()), Response::Done);
         } else {

@@ -391,3 +391,19 @@ fn after_declare_dead_it_says_what_is_at_risk_and_advises_nothing_that_is_done_o
     }
     assert_eq!((world.screen().actions, world.state.failed_hosts(&cluster()).count()), (vec![], 0));
 }
+
+#[test]
+fn a_machine_with_two_clusters_has_the_same_ways() {
+    let [alone, shared] = [false, true].map(|has_neighbour| {
+        let mut world = World::started(3, CANARY);
+        if has_neighbour {
+            world.add_neighbour();
+        }
+        world.model.node_mut("node2").fails_in = vec![version(NEW)];
+        world.until_halted();
+        world.steps(20);
+        [WayKind::Fix, WayKind::Rollback, WayKind::Restart].map(|kind| way(&world, kind).unwrap())
+    });
+    assert!(alone.iter().all(|way| way.lacks.is_empty()), "{alone:?}");
+    assert_eq!(shared, alone);
+}

@@ -68,7 +68,7 @@ fn it_rests_until_the_first_window_and_idles_between_windows() {
     let now = status(&world);
     assert_eq!((now.canary.state.as_str(), now.canary.sent), ("resting", 0));
     assert_eq!(world.state.rollouts[&world.id].canary.epoch, 0);
-    assert_eq!(now.waiting.iter().map(|why| why.code).collect::<Vec<_>>(), [Code::WindowClosed]);
+    assert_eq!(now.waiting.iter().map(|why| why.code).collect::<Vec<_>>(), [Code::NoWindow]);
 
     set_window(&mut world, true);
     world.until("a writer", |w| writer(w).is_some());

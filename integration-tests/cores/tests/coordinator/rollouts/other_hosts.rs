@@ -1,8 +1,6 @@
 //! What happens on other hosts than the one at work is seen, and named. The order of hosts is db2, db3, db1.
 
 use grayfin_coordinator_core::{
-    Cmd,
-    apply::notices::WaitTracker,
     gates::failures,
     state::commands::ControlAction,
     status_view::{impact, lists},
@@ -42,14 +40,13 @@ fn problem(code: Code) -> Problem {
 fn a_node_that_dies_while_another_host_is_down_is_notified_at_once_with_its_start_command() {
     let mut world = World::started(3, CanarySpec::Off);
     world.until_phase(2, HostPhase::Working { step: Step::Backup });
-    let overdue = |world: &World| WaitTracker::default().overdue_waits(&world.state, 0, u64::MAX);
-    assert_eq!(overdue(&world), []);
+    assert!(world.state.notices.pending.is_empty());
     world.model.set_up(&alias("node3"), false, world.now_ms);
-    let why = world.until_waiting(Code::SecondHostDown);
+    let why = world.until_waiting(Code::NodeLost);
     assert!(matches!(world.phase(2), HostPhase::Working { .. }) && why.subject == "node3");
     assert!(why.remedy.contains("`startDataNode([\""), "{}", why.remedy);
-    assert!(world.screen().waits.iter().any(|it| it.code == Code::SecondHostDown));
-    assert_eq!(overdue(&world).len(), 1);
+    assert!(world.screen().waits.iter().any(|it| it.code == Code::NodeLost));
+    assert_eq!(world.state.notices.pending.len(), 1);
     let rollout = &world.state.rollouts[&world.id];
     assert!(impact::for_rollout(&world.state, &world.view, rollout, world.now_ms).urgent);
 
@@ -105,11 +102,7 @@ fn an_expired_certificate_blocks_a_start_and_the_remedy_keeps_its_generation() {
     assert!(!answer.ready && remedy.contains("agent db1 --generation 1`"), "{remedy}");
 }
 
-/// Queues the notifications that are due, and returns the newest of all.
-fn notify(world: &mut World) -> String {
-    for action in WaitTracker::default().overdue_waits(&world.state, 0, u64::MAX) {
-        world.apply(Cmd::Notice(action));
-    }
+fn last_notice(world: &World) -> String {
     world.state.notices.pending.back().unwrap().text.clone()
 }
 
@@ -129,15 +122,13 @@ fn what_gets_worse_during_a_halt_is_named_and_notified_until_it_is_mended() {
         world.agents.get_mut(&host(2)).unwrap().fault = Some(Fault::Fail(Step::Start));
         let halt = world.until_halted();
         world.steps(50);
-        assert!(notify(&mut world).contains("has halted") && !is_urgent(&world));
+        assert!(last_notice(&world).contains("has halted") && !is_urgent(&world));
 
         world.model.set_up(&alias(node), false, world.now_ms);
-        let why = world.until_waiting(Code::SecondHostDown);
+        let why = world.until_waiting(Code::NodeLost);
         assert!(why.subject == node && why.remedy.contains(command), "{why:?}");
-        assert!(world.until_waiting(Code::HaltWorsened).evidence.contains(outage));
-        assert!(
-            notify(&mut world).contains(&format!("needs you now: {node}")) && is_urgent(&world)
-        );
+        assert!(world.until_waiting(Code::PossibleOutage).evidence.contains(outage));
+        assert!(last_notice(&world).contains(outage) && is_urgent(&world));
         let screen = serde_json::to_string(&world.screen()).unwrap();
         assert!(screen.contains("GF0433") && !screen.contains("\"writes continue"), "{screen}");
 
@@ -170,9 +161,9 @@ fn no_start_command_is_printed_for_a_node_of_the_locked_host() {
     world.model.set_up(&alias("node2"), false, world.now_ms);
     world.until_halted();
     world.steps(20);
-    assert_eq!(world.state.rollouts[&world.id].emergency(), None);
+    assert!(world.state.alarms.is_empty());
     world.model.set_up(&alias("ctl2"), false, world.now_ms);
-    let why = world.until_waiting(Code::SecondHostDown);
+    let why = world.until_waiting(Code::NodeLost);
     assert!(why.subject == "ctl2" && !why.remedy.contains("startController"), "{why:?}");
     world.follow_remedy(&why, ControlAction::Abort);
     world.finish(RolloutState::Aborted);
@@ -186,9 +177,9 @@ fn writes_that_stop_during_a_halt_are_notified() {
         .agents
         .values_mut()
         .for_each(|agent| agent.write_problem = Some("No available replica".to_owned()));
-    world.until_waiting(Code::HaltWorsened);
+    world.until_waiting(Code::PossibleOutage);
     assert!(
-        notify(&mut world)
+        last_notice(&world)
             .ends_with("needs you now: canary: test writes fail: No available replica")
     );
 }
@@ -201,6 +192,6 @@ fn a_last_copy_that_is_lost_on_a_running_node_is_notified() {
     let halted_ms = world.screen().since_ms;
     world.model.chunks[0].current_on = vec![alias("node2")];
     world.steps(400);
-    assert!(notify(&mut world).contains("needs you now: chunks"));
+    assert!(last_notice(&world).contains("needs you now: chunks"));
     assert_eq!(world.screen().since_ms, halted_ms);
 }

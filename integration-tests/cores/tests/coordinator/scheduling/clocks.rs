@@ -2,7 +2,6 @@
 
 use grayfin_coordinator_core::{
     Cmd,
-    apply::notices::WaitTracker,
     gates::{Gate, GatePhase},
     state::fleet::FleetAction,
     status_view::lists,
@@ -11,7 +10,6 @@ use grayfin_coordinator_core::{
 use grayfin_types::{
     Code,
     plan::CanarySpec,
-    reason::Reason,
     rollout::{HostPhase, RolloutState},
     step::Step,
     windows::{Selector, Span},
@@ -79,17 +77,6 @@ fn a_skew_of_minutes_is_shown_and_a_small_one_is_not() {
     let lines = lists::hosts(&world.state, &world.view, world.now_ms);
     let shown: Vec<&str> = lines.iter().flat_map(|it| &it.problems).map(|it| &*it.detail).collect();
     assert_eq!(shown, ["its clock is 5m 00s ahead of the coordinator's"]);
-}
-
-#[test]
-fn a_wait_for_a_clock_is_notified_and_one_for_a_window_is_not() {
-    for (code, notices) in [(Code::ClockSkew, 1), (Code::NoWindow, 1), (Code::WindowClosed, 0)] {
-        let mut world = World::started(3, CanarySpec::Off);
-        let rollout = world.state.rollouts.get_mut(&world.id).unwrap();
-        (rollout.waiting, rollout.waiting_since_ms) =
-            (vec![Reason::new(code, "", "", "")], Some(0));
-        assert_eq!(WaitTracker::default().overdue_waits(&world.state, 10, 5).len(), notices);
-    }
 }
 
 #[test]

@@ -59,7 +59,7 @@ pub(crate) fn apart(one: ClusterId, other: ClusterId) -> FleetAction {
 }
 
 /// A fleet rollout starts.
-fn launch(world: &mut World, strategy: &str) {
+pub(crate) fn launch(world: &mut World, strategy: &str) {
     let launch = FleetRolloutSpec {
         fleet_rollout: FleetRolloutId::new("c1").unwrap(),
         target: version(NEW),

@@ -73,11 +73,14 @@ pub(crate) struct FakeHostAgent {
     /// When the running step began.
     began_ms: u64,
     permit: Option<PendingPermit>,
+    pub(crate) permit_ms: u64,
     /// The next rollback fails.
     undo_fails: bool,
     /// Its files were replaced, so an undo starts nothing.
     pub(crate) lacks_undo: bool,
     pub(crate) fault: Option<Fault>,
+    /// Its step does not end, nor does an undo.
+    pub(crate) stalls: bool,
     /// The code of [`Fault::Fail`].
     pub(crate) failure_code: Code,
     pub(crate) runs: u32,
@@ -131,9 +134,11 @@ impl FakeHostAgent {
             sent: 0,
             began_ms: 0,
             permit: None,
+            permit_ms: PERMIT_MS,
             undo_fails: false,
             lacks_undo: false,
             fault: None,
+            stalls: false,
             failure_code: Code::StartFailed,
             runs: 0,
             rows_lost: 0,
@@ -379,7 +384,7 @@ impl FakeHostAgent {
     pub(crate) fn work(&mut self, model: &mut Model, connected: bool, now_ms: u64) {
         self.set_controller(model);
         self.core.stage(&cluster());
-        self.write_canary();
+        self.write_canary(model);
         while let Some(call) = self.core.advance()
             && let Some(result) = self.poll(call, model, connected, now_ms)
         {
@@ -390,17 +395,19 @@ impl FakeHostAgent {
         self.send_reports();
     }
 
-    fn write_canary(&mut self) {
+    fn write_canary(&mut self, model: &Model) {
         let Some(CanaryOrder { rollout, epoch, idle, .. }) = &self.canary else { return };
         let rows = self.acked.entry(*epoch).or_default();
-        *rows = if *idle { (*rows).max(1) } else { *rows + 20 };
+        if model.write_error().is_none() {
+            *rows = if *idle { (*rows).max(1) } else { *rows + 20 };
+        }
         let status = CanaryStatus {
             table_vanished: self.table_vanished,
             state: if *idle { "idle" } else { "writing" }.to_owned(),
             host: Some(self.host.clone()),
             sent: *rows,
             acknowledged: *rows,
-            problem: self.write_problem.clone(),
+            problem: self.write_problem.clone().or_else(|| model.write_error()),
             ..CanaryStatus::default()
         };
         self.out.push(Said::Canary(CanaryReported {
@@ -425,6 +432,9 @@ impl FakeHostAgent {
         connected: bool,
         now_ms: u64,
     ) -> Option<Result<(), (Code, &'static str)>> {
+        if self.stalls {
+            return None;
+        }
         let failed = |code| Some(Err((code, "it failed")));
         let is_due = now_ms.saturating_sub(self.began_ms) >= STEP_MS;
         if undo {
@@ -455,7 +465,7 @@ impl FakeHostAgent {
             return failed(Code::Aborted);
         }
         if let Some(permit) = &self.permit {
-            return failed(Code::NoPermit).filter(|_| now_ms - permit.asked_ms > PERMIT_MS);
+            return failed(Code::NoPermit).filter(|_| now_ms - permit.asked_ms > self.permit_ms);
         }
         if model.of_host(&self.host).any(|node| node.hangs) {
             return None;

@@ -27,6 +27,10 @@ pub(crate) fn cluster() -> ClusterId {
     ClusterId::new("trade").unwrap()
 }
 
+pub(crate) fn neighbour() -> ClusterId {
+    ClusterId::new("test").unwrap()
+}
+
 pub(crate) fn host(number: usize) -> HostId {
     HostId::new(format!("db{number}")).unwrap()
 }
@@ -74,6 +78,9 @@ pub(crate) struct Model {
     pub(crate) nodes: Vec<Node>,
     pub(crate) leader: Option<NodeAlias>,
     pub(crate) elect_at: Option<u64>,
+    pub(crate) election_ms: u64,
+    /// Every node does.
+    pub(crate) refuses_writes: bool,
     pub(crate) chunks: Vec<Chunk>,
     pub(crate) factor: u32,
     pub(crate) recovery_tasks: u64,
@@ -146,6 +153,8 @@ impl Model {
             nodes,
             leader: Some(alias("ctl1")),
             elect_at: None,
+            election_ms: 800,
+            refuses_writes: false,
             chunks,
             factor: 2,
             recovery_tasks: 0,
@@ -185,7 +194,7 @@ impl Model {
         let data = node.spec.role == NodeRole::DataNode;
         if !up && self.leader.as_ref() == Some(name) {
             self.leader = None;
-            self.elect_at = Some(now_ms + 800);
+            self.elect_at = Some(now_ms + self.election_ms);
         }
         if up && data {
             // It catches up for a while.
@@ -218,16 +227,30 @@ impl Model {
 
     /// What happens by itself.
     pub(crate) fn tick(&mut self, now_ms: u64) {
-        if self.elect_at.is_some_and(|at| at <= now_ms) {
-            let controllers: Vec<_> =
-                self.nodes.iter().filter(|n| n.spec.role == NodeRole::Controller).collect();
-            let alive: Vec<_> = controllers.iter().filter(|n| n.up).collect();
-            if alive.len() * 2 > controllers.len() {
-                self.leader = alive.first().map(|n| n.spec.alias.clone());
-                self.elect_at = None;
-                self.elections += 1;
-            }
+        if !self.has_quorum() {
+            self.leader = None;
+            self.elect_at = Some(now_ms + self.election_ms);
         }
+        if self.elect_at.is_some_and(|at| at <= now_ms) {
+            let winner = self.controllers().find(|it| it.up).map(|it| it.spec.alias.clone());
+            self.leader = winner;
+            self.elect_at = None;
+            self.elections += 1;
+        }
+    }
+
+    fn controllers(&self) -> impl Iterator<Item = &Node> {
+        self.nodes.iter().filter(|it| it.spec.role == NodeRole::Controller)
+    }
+
+    pub(crate) fn has_quorum(&self) -> bool {
+        self.controllers().filter(|it| it.up).count() * 2 > self.controllers().count()
+    }
+
+    /// Why no row is acknowledged now.
+    pub(crate) fn write_error(&self) -> Option<String> {
+        let error = if self.leader.is_none() { "no leader" } else { "read-only" };
+        (self.leader.is_none() || self.refuses_writes).then(|| error.to_owned())
     }
 
     /// The controller of a host, if it has one.
@@ -338,7 +361,10 @@ impl Model {
             nodes,
             replication_factor: Observed::Known(self.factor),
             restart_interval_s: self.restart_interval_s.clone(),
-            chunks: Observed::Known(self.chunk_facts(now_ms)),
+            chunks: match self.leader {
+                Some(_) => Observed::Known(self.chunk_facts(now_ms)),
+                None => Observed::Unknown("no leader to ask".to_owned()),
+            },
             recovery_tasks: Observed::Known(self.recovery_tasks),
             copies_to: self.copies_to.clone(),
             uses: self.uses.clone(),
@@ -436,7 +462,7 @@ fn node_facts(node: &Node, leader: Option<&NodeAlias>) -> NodeFacts {
             Observed::Unknown(unknown())
         },
         ready: if node.up && !node.hangs {
-            Observed::Known(true)
+            Observed::Known(!controller || leader.is_some())
         } else {
             Observed::Unknown(unknown())
         },

@@ -81,6 +81,7 @@ impl WriteProber {
     /// Each result comes with the report after the one at which it was due.
     pub(crate) fn probe(
         &mut self,
+        model: &Model,
         named: Vec<NodeAlias>,
         now_ms: u64,
     ) -> BTreeMap<NodeAlias, ProbeResults> {
@@ -91,7 +92,7 @@ impl WriteProber {
             .map(|(alias, (_, window))| (alias.clone(), window.results()))
             .collect();
         for alias in named {
-            let refuses = self.refusing.contains(&alias);
+            let refuses = self.refusing.contains(&alias) || !model.has_quorum();
             let (last_ms, window) = self.nodes.entry(alias).or_default();
             if now_ms - *last_ms >= 1_000 {
                 *last_ms = now_ms;

@@ -54,6 +54,9 @@ pub(crate) fn type_command(world: &mut World, command: &str, fix: &str) -> Vec<R
         ["rollout", "retry", _] => ControlAction::Retry,
         ["rollout", "resume", _] => ControlAction::Resume,
         ["rollout", "acknowledge-loss", _, "--reason", _] => ControlAction::AcknowledgeLoss,
+        ["host", "mute", host, "--reason", _] => {
+            ControlAction::MuteHost { host: host.parse().unwrap(), cluster: None }
+        }
         ["host", "acknowledge", place, ref rest @ ..] => {
             let (cluster, host) =
                 place.split_once('/').map_or((None, place), |(it, host)| (it.parse().ok(), host));

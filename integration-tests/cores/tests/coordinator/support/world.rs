@@ -6,7 +6,7 @@ use grayfin_coordinator_core::{
     Applied, Cmd, Response, StampedCmd, State, View,
     apply::{self, apply, requests},
     decide::{
-        decide,
+        ProbeDemand, decide,
         permit::{self, permit},
     },
     plan,
@@ -16,12 +16,13 @@ use grayfin_coordinator_core::{
         rollout::RolloutStart,
     },
     status_view::lists::describe,
-    view::{AgentConnection, Fence},
+    view::{AgentConnection, Fence, timers::SiteLimits},
     ways_out,
 };
 use grayfin_types::{
     Code, Generation, HostId, LedgerId, OrderNumber, RolloutId, Term, Token,
     events::{Event, EventBody},
+    host::AgentStatus,
     pipelines::PipelineFacts,
     plan::{CanarySpec, PlanRequest, PlanResponse, Policy},
     reason::{Observed, Reason},
@@ -34,7 +35,7 @@ use crate::{
     rollouts::chunk_baseline::Lists,
     support::{
         agent::{FakeHostAgent, Said},
-        model::{Model, NEW, cluster, host, standing, version},
+        model::{Model, NEW, cluster, host, neighbour, standing, version},
         probes::{ReadProber, WriteProber},
     },
 };
@@ -42,6 +43,8 @@ use crate::{
 /// The whole advice of a halt.
 pub(crate) const REPAIR: &str = "choose a way out with `grayfin rollout repair trade`";
 
+/// The wall clock of commands when `now_ms` was 0.
+pub(crate) const EPOCH_MS: u64 = 1_700_000_000_000;
 /// One step of virtual time.
 pub(crate) const STEP_MS: u64 = 100;
 /// Host agents look this often.
@@ -108,6 +111,8 @@ pub(crate) struct World {
     pub(crate) state: State,
     pub(crate) view: View,
     pub(crate) model: Model,
+    /// The cluster `test`, on the same machines. Nobody upgrades it.
+    pub(crate) neighbour: Option<Model>,
     pub(crate) agents: BTreeMap<HostId, FakeHostAgent>,
     pub(crate) agent_sessions: BTreeSet<HostId>,
     pub(crate) events: Vec<Event>,
@@ -119,8 +124,11 @@ pub(crate) struct World {
     pub(crate) dice: Dice,
     /// Short waits are not told, as in the driver.
     pub(crate) damped: bool,
-    /// The rollout is halted, and asks for no scan of the chunks.
-    skips_scans: bool,
+    /// The probes that the coordinator has asked for last.
+    pub(crate) probes: Vec<ProbeDemand>,
+    pub(crate) step_ms: u64,
+    pub(crate) look_ms: u64,
+    pub(crate) powered_off: BTreeSet<HostId>,
     looks: BTreeMap<HostId, u64>,
     requests: u64,
     sessions: u64,
@@ -151,6 +159,7 @@ impl World {
             state: State::default(),
             view: View::default(),
             model: Model::new(hosts),
+            neighbour: None,
             agents: (1..=hosts).map(|n| (host(n), FakeHostAgent::new(host(n)))).collect(),
             agent_sessions: BTreeSet::new(),
             events: Vec::new(),
@@ -159,7 +168,10 @@ impl World {
             twice: 0,
             dice: Dice(7),
             damped: false,
-            skips_scans: false,
+            probes: Vec::new(),
+            step_ms: STEP_MS,
+            look_ms: LOOK_MS,
+            powered_off: BTreeSet::new(),
             looks: BTreeMap::new(),
             requests: 0,
             sessions: 0,
@@ -198,8 +210,7 @@ impl World {
 
     pub(crate) fn apply(&mut self, cmd: Cmd) -> Response {
         let request_digest = requests::digest(&cmd, &hasher);
-        let stamped =
-            StampedCmd { request_digest, ..StampedCmd::new(1_700_000_000_000 + self.now_ms, cmd) };
+        let stamped = StampedCmd { request_digest, ..StampedCmd::new(EPOCH_MS + self.now_ms, cmd) };
         // A command survives its way through the log.
         let stored = serde_json::to_string(&stamped).unwrap();
         let stamped: StampedCmd = serde_json::from_str(&stored).unwrap();
@@ -220,9 +231,35 @@ impl World {
         response
     }
 
+    pub(crate) fn add_neighbour(&mut self) {
+        self.neighbour = Some(Model::new(self.agents.len()));
+        self.agent_sessions.clone().iter().for_each(|host| self.connect(host));
+    }
+
+    /// One ledger serves the machine, so its lock shows in the facts of both clusters.
+    fn look_at_neighbour(&mut self, host: &HostId, standing: AgentStatus, number: u64) {
+        let Some(model) = &self.neighbour else { return };
+        let mut facts = model.host_facts(host, standing, number);
+        facts.cluster = neighbour();
+        self.view.ingest_host_facts(&self.state, facts, self.now_ms);
+
+        if self
+            .probes
+            .iter()
+            .any(|it| it.host == *host && it.cluster == neighbour() && it.whole_cluster)
+        {
+            let mut facts = model.cluster_facts(host, number, self.now_ms);
+            facts.cluster = neighbour();
+            self.view.ingest_cluster_facts(&self.state, facts, self.now_ms);
+        }
+    }
+
     pub(crate) fn connect(&mut self, host: &HostId) {
         let agent = self.agents.get_mut(host).unwrap();
+        let clusters =
+            BTreeSet::from_iter(self.neighbour.iter().map(|_| neighbour()).chain([cluster()]));
         let hello = Enrol {
+            clusters: clusters.clone(),
             ledger_position: agent.position,
             last_orders: BTreeMap::from([(cluster(), agent.last_order_number(&cluster()))]),
             ..enrol(host, agent.generation.0, &agent.ledger)
@@ -243,7 +280,7 @@ impl World {
             session: self.sessions,
             since_ms: self.now_ms,
             ledger_id,
-            fences: BTreeMap::from([(cluster(), fence)]),
+            fences: clusters.into_iter().map(|cluster| (cluster, fence)).collect(),
         };
         self.view.on_connected(host, connection);
         self.agent_sessions.insert(host.clone());
@@ -267,7 +304,10 @@ impl World {
         let state: State = serde_json::from_str(&stored).unwrap();
         assert_eq!(state, self.state);
         self.state = state;
-        self.view = View::default();
+        // The driver sets these before its first decision.
+        let previous = std::mem::take(&mut self.view);
+        self.view.limits = previous.limits;
+        self.view.fleet.openings = previous.fleet.openings;
         self.late.clear();
         self.gos.clear();
         let hosts: Vec<HostId> = self.agent_sessions.iter().cloned().collect();
@@ -283,13 +323,15 @@ impl World {
 
     /// Lets time pass and everybody act.
     pub(crate) fn step(&mut self) {
-        self.now_ms += STEP_MS;
+        self.now_ms += self.step_ms;
         if let Some(epoch_ms) = self.epoch_ms {
             self.view.fleet.wall_ms = epoch_ms + self.now_ms;
             self.view.fleet.wall_read_ms = self.now_ms;
         }
         self.model.tick(self.now_ms);
-        let hosts: Vec<HostId> = self.agents.keys().cloned().collect();
+        let hosts = Vec::from_iter(
+            self.agents.keys().filter(|it| !self.powered_off.contains(*it)).cloned(),
+        );
         for host in &hosts {
             let connected = self.agent_sessions.contains(host);
             let agent = self.agents.get_mut(host).unwrap();
@@ -320,13 +362,15 @@ impl World {
     }
 
     fn look(&mut self, host: &HostId, connected: bool) {
-        let number = self.now_ms / LOOK_MS;
+        let number = self.now_ms / self.look_ms;
         if !connected || self.looks.get(host) == Some(&number) {
             return;
         }
         self.looks.insert(host.clone(), number);
         let agent = &self.agents[host];
         let standing = standing(&agent.ledger, agent.position, agent.floor, agent.open_token());
+        self.look_at_neighbour(host, standing.clone(), number);
+        let agent = &self.agents[host];
         let mut facts = self.model.host_facts(host, standing, number);
         self.model.garble(&mut facts);
         let workload = facts.workload.get_or_insert_default();
@@ -347,7 +391,7 @@ impl World {
             let rollout = self.state.active_rollout(&cluster());
             let wanted = rollout.and_then(|rollout| self.view.baseline_request(rollout, host));
             self.lists.add(host, &mut facts, wanted);
-            if self.skips_scans {
+            if self.probes.iter().all(|it| !it.chunks) {
                 facts.chunks = Observed::Unknown("not asked".to_owned());
             }
             let asked = self.view.read_probe(&self.state, &cluster()).map(|it| (host.clone(), it));
@@ -406,7 +450,8 @@ impl World {
                 let (id, host) = (report.rollout, report.host);
                 let named =
                     self.view.write_probe(&self.state.rollouts[&id], &host).unwrap_or_default();
-                status.nodes = self.writes.as_mut().map(|it| it.probe(named, self.now_ms));
+                status.nodes =
+                    self.writes.as_mut().map(|it| it.probe(&self.model, named, self.now_ms));
                 self.view.record_canary_report(
                     &self.state,
                     &id,
@@ -444,8 +489,7 @@ impl World {
             self.view.tick(&self.state, self.now_ms);
             let mut decision = decide(&self.state, &self.view, self.now_ms);
             assert_eq!(decision, decide(&self.state, &self.view, self.now_ms));
-            self.skips_scans = self.rollout_state() == Some(RolloutState::Halted)
-                && decision.wanted.looks.iter().all(|it| !it.chunks);
+            self.probes.clone_from(&decision.wanted.looks);
             for wanted in &decision.wanted.promises {
                 self.agents.get_mut(&wanted.host).unwrap().promise(&wanted.cluster, wanted.token);
             }
@@ -656,8 +700,11 @@ impl World {
 
     /// Runs until the rollout waits for a reason with this code.
     pub(crate) fn until_waiting(&mut self, code: Code) -> Reason {
-        let find =
-            |w: &Self| w.state.rollouts[&w.id].waiting.iter().find(|why| why.code == code).cloned();
+        let find = |w: &Self| {
+            let mut reasons =
+                w.state.alarm_reasons(&cluster()).iter().chain(&w.state.rollouts[&w.id].waiting);
+            reasons.find(|why| why.code == code).cloned()
+        };
         self.until(&format!("it waits for {code:?}"), |w| find(w).is_some());
         find(self).unwrap()
     }
@@ -703,9 +750,19 @@ impl World {
 
     pub(crate) fn status(&self) -> RolloutStatus {
         let live = Some((&self.view, self.now_ms));
-        let mut status = describe(&self.state, &self.state.rollouts[&self.id], live, 0);
+        let wall_ms = self.epoch_ms.map_or(0, |epoch_ms| epoch_ms + self.now_ms);
+        let mut status = describe(&self.state, &self.state.rollouts[&self.id], live, wall_ms);
         ways_out::add_to_status(&self.state, &self.view, &mut status, self.now_ms);
         status
+    }
+
+    /// Lets a short `wait_ms` pass. Returns how many waits were notified meanwhile.
+    pub(crate) fn pass_deadline(&mut self) -> usize {
+        let before = self.state.notices.pending.len();
+        self.view.limits.wait_ms = 3_000;
+        self.steps(40);
+        self.view.limits = SiteLimits::default();
+        self.state.notices.pending.len() - before
     }
 
     /// How often the rollout was halted.

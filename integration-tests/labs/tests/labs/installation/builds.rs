@@ -28,7 +28,10 @@ use integration_tests::suite::{self, CANARY, FROM, NOTICE_LIMIT, RESTART_INTERVA
 use integration_tests::{Lab, Options, Target, wait};
 use standin::{config::Role, faults::Kind, package::Release};
 
-use crate::repairs::{goals, repair};
+use crate::{
+    installation::packages::tell,
+    repairs::{alarms, goals, repair},
+};
 
 /// Names the directory of the older build.
 const OLDER: &str = "GRAYFIN_OLDER_BUILD";
@@ -385,6 +388,43 @@ async fn the_halt_of_an_older_build_is_continued() {
             .with_role(Role::DataNode)
             .try_for_each(|node| lab.clear_fault(node.alias(), Kind::RefuseStartVersion))?;
         goals::choose(lab, "1", &["Nothing is left to do"]).await?;
+        goals::ensure_healthy(lab, TO).await
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn the_pause_of_an_older_build_gets_alarms_that_its_command_line_shows() {
+    let parts = [&AGENTS[..], &[COORDINATOR]].concat();
+    in_mixed_lab(&parts, async |lab, older| {
+        let file = tell(lab).await?;
+        let (id, _, next) = alarms::pause_after_first(lab).await?;
+        for part in &parts {
+            lab.replace(part, &lab.paths().bin_dir()).await?;
+        }
+        lab.wait_hosts_connected().await?;
+        let older_cli = async |verb: &str| {
+            let mut command = tokio::process::Command::new(older.join("grayfin"));
+            let output = command
+                .envs(lab.grayfin_environment())
+                .args(["rollout", verb, &id])
+                .output()
+                .await?;
+            let text = String::from_utf8(output.stdout)?;
+            ensure!(output.status.success() && text.contains("GF0442"), "{text}");
+            Ok(())
+        };
+
+        lab.kill(&Target::Host(next)).await?;
+        alarms::wait_for_notice(&file, "needs you now").await?;
+        older_cli("status").await?;
+
+        lab.lose_power(next, &std::collections::BTreeMap::new()).await?;
+        lab.boot(next).await?;
+        lab.steer("resume", &id).await?;
+        lab.wait_state(&id, RolloutState::Succeeded).await?;
+        older_cli("watch").await?;
         goals::ensure_healthy(lab, TO).await
     })
     .await;

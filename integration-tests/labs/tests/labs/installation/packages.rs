@@ -33,7 +33,7 @@ fn options() -> Options {
 }
 
 /// Has every coordinator tell the site, by a command that writes into a file.
-async fn tell(lab: &Lab) -> anyhow::Result<PathBuf> {
+pub(crate) async fn tell(lab: &Lab) -> anyhow::Result<PathBuf> {
     let heard = lab.paths().root().join("heard");
     for coordinator in &lab.topology().coordinators {
         let path = lab.paths().machine(&coordinator.name).join("coordinator.toml");

@@ -5,7 +5,7 @@ use std::{fs, time::Duration};
 use anyhow::ensure;
 use grayfin_types::rollout::RolloutState;
 use integration_tests::{
-    Lab,
+    Lab, Options,
     suite::{self, CANARY, FROM, TO},
 };
 use standin::{config::Role, faults::Kind};
@@ -86,6 +86,26 @@ async fn a_controller_that_never_starts_gets_the_fix() {
     .await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn a_machine_with_two_clusters_is_repaired_from_its_halt() {
+    suite::in_lab(&Options { clusters: 2, ..options() }, async |lab| {
+        fail_to_start(lab, Role::DataNode).await?;
+        ensure!(!run(lab, &["explain"], 0).await?.contains("GF0603"));
+        lab.cluster()
+            .with_role(Role::DataNode)
+            .try_for_each(|node| lab.clear_fault(node.alias(), Kind::RefuseStartVersion))?;
+
+        for answers in ["restart\ntried\n", "1\ntried\n"] {
+            let command = ["rollout", "repair", &lab.cluster().name];
+            let output = lab.cli_at_terminal(&command, answers, suite::ROLLOUT_LIMIT).await?;
+            ensure!(output.code == Some(0), "{}", output.out);
+        }
+        ensure_healthy(lab, TO).await
+    })
+    .await;
+}
+
 /// Writes Grayfin's own account into every credentials file.
 fn configure_password(lab: &Lab, password: &str) -> anyhow::Result<()> {
     let login = format!("user = \"upgrader\"\npassword = \"{password}\"\n");
@@ -144,7 +164,8 @@ async fn a_changed_password_fails_neither_host_nor_version() {
 #[ignore = "a whole lab: `cargo lab suite` runs it"]
 async fn a_changed_password_between_two_stops_brings_the_old_version_up_first() {
     suite::in_lab(&options(), async |lab| {
-        let id = halt_by_password(lab, "ledger.finished.quiesce.after").await?;
+        // Before the first signal: a follower controller may stop while the data node exits.
+        let id = halt_by_password(lab, "step.quiesce.going_down").await?;
         // The undo could not start the data node. The first retry does only that.
         let command = ["rollout", "repair"];
         let output = lab.cli_at_terminal(&command, "1\ntried\n", suite::ROLLOUT_LIMIT).await?;

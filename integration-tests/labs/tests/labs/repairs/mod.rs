@@ -1,6 +1,7 @@
 //! Bad versions, and the ways out.
 
 pub(crate) mod aborted_rows;
+pub(crate) mod alarms;
 pub(crate) mod bad_versions;
 pub(crate) mod goals;
 pub(crate) mod repair;

@@ -1,0 +1,163 @@
+//! Stores alarms and muted hosts, and notifies the site of each change that matters.
+
+use grayfin_types::{
+    ClusterId, Code, HostId,
+    notices::{Notice, NoticeKind},
+    reason::Reason,
+    text::truncate_foreign,
+};
+
+use crate::{
+    apply::{Applier, failures::acknowledge_target, notices::enqueue},
+    state::{
+        State,
+        alarms::{Alarm, Mute},
+        commands::{Control, Response},
+    },
+};
+
+pub(crate) fn mute_command(state: &State, cluster: &ClusterId, host: &HostId) -> String {
+    let place = acknowledge_target(state, cluster, host);
+    format!("grayfin host mute {place} --reason REASON")
+}
+
+/// The text of a notification, with the reason that it is about. `None` if the site knows enough.
+fn describe_change<'a>(
+    cluster: &ClusterId,
+    old: Option<&Alarm>,
+    new: Option<&'a Alarm>,
+) -> Option<(String, Option<&'a Reason>)> {
+    let Some(new) = new else { return Some((describe_end(cluster, old), None)) };
+    let is_known = |why: &Reason| {
+        old.iter().flat_map(|it| &it.reasons).any(|it| it.subject_key() == why.subject_key())
+    };
+    // An outage comes first.
+    let reason = new.reasons.iter().min_by_key(|why| !new.is_outage && is_known(why))?;
+    let subject = &reason.subject;
+    let evidence = truncate_foreign(&reason.evidence);
+
+    let text = match old {
+        Some(old) if old.is_outage && !new.is_outage => format!(
+            "The cluster {cluster} serves again, but still needs you: {subject}: {evidence}"
+        ),
+        Some(old) if !is_worse(old, new) => {
+            return None;
+        }
+        Some(_) | None => format!("The cluster {cluster} needs you now: {subject}: {evidence}"),
+    };
+    Some((text, Some(reason)))
+}
+
+fn is_worse(old: &Alarm, new: &Alarm) -> bool {
+    if old.is_outage {
+        old.is_blind && !new.is_blind
+    } else {
+        new.is_outage || !new.hosts.is_subset(&old.hosts)
+    }
+}
+
+/// An alarm that still has a reason ends without a recovery: its host is muted, or its canary has ended.
+fn describe_end(cluster: &ClusterId, alarm: Option<&Alarm>) -> String {
+    let Some(Reason { subject, evidence, .. }) = alarm.and_then(|it| it.reasons.first()) else {
+        return format!("The alarm for {cluster} has ended");
+    };
+    let evidence = truncate_foreign(evidence);
+    format!(
+        "The alarm for {cluster} ends only because this is no longer watched: {subject}: {evidence}"
+    )
+}
+
+impl Applier<'_> {
+    pub(super) fn set_alarm(&mut self, cluster: &ClusterId, alarm: Option<&Alarm>) -> Response {
+        let previous = match alarm {
+            Some(alarm) => self.state.alarms.insert(cluster.clone(), alarm.clone()),
+            None => self.state.alarms.remove(cluster),
+        };
+        if previous.as_ref() == alarm {
+            return Response::ignored("the alarm is recorded");
+        }
+        if let Some((text, reason)) = describe_change(cluster, previous.as_ref(), alarm) {
+            self.notify_alarm(cluster, text, reason);
+        }
+
+        if previous.unwrap_or_default().reasons != self.state.alarm_reasons(cluster) {
+            let rollouts = self
+                .state
+                .active_rollout(cluster)
+                .into_iter()
+                .chain(self.state.colocated_turns(cluster));
+            for id in Vec::from_iter(rollouts.map(|it| it.id.clone())) {
+                self.emit_waits(&id);
+            }
+        }
+        Response::Done
+    }
+
+    fn notify_alarm(&mut self, cluster: &ClusterId, text: String, reason: Option<&Reason>) {
+        let state = &*self.state;
+        let rollout =
+            state.colocated_turns(cluster).next().or_else(|| state.latest_rollout(cluster));
+        // A lost node and the outage that follows from it may be stamped in the same millisecond.
+        let id = format!("{cluster}-alarm-{}-{}", self.at_ms, state.alarm_reasons(cluster).len());
+
+        let notice = Notice {
+            event: if reason.is_some() { NoticeKind::Waiting } else { NoticeKind::Resolved },
+            remedy: reason.map(|why| why.remedy.clone()).unwrap_or_default(),
+            code: reason.map(|why| why.code),
+            cluster: Some(cluster.clone()),
+            rollout: rollout.map(|it| it.id.clone()),
+            state: rollout.map(|it| it.state),
+            target: rollout.map(|it| it.plan.target.clone()),
+            change: rollout.and_then(|it| it.plan.schedule.change.clone()),
+            host: rollout.and_then(|it| Some(it.current_host()?.host.clone())),
+            form: grayfin_types::notices::NOTICE_FORM,
+            id,
+            text,
+            at_ms: self.at_ms,
+        };
+        enqueue(&mut self.state.notices.pending, notice);
+    }
+
+    pub(super) fn mute_host(
+        &mut self,
+        control: &Control,
+        host: &HostId,
+        only: Option<&ClusterId>,
+    ) -> Response {
+        if control.reason.trim().is_empty() {
+            return Response::refused(Code::BadRequest, "muting a host needs a reason");
+        }
+        let clusters = self.state.hosts.get(host).into_iter().flat_map(|it| &it.clusters);
+        let clusters =
+            Vec::from_iter(clusters.filter(|it| only.is_none_or(|only| only == *it)).cloned());
+        if clusters.is_empty() {
+            let place =
+                only.map_or_else(|| host.to_string(), |cluster| format!("{cluster}/{host}"));
+            return Response::refused(
+                Code::NoSuchObject,
+                format!("there is no host `{place}`: `grayfin hosts` lists all"),
+            );
+        }
+
+        let mute = Mute {
+            by: control.by.clone(),
+            reason: control.reason.clone(),
+            token: self.state.last_token,
+        };
+        for cluster in clusters {
+            if let Some(rollout) = self.state.active_rollout(&cluster).map(|it| it.id.clone()) {
+                self.emit_control_event(&Control { rollout, ..control.clone() });
+            }
+            self.state.muted_hosts.entry(cluster).or_default().insert(host.clone(), mute.clone());
+        }
+        Response::Done
+    }
+
+    pub(super) fn unmute_host(&mut self, cluster: &ClusterId, host: &HostId) -> Response {
+        if let Some(hosts) = self.state.muted_hosts.get_mut(cluster) {
+            hosts.remove(host);
+        }
+        self.state.muted_hosts.retain(|_, hosts| !hosts.is_empty());
+        Response::Done
+    }
+}

@@ -1,0 +1,145 @@
+//! What a wait says and notifies once it is past its deadline. That ends no lock, and halts nothing (S3).
+
+use grayfin_types::{
+    Code, HostId, RolloutId,
+    notices::NoticeKind,
+    reason::Reason,
+    rollout::{HostPhase, RolloutState},
+    step::Step,
+    ways_out::halt_remedy,
+};
+
+use crate::{
+    apply::{
+        Applier,
+        notices::{enqueue, rollout_notice},
+        operator_actions::is_busy,
+    },
+    legacy::text::promises_automatic_end,
+    state::{
+        Rollout, StagingProgress, State,
+        commands::Response,
+        deadlines::{WaitClass, WaitClocks},
+    },
+};
+
+/// The step that a host agent is working on.
+pub(crate) fn running_step(rollout: &Rollout) -> Option<(&HostId, Step)> {
+    rollout.hosts.iter().find_map(|run| {
+        if let HostPhase::Working { step } = run.phase() {
+            return (!run.is_lent()).then_some((&run.host, step));
+        }
+        let is_staging = rollout.state == RolloutState::Staging
+            && run.staging == StagingProgress::Ordered
+            && !run.has_ended();
+        is_staging.then_some((&run.host, Step::Stage))
+    })
+}
+
+/// A rollout's waits as people read them: the alarms first, and no promise that a deadline has broken.
+pub(crate) fn shown_waits(state: &State, rollout: &Rollout, waits: Vec<Reason>) -> Vec<Reason> {
+    let mut shown = Vec::new();
+    if !state.alarms.is_empty() && state.is_latest(rollout) {
+        shown.extend(state.clusters_of(rollout).flat_map(|it| state.alarm_reasons(it)).cloned());
+    }
+    shown.extend(with_deadlines(rollout, waits));
+    shown
+}
+
+fn with_deadlines(rollout: &Rollout, mut waits: Vec<Reason>) -> Vec<Reason> {
+    if !rollout.is_overdue() {
+        return waits;
+    }
+    for why in &mut waits {
+        let code = why.code;
+        if WaitClass::of(code) == WaitClass::Recovery {
+            "see `getRecoveryTaskStatus()` on the leading DolphinDB controller"
+                .clone_into(&mut why.remedy);
+        } else if why.remedy.is_empty() || promises_automatic_end(&why.remedy) {
+            why.remedy = format!("`grayfin help {code}` says what to check");
+        }
+    }
+    if rollout.is_overdue_for(WaitClass::Step)
+        || waits.is_empty() && rollout.is_overdue_for(WaitClass::Other)
+    {
+        waits.push(stall_reason(rollout));
+    }
+
+    waits.sort_by_key(|why| {
+        let class = WaitClass::of(why.code);
+        (!rollout.is_overdue_for(class), class)
+    });
+    if let Some(first) = waits.first_mut() {
+        first.remedy = format!("{}; {}", first.remedy, overdue_remedy(rollout));
+    }
+    waits
+}
+
+fn stall_reason(rollout: &Rollout) -> Reason {
+    let step = running_step(rollout);
+    let host = step.map(|(host, _)| host).or_else(|| Some(&rollout.current_host()?.host));
+    let evidence = match step {
+        Some((_, step)) => format!("the step `{step}` is past its limit"),
+        None => "it has made no progress for too long".to_owned(),
+    };
+    match host {
+        Some(host) => Reason::new(
+            Code::StepTimeout,
+            host.as_str(),
+            evidence,
+            format!("see `journalctl -u grayfin-agent` on {host}"),
+        ),
+        None => Reason::new(
+            Code::StepTimeout,
+            rollout.id.as_str(),
+            evidence,
+            "see the log of the leading coordinator",
+        ),
+    }
+}
+
+fn overdue_remedy(rollout: &Rollout) -> String {
+    let has_menu = rollout.plan.kind().controls_nodes()
+        && rollout.state != RolloutState::Aborting
+        && !rollout.current_host().is_some_and(is_busy);
+    if has_menu {
+        format!("otherwise, {remedy}", remedy = halt_remedy(&rollout.cluster))
+    } else {
+        format!("`grayfin explain {id}` lists what you can do now", id = rollout.id)
+    }
+}
+
+impl Applier<'_> {
+    pub(super) fn record_clocks(&mut self, id: &RolloutId, clocks: &WaitClocks) -> Response {
+        let Some(rollout) =
+            self.state.rollouts.get_mut(id).filter(|it| it.milestone() == clocks.milestone)
+        else {
+            return Response::ignored("the rollout has made progress");
+        };
+        let was_overdue = rollout.is_overdue();
+        let is_news = clocks
+            .notified
+            .iter()
+            .any(|class| rollout.current_clocks().is_none_or(|it| !it.notified.contains(class)));
+        rollout.wait_clocks = Some(clocks.clone());
+
+        if rollout.is_overdue() != was_overdue {
+            self.emit_waits(id);
+        }
+        if is_news && !was_overdue {
+            self.notify_overdue(id);
+        }
+        Response::Done
+    }
+
+    fn notify_overdue(&mut self, id: &RolloutId) {
+        let Some(rollout) = self.state.rollouts.get(id) else { return };
+        let waits = with_deadlines(rollout, rollout.waiting.clone());
+        let reason = waits
+            .iter()
+            .find(|why| rollout.is_overdue_for(WaitClass::of(why.code)))
+            .or_else(|| waits.first());
+        let notice = rollout_notice(rollout, NoticeKind::Waiting, reason, self.at_ms);
+        enqueue(&mut self.state.notices.pending, notice);
+    }
+}

@@ -1,0 +1,231 @@
+//! Every wait has a deadline. The leader counts the time, and stores it once a minute for its successor.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use grayfin_types::{
+    ClusterId,
+    rollout::{HostPhase, RolloutState},
+    step::Step,
+};
+
+use crate::{
+    apply::{deadlines::running_step, operator_actions::is_busy},
+    state::{
+        Rollout, State,
+        commands::{Cmd, NoticeAction},
+        deadlines::{WaitClass, WaitClocks},
+    },
+    view::{View, timers::WaitTimer},
+};
+
+const CHECKPOINT_MS: u64 = 60_000;
+
+struct Deadlines<'a> {
+    state: &'a State,
+    view: &'a View,
+    rollout: &'a Rollout,
+}
+
+impl Deadlines<'_> {
+    /// The one table of deadlines. It has no "never".
+    fn limit_ms(&self, class: WaitClass) -> u64 {
+        let plan = &self.rollout.plan;
+        let wait_ms = self.view.limits.wait_ms;
+        // A timeout that halts the rollout says more, and so comes first.
+        let margin_ms = plan.policy.fact_age_max_ms;
+        let recovery_ms = plan.policy.recovery_limit_ms().saturating_add(margin_ms);
+
+        match class {
+            WaitClass::Step => self.step_timeout_ms().saturating_add(margin_ms),
+            WaitClass::Recovery if self.inherits_failed_recovery() => margin_ms,
+            WaitClass::Recovery => recovery_ms,
+            WaitClass::Soak => recovery_ms.saturating_add(plan.policy.soak_ms),
+            WaitClass::StagingWatch => wait_ms.saturating_add(plan.policy.stage_watch_ms),
+            WaitClass::Job => wait_ms.saturating_add(plan.job_wait_ms()),
+            WaitClass::Holder if self.holders().any(Rollout::is_overdue) => margin_ms,
+            WaitClass::Other if self.view.soaks.contains_key(&self.rollout.id) => {
+                wait_ms.saturating_add(plan.policy.soak_ms)
+            }
+            WaitClass::Holder
+            | WaitClass::Schedule
+            | WaitClass::Other
+            | WaitClass::Person
+            | WaitClass::Pause => wait_ms,
+        }
+    }
+
+    /// An undo may take longer than its step.
+    fn step_timeout_ms(&self) -> u64 {
+        let Some((host, step)) = running_step(self.rollout) else { return 0 };
+        let plan = &self.rollout.plan;
+        let nodes = plan.host(host).map_or(0, |it| it.nodes.len());
+        let is_undo = self.rollout.state == RolloutState::Aborting
+            || self.view.said.get(host).is_some_and(|report| report.undo && report.step == step);
+        let timeout_ms = plan
+            .step_timeout_ms(step, false, nodes)
+            .max(plan.step_timeout_ms(step, is_undo, nodes));
+        // After a crash, the upgrade may repeat the backup.
+        timeout_ms.saturating_add(if step == Step::Upgrade {
+            plan.policy.backup_timeout_ms
+        } else {
+            0
+        })
+    }
+
+    /// The recovery has used up its time in the rollout that failed, and nothing was restarted since.
+    fn inherits_failed_recovery(&self) -> bool {
+        let mut codes = self.state.failed_hosts(&self.rollout.cluster).flat_map(|it| &it.codes);
+        !self.rollout.has_begun() && codes.any(|code| WaitClass::of(*code) == WaitClass::Recovery)
+    }
+
+    /// The rollouts that may go first: those that share a machine with this one, and their partners.
+    fn holders(&self) -> impl Iterator<Item = &Rollout> {
+        let state = self.state;
+        let mut related: BTreeSet<&ClusterId> =
+            state.hosts_of(&self.rollout.cluster).flat_map(|it| &it.clusters).collect();
+        related.extend(Vec::from_iter(related.iter().flat_map(|it| state.fleet.partners(it))));
+
+        // Whoever has the lock waits for nobody.
+        let has_lock =
+            self.rollout.current_host().is_some_and(|run| run.phase() != HostPhase::Granting);
+        state.unfinished_rollouts().filter(move |other| {
+            let lock = state.lock_of(&other.id);
+            let is_ahead = lock.is_some()
+                || (other.started_ms, &other.id) < (self.rollout.started_ms, &self.rollout.id);
+            let mut clusters = lock.into_iter().flat_map(|it| &it.covers).chain([&other.cluster]);
+            other.id != self.rollout.id
+                && is_ahead
+                && !has_lock
+                && clusters.any(|it| related.contains(it))
+        })
+    }
+
+    fn is_holder_moving(&self) -> bool {
+        let stands = |it: &Rollout| {
+            it.is_overdue()
+                || matches!(it.state, RolloutState::Halted | RolloutState::Paused)
+                    && !it.current_host().is_some_and(is_busy)
+        };
+        self.holders().next().is_some() && !self.holders().any(stands)
+    }
+
+    fn is_announced_time_ahead(&self) -> bool {
+        let fleet = &self.view.fleet;
+        let openings = self
+            .state
+            .clusters_of(self.rollout)
+            .filter_map(|it| fleet.openings.get(it))
+            .flat_map(|it| it.iter());
+        let not_before = self.rollout.plan.schedule.not_before.iter().map(|it| it.at_ms);
+        let thaws = self.state.fleet.freezes.iter().map(|it| it.until_ms);
+        not_before
+            .chain(thaws)
+            .chain(openings.map(|it| it.span.from_ms))
+            .any(|at_ms| at_ms > fleet.wall_ms)
+    }
+
+    /// What the rollout waits for now. If it names nothing and no step runs, it waits all the same.
+    fn awaited_classes(&self) -> BTreeSet<WaitClass> {
+        // A halt was notified when it happened.
+        let is_halted = self.rollout.state == RolloutState::Halted;
+        let waits = self.rollout.waiting.iter().filter(|_| !is_halted);
+        let mut classes = BTreeSet::from_iter(waits.map(|why| WaitClass::of(why.code)));
+        if running_step(self.rollout).is_some() {
+            classes.insert(WaitClass::Step);
+        } else if classes.is_empty()
+            && (!is_halted || self.rollout.current_host().is_some_and(is_busy))
+        {
+            classes.insert(WaitClass::Other);
+        }
+        classes
+    }
+
+    fn advance(&self, timer: &mut WaitTimer, now_ms: u64) {
+        let step_ms = now_ms.saturating_sub(std::mem::replace(&mut timer.tick_ms, now_ms));
+        let mut running = self.awaited_classes();
+        // Until its time has come, only a person's clock runs.
+        let is_scheduled = running.contains(&WaitClass::Schedule) && self.is_announced_time_ahead()
+            || running.contains(&WaitClass::Holder) && self.is_holder_moving();
+        running.retain(|class| !is_scheduled || *class == WaitClass::Person);
+
+        let WaitClocks { elapsed_ms, overdue, notified, .. } = &mut timer.clocks;
+        for class in running {
+            let elapsed = elapsed_ms.entry(class).or_default();
+            *elapsed = elapsed.saturating_add(step_ms);
+            timer.seen_ms.insert(class, now_ms);
+            if *elapsed >= self.limit_ms(class) {
+                overdue.insert(class);
+                notified.insert(class);
+            }
+        }
+
+        // A cause that stays away has ended. One that comes and goes keeps its clock, also from window to window.
+        elapsed_ms.retain(|class, _| {
+            let seen_ms = timer.seen_ms.entry(*class).or_insert(now_ms);
+            if is_scheduled && *class != WaitClass::Person && !notified.contains(class) {
+                *seen_ms = now_ms;
+            }
+            let absent_ms = now_ms.saturating_sub(*seen_ms);
+            let gap_max_ms = self.rollout.plan.policy.fact_age_max_ms;
+            if absent_ms > gap_max_ms {
+                overdue.remove(class);
+            }
+            absent_ms <= self.view.limits.wait_ms.max(gap_max_ms)
+        });
+        notified.retain(|class| elapsed_ms.contains_key(class));
+    }
+}
+
+impl WaitTimer {
+    fn resume(rollout: &Rollout, now_ms: u64) -> Self {
+        let stored = rollout.current_clocks().cloned();
+        let clocks = stored.clone().unwrap_or_else(|| WaitClocks {
+            milestone: rollout.milestone(),
+            elapsed_ms: BTreeMap::new(),
+            overdue: BTreeSet::new(),
+            notified: BTreeSet::new(),
+        });
+        Self { clocks, was_stored: stored.is_some(), tick_ms: now_ms, seen_ms: BTreeMap::new() }
+    }
+}
+
+impl View {
+    pub(super) fn track_deadlines(&mut self, state: &State, now_ms: u64) {
+        for rollout in state.unfinished_rollouts() {
+            // A resume and a new pause between two ticks leave the milestone, but clear the stored clocks.
+            let is_stored = rollout.current_clocks().is_some();
+            let timer = self.wait_timers.remove(&rollout.id);
+            let timer = timer.filter(|it| {
+                it.clocks.milestone == rollout.milestone() && (is_stored || !it.was_stored)
+            });
+
+            let mut timer = timer.unwrap_or_else(|| WaitTimer::resume(rollout, now_ms));
+            timer.was_stored = is_stored;
+            Deadlines { state, view: self, rollout }.advance(&mut timer, now_ms);
+            self.wait_timers.insert(rollout.id.clone(), timer);
+        }
+    }
+}
+
+/// Stores the clocks when a deadline has passed, or a clock has moved by a minute. Those of an earlier milestone are
+/// overwritten: a host may come to the same step again.
+pub(super) fn checkpoint(view: &View, rollout: &Rollout) -> Option<Cmd> {
+    let clocks = &view
+        .wait_timers
+        .get(&rollout.id)
+        .filter(|it| it.clocks.milestone == rollout.milestone())?
+        .clocks;
+    let stored = rollout.wait_clocks.as_ref();
+    let has_moved = |class: &WaitClass| {
+        let elapsed_ms = |clocks: &WaitClocks| clocks.elapsed_ms.get(class).copied().unwrap_or(0);
+        !clocks.overdue.contains(class)
+            && elapsed_ms(clocks).abs_diff(stored.map_or(0, elapsed_ms)) >= CHECKPOINT_MS
+    };
+
+    let is_due = stored.into_iter().flat_map(|it| &it.overdue).ne(&clocks.overdue)
+        || stored.into_iter().flat_map(|it| &it.notified).ne(&clocks.notified)
+        || stored.into_iter().chain([clocks]).flat_map(|it| it.elapsed_ms.keys()).any(has_moved);
+    is_due.then(|| {
+        Cmd::Notice(NoticeAction::Clocks { rollout: rollout.id.clone(), clocks: clocks.clone() })
+    })
+}

@@ -1,0 +1,256 @@
+//! The health function. The first level that matches counts: outage, unknown, degraded, serves.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use grayfin_types::{
+    NodeAlias,
+    health::HealthLevel,
+    ids::NodeRole,
+    reason::{Observed, Reason},
+};
+
+use crate::health::facts::{HealthFacts, NodeState, ObservedNode};
+
+/// Why the database may not serve.
+#[derive(Debug, Clone)]
+pub(crate) struct Symptom {
+    pub(crate) subject: &'static str,
+    pub(crate) evidence: String,
+    /// It follows from the nodes that are down: no election or reconnect ends it.
+    pub(crate) is_lasting: bool,
+}
+
+impl Symptom {
+    fn lasting(subject: &'static str, evidence: impl Into<String>) -> Self {
+        Self { subject, evidence: evidence.into(), is_lasting: true }
+    }
+
+    fn maybe_transient(subject: &'static str, evidence: impl Into<String>) -> Self {
+        Self { is_lasting: false, ..Self::lasting(subject, evidence) }
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct Health<'a> {
+    pub(crate) level: HealthLevel,
+    /// Set for an outage, and for unknown health.
+    pub(crate) symptom: Option<Symptom>,
+    /// A node that runs, and fails its clients.
+    pub(crate) client_failure: Option<String>,
+    /// Chunks are being recovered, or have fewer copies than the baseline.
+    pub(super) lacks_copies: bool,
+    pub(crate) facts: HealthFacts<'a>,
+}
+
+/// The subject of what only the canary and its table show.
+const CANARY: &str = "canary";
+
+impl Health<'_> {
+    /// Whether an alarm's reason seems to be gone only because no test rows are written.
+    pub(crate) fn lacks_probes_for(&self, reason: &Reason) -> bool {
+        let canary = Reason::new(reason.code, CANARY, "", "");
+        reason.subject_key() == canary.subject_key()
+            && self.symptom.is_none()
+            && self.facts.writes.is_none()
+    }
+}
+
+pub(super) fn assess(facts: HealthFacts<'_>) -> Health<'_> {
+    let leader = leadership(&facts);
+    let outage = lost_majority(&facts)
+        .or_else(|| lost_chunk(&facts))
+        .or_else(|| {
+            (leader == Leadership::Missing).then(|| {
+                Symptom::maybe_transient(
+                    "quorum",
+                    "the DolphinDB controllers have no leader, as during an election",
+                )
+            })
+        })
+        .or_else(|| failing_everywhere(&facts));
+    let blind_spot = blind_spot(&facts, leader);
+
+    let client_failure = client_failure(&facts);
+    let lacks_copies = lacks_copies(&facts);
+    let is_whole = facts.nodes.values().all(|node| node.state == NodeState::Up)
+        && facts.hosts.values().all(Option::is_some);
+
+    let level = match (&outage, &blind_spot) {
+        (Some(_), _) => HealthLevel::Outage,
+        (None, Some(_)) => HealthLevel::Unknown,
+        (None, None) if !is_whole || lacks_copies || client_failure.is_some() => {
+            HealthLevel::Degraded
+        }
+        (None, None) => HealthLevel::Serves,
+    };
+    Health { level, symptom: outage.or(blind_spot), client_failure, lacks_copies, facts }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Leadership {
+    Elected,
+    Missing,
+    Unseen,
+}
+
+/// The observer asks all controllers at once. Without one, each host agent tells the vote of its own.
+fn leadership(facts: &HealthFacts<'_>) -> Leadership {
+    let controllers = facts.with_role(NodeRole::Controller);
+    let mut votes: BTreeMap<&NodeAlias, BTreeSet<&NodeAlias>> = BTreeMap::new();
+    let mut unseen = Vec::new();
+
+    if let Some(observed) = facts.observed {
+        for (voter, leader) in &observed.leader_votes {
+            votes.entry(leader).or_default().insert(voter);
+        }
+    } else {
+        for node in controllers.clone().filter(|it| !it.state.is_down()) {
+            match node
+                .local
+                .and_then(|it| it.leader.as_ref())
+                .filter(|_| node.state == NodeState::Up)
+            {
+                Some(Observed::Known(leader)) => {
+                    votes.entry(leader).or_default().insert(&node.spec.alias);
+                }
+                Some(Observed::Unknown(_)) => {}
+                None => unseen.push(node),
+            }
+        }
+    }
+
+    let count = controllers.count();
+    let most = votes.values().map(BTreeSet::len).max().unwrap_or(0);
+    if most > count / 2 {
+        Leadership::Elected
+    } else if count == 0 || most.saturating_add(unseen.len()) > count / 2 {
+        Leadership::Unseen
+    } else {
+        Leadership::Missing
+    }
+}
+
+fn lacks_majority(members: impl Iterator<Item = NodeState> + Clone) -> bool {
+    let count = members.clone().count();
+    count > 0 && members.filter(|it| !it.is_down()).count() <= count / 2
+}
+
+fn lost_majority(facts: &HealthFacts<'_>) -> Option<Symptom> {
+    let has_voted = |node: &ObservedNode<'_>| {
+        facts
+            .observed
+            .is_none_or(|it| it.leader_votes.iter().any(|(voter, _)| *voter == node.spec.alias))
+    };
+    let controllers = facts.with_role(NodeRole::Controller);
+    if lacks_majority(controllers.clone().map(|node| node.state)) {
+        return Some(Symptom::lasting("quorum", "no majority of the DolphinDB controllers is up"));
+    }
+    let is_unreached =
+        |node: &ObservedNode<'_>| node.state == NodeState::Unseen && !has_voted(node);
+    if lacks_majority(
+        controllers
+            .map(|node| if is_unreached(node) { NodeState::Unresponsive } else { node.state }),
+    ) {
+        return Some(Symptom::maybe_transient(
+            "quorum",
+            "no majority of the DolphinDB controllers answers",
+        ));
+    }
+
+    let mut groups = facts.observed?.raft_groups.known()?.iter();
+    let id =
+        &groups.find(|group| lacks_majority(group.members.iter().map(|it| facts.state_of(it))))?.id;
+    Some(Symptom::lasting("quorum", format!("no majority of the Raft group `{id}` is up")))
+}
+
+fn lost_chunk(facts: &HealthFacts<'_>) -> Option<Symptom> {
+    let may_be_up = |node: &NodeAlias| !facts.state_of(node).is_down();
+    let placements = facts.chunks.into_iter().flat_map(|it| &it.placements);
+    let listed = placements
+        .filter(|it| !it.current_on.iter().any(may_be_up))
+        .map(|it| (&it.state, &it.example));
+    let spreads = facts.chunks.into_iter().flat_map(|it| &it.others).flat_map(|it| &it.groups);
+    let counted = spreads.filter(|it| it.replicas == 0).map(|it| (&it.state, &it.example));
+
+    // A chunk in its first transaction has no copy yet.
+    if let Some((_, example)) = listed.chain(counted).find(|(state, _)| *state != "CONSTRUCTING") {
+        return Some(Symptom::lasting(
+            "chunks",
+            format!("no node that is up has a current copy of {example}"),
+        ));
+    }
+    let mut data_nodes = facts.with_role(NodeRole::DataNode).peekable();
+    (data_nodes.peek().is_some() && data_nodes.all(|it| it.state.is_down()))
+        .then(|| Symptom::lasting("chunks", "no data node is up"))
+}
+
+/// The canary tries every data node in turn.
+fn failing_everywhere(facts: &HealthFacts<'_>) -> Option<Symptom> {
+    if let Some(problem) = facts.writes.and_then(|it| it.problem.as_ref()) {
+        return Some(Symptom::maybe_transient(CANARY, format!("test writes fail: {problem}")));
+    }
+    let reads = &facts.reads?.nodes;
+    let all_fail = !reads.is_empty() && reads.values().all(|it| it.failing().is_some());
+    all_fail.then(|| Symptom::maybe_transient(CANARY, "queries fail through every node"))
+}
+
+fn blind_spot(facts: &HealthFacts<'_>, leader: Leadership) -> Option<Symptom> {
+    if leader == Leadership::Unseen {
+        let is_refused = facts.hosts.values().flatten().any(|it| it.login_failure.is_some());
+        let evidence = if is_refused {
+            "DolphinDB refuses the login of the host agents"
+        } else {
+            "too few host agents report"
+        };
+        return Some(Symptom::maybe_transient("quorum", evidence));
+    }
+
+    let missing = facts.with_role(NodeRole::DataNode).filter(|it| it.state != NodeState::Up);
+    if BTreeSet::from_iter(missing.clone().map(ObservedNode::machine)).len() < 2 {
+        return None;
+    }
+    let is_up = |node: &NodeAlias| facts.state_of(node) == NodeState::Up;
+    let is_covered =
+        facts.chunks.is_some_and(|it| matches!(it.count_under_replicated(1, is_up), Ok((0, _))));
+    (!is_covered).then(|| Symptom {
+        subject: "chunks",
+        evidence:
+            "data nodes of several hosts are missing, and may have the only copies of a chunk"
+                .to_owned(),
+        is_lasting: missing.clone().all(|it| it.state.is_down()),
+    })
+}
+
+fn client_failure(facts: &HealthFacts<'_>) -> Option<String> {
+    let is_up = |node: &NodeAlias| facts.state_of(node) == NodeState::Up;
+    let mut reads = facts.reads.into_iter().flat_map(|it| &it.nodes);
+    if let Some((node, _)) =
+        reads.find(|(node, results)| is_up(node) && results.failing().is_some())
+    {
+        return Some(format!("queries through `{}` fail", node.as_str()));
+    }
+    let mut writes = facts.writes.into_iter().flat_map(|it| &it.nodes).flatten();
+    if let Some((node, _)) =
+        writes.find(|(node, results)| is_up(node) && results.failing().is_some())
+    {
+        return Some(format!("writes through `{node}` fail"));
+    }
+
+    // While nothing probes such a node, its record is the last word.
+    let record = facts
+        .failing_hosts
+        .iter()
+        .find(|it| facts.reads.is_none() && it.nodes.iter().any(is_up))?;
+    Some(record.failure.describe())
+}
+
+fn lacks_copies(facts: &HealthFacts<'_>) -> bool {
+    let is_copying =
+        facts.observed.and_then(|it| it.recovery_tasks.known()).is_some_and(|tasks| *tasks > 0);
+    is_copying
+        || facts.chunks.is_some_and(|chunks| {
+            let short = chunks.short.as_ref().zip(facts.baseline_chunks);
+            short.is_some_and(|(short, baseline)| short.complete > baseline)
+                || chunks.chunk_groups().any(|(state, ..)| state == "RECOVERING")
+        })
+}

@@ -1,0 +1,245 @@
+//! The input of the health function. Whatever is too old is left out here, once.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use grayfin_types::{
+    ClusterId, HostId, NodeAlias,
+    cluster::{ChunkFacts, ClusterFacts},
+    host::{HostFacts, NodeFacts, NodeSpec, ProcessState},
+    ids::NodeRole,
+    reason::Observed,
+    rollout::CanaryStatus,
+    serving::ReadFacts,
+};
+
+use crate::{
+    state::{CanaryPhase, FailedHost, Rollout, State, verdicts::verdict},
+    view::{View, cluster::reads_cluster_nodes},
+};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum NodeState {
+    Up,
+    /// Its host agent sees no process. No election explains that.
+    Exited,
+    Unresponsive,
+    Unseen,
+}
+
+impl NodeState {
+    pub(crate) const fn is_down(self) -> bool {
+        matches!(self, Self::Exited | Self::Unresponsive)
+    }
+
+    fn on_host(node: &NodeFacts, host: &HostFacts) -> Self {
+        match (&node.process, &node.ready) {
+            (ProcessState::Absent, _) => Self::Exited,
+            (_, Observed::Known(true)) => Self::Up,
+            // A controller that answers is not ready while it lacks a leader.
+            (_, Observed::Known(false)) if node.spec.role == NodeRole::Controller => Self::Up,
+            (_, Observed::Known(false)) => Self::Unresponsive,
+            _ if host.login_failure.is_some() => Self::Unseen,
+            _ if node.version.known().is_some() => Self::Up,
+            _ => Self::Unresponsive,
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ObservedNode<'a> {
+    pub(crate) spec: &'a NodeSpec,
+    pub(crate) host: Option<&'a HostId>,
+    /// What its own host agent reports.
+    pub(crate) local: Option<&'a NodeFacts>,
+    pub(crate) state: NodeState,
+}
+
+impl<'a> ObservedNode<'a> {
+    const fn unseen(spec: &'a NodeSpec) -> Self {
+        Self { spec, host: None, local: None, state: NodeState::Unseen }
+    }
+
+    /// Its host, or else its address.
+    pub(crate) fn machine(&self) -> &'a str {
+        self.host.map_or(&self.spec.address, HostId::as_str)
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct HealthFacts<'a> {
+    /// `None` where the host agent is silent.
+    pub(crate) hosts: BTreeMap<&'a HostId, Option<&'a HostFacts>>,
+    pub(crate) nodes: BTreeMap<&'a NodeAlias, ObservedNode<'a>>,
+    /// What the observer sees. An idle cluster has none.
+    pub(crate) observed: Option<&'a ClusterFacts>,
+    pub(super) chunks: Option<&'a ChunkFacts>,
+    /// How many chunks lacked copies before Grayfin stopped anything.
+    pub(super) baseline_chunks: Option<u64>,
+    pub(super) reads: Option<&'a ReadFacts>,
+    /// A canary that rests, moves or is silent proves nothing, and is left out.
+    pub(super) writes: Option<&'a CanaryStatus>,
+    /// The hosts whose nodes were last seen to fail their clients.
+    pub(super) failing_hosts: Vec<&'a FailedHost>,
+}
+
+impl<'a> HealthFacts<'a> {
+    pub(super) fn gather(
+        state: &'a State,
+        view: &'a View,
+        cluster: &'a ClusterId,
+        now_ms: u64,
+    ) -> Self {
+        let latest = state.latest_rollout(cluster);
+        let active = latest.filter(|it| !it.state.is_final());
+        let age_max_ms =
+            active.map_or(view.limits.fact_age_max_ms, |it| it.plan.policy.fact_age_max_ms);
+        let is_fresh = |at_ms: u64| now_ms.saturating_sub(at_ms) <= age_max_ms;
+
+        let hosts = BTreeMap::from_iter(state.hosts_of(cluster).map(|enrolment| {
+            let facts = view.facts(&enrolment.host, cluster).filter(|it| is_fresh(it.at_ms));
+            (&enrolment.host, facts.map(|it| &it.value))
+        }));
+        // Without a login, nodes only seem to fail.
+        let can_log_in = |host: &HostId| {
+            hosts.get(host).copied().flatten().is_none_or(|it| it.login_failure.is_none())
+        };
+
+        let watched = view.clusters.get(cluster).filter(|it| it.observer.is_some());
+        let observed = (watched.and_then(|it| it.facts.as_ref()))
+            .filter(|it| is_fresh(it.at_ms) && can_log_in(&it.value.seen_from))
+            .map(|it| &it.value);
+        let scan = (watched.and_then(|it| it.chunks.as_ref())).filter(|scan| {
+            is_fresh(scan.scanned_ms.saturating_add(scan.facts.staleness_allowance_ms()))
+        });
+
+        // A plan's probe may ask for a table that does not exist.
+        let reads =
+            observed.and_then(|it| it.reads.as_ref()?.known()).filter(|it| it.rollout.is_some());
+        let writes = active.and_then(|rollout| {
+            let report = view.canaries.get(&rollout.id).filter(|it| is_fresh(it.at_ms))?;
+            let is_writing = matches!(rollout.canary.phase, CanaryPhase::Writing { .. })
+                && report.value.epoch == rollout.canary.epoch
+                && report.value.status.state != "failed"
+                // At its first error it has not tried the other nodes yet.
+                && (report.value.status.problem.is_none() || report.value.had_problem);
+            (is_writing && view.has_canary_rows(rollout) && can_log_in(&report.value.host))
+                .then_some(&report.value.status)
+        });
+        let fails_clients =
+            |record: &&FailedHost| record.codes.iter().any(|it| verdict(*it).fails_clients());
+
+        let mut facts = Self {
+            hosts,
+            nodes: BTreeMap::new(),
+            observed,
+            chunks: scan.map(|it| &*it.facts),
+            baseline_chunks: latest.and_then(count_baseline),
+            reads,
+            writes,
+            failing_hosts: state.failed_hosts(cluster).filter(fails_clients).collect(),
+        };
+        facts.add_local_nodes();
+        facts.add_observed_nodes();
+        facts.add_silent_hosts(state, view, cluster, latest);
+        facts
+    }
+
+    fn add_local_nodes(&mut self) {
+        for host in self.hosts.values().copied().flatten() {
+            for spec in host.configured.iter().filter(|_| reads_cluster_nodes(host)) {
+                self.nodes.entry(&spec.alias).or_insert_with(|| ObservedNode::unseen(spec));
+            }
+            for node in &host.nodes {
+                let state = NodeState::on_host(node, host);
+                // A copied configuration lets a second host claim the node.
+                if self.nodes.get(&node.spec.alias).is_none_or(|it| it.state != NodeState::Up) {
+                    let observed = ObservedNode {
+                        spec: &node.spec,
+                        host: Some(&host.host),
+                        local: Some(node),
+                        state,
+                    };
+                    self.nodes.insert(&node.spec.alias, observed);
+                }
+            }
+        }
+    }
+
+    /// The observer sees a node as clients do, and knows the live configuration.
+    fn add_observed_nodes(&mut self) {
+        let Some(listed) =
+            self.observed.and_then(|it| it.nodes.known()).filter(|it| !it.is_empty())
+        else {
+            return;
+        };
+        let aliases = BTreeSet::from_iter(listed.iter().map(|node| &node.spec.alias));
+        self.nodes.retain(|alias, node| node.local.is_some() || aliases.contains(alias));
+
+        for node in listed {
+            let entry = self
+                .nodes
+                .entry(&node.spec.alias)
+                .or_insert_with(|| ObservedNode::unseen(&node.spec));
+            if entry.state != NodeState::Exited {
+                let answers = node.up && node.answers == Observed::Known(true);
+                entry.state = if answers { NodeState::Up } else { NodeState::Unresponsive };
+            }
+        }
+    }
+
+    /// Which nodes a silent host has is known from its last report, or from the last plan.
+    fn add_silent_hosts(
+        &mut self,
+        state: &'a State,
+        view: &'a View,
+        cluster: &'a ClusterId,
+        latest: Option<&'a Rollout>,
+    ) {
+        for enrolment in state.hosts.in_cluster(cluster) {
+            let host = &enrolment.host;
+            if matches!(self.hosts.get(host), Some(Some(_))) {
+                continue;
+            }
+            let reported = view.hosts.get(host).into_iter().flat_map(|it| it.last_nodes(cluster));
+            let planned =
+                latest.and_then(|it| it.plan.host(host)).into_iter().flat_map(|it| &it.nodes);
+            for spec in reported.chain(planned) {
+                if enrolment.gone.is_none() {
+                    self.nodes.entry(&spec.alias).or_insert_with(|| ObservedNode::unseen(spec));
+                }
+                if let Some(node) = self.nodes.get_mut(&spec.alias) {
+                    node.host.get_or_insert(host);
+                }
+            }
+        }
+    }
+
+    pub(crate) fn state_of(&self, node: &NodeAlias) -> NodeState {
+        self.nodes.get(node).map_or(NodeState::Unseen, |it| it.state)
+    }
+
+    pub(crate) fn is_silent(&self, host: &HostId) -> bool {
+        matches!(self.hosts.get(host), Some(None))
+    }
+
+    pub(crate) fn nodes_of(&self, host: &HostId) -> impl Iterator<Item = &ObservedNode<'a>> {
+        self.nodes.values().filter(move |node| node.host == Some(host))
+    }
+
+    /// Whether its host agent reports, and all its nodes answer.
+    pub(crate) fn is_up(&self, host: &HostId) -> bool {
+        !self.is_silent(host) && self.nodes_of(host).all(|node| node.state == NodeState::Up)
+    }
+
+    pub(super) fn with_role(
+        &self,
+        role: NodeRole,
+    ) -> impl Iterator<Item = &ObservedNode<'a>> + Clone {
+        self.nodes.values().filter(move |node| node.spec.role == role)
+    }
+}
+
+fn count_baseline(rollout: &Rollout) -> Option<u64> {
+    let listed = u64::try_from(rollout.baseline.as_ref()?.len()).ok()?;
+    Some(rollout.lists.values().map(|list| list.chunks).fold(listed, u64::max))
+}

@@ -1,0 +1,247 @@
+//! Which missing nodes are expected. Only here does a rollout matter to an alarm, and it excuses no outage.
+
+use std::collections::BTreeSet;
+
+use grayfin_types::{
+    ClusterId, Code, HostId, NodeAlias, host::NodeSpec, reason::Reason, rollout::RolloutState,
+};
+
+use crate::{
+    apply::operator_actions::{is_busy, start_now_remedy},
+    gates::{GateInput, GatePhase},
+    health::{self, Health, NodeState, facts::ObservedNode},
+    state::{
+        Rollout, State,
+        commands::{Response, wrong_state},
+    },
+    view::View,
+};
+
+/// A node or a machine that is missing unexpectedly.
+#[derive(Debug)]
+pub(crate) struct Loss<'a> {
+    pub(crate) host: Option<&'a HostId>,
+    pub(crate) reason: Reason,
+    /// It has exited during a halt, or beside another host that is down. That skips the grace.
+    pub(crate) is_critical: bool,
+}
+
+pub(crate) struct LossReview<'a> {
+    pub(crate) state: &'a State,
+    pub(crate) view: &'a View,
+    pub(crate) cluster: &'a ClusterId,
+    pub(crate) health: &'a Health<'a>,
+    pub(crate) now_ms: u64,
+}
+
+impl<'a> LossReview<'a> {
+    pub(crate) fn unexpected_losses(&self) -> Vec<Loss<'a>> {
+        let missing = Vec::from_iter(self.missing_nodes());
+        if missing.is_empty() {
+            return Vec::new();
+        }
+        let dead = self.state.dead_nodes(self.cluster);
+        let named = self.named_nodes();
+        let is_strained = self.state.active_rollout(self.cluster).is_some_and(|it| {
+            it.state == RolloutState::Halted || it.current_host().is_some_and(is_busy)
+        });
+
+        let mut losses: Vec<Loss<'_>> = Vec::new();
+        for node in missing.iter().filter(|it| !dead.contains(&it.spec.alias)) {
+            let reason = self.describe(node);
+            let is_same = |other: &Reason| other.subject_key() == reason.subject_key();
+            // A halt or a record that names it later does not end its alarm.
+            let is_alarmed = self.state.alarm_reasons(self.cluster).iter().any(is_same);
+            let is_named = named.contains(&node.spec.alias) && !is_alarmed;
+            if self.is_expected(node, is_named) || losses.iter().any(|it| is_same(&it.reason)) {
+                continue;
+            }
+
+            let is_second =
+                missing.iter().any(|it| it.state.is_down() && it.machine() != node.machine());
+            let is_critical = node.state == NodeState::Exited && (is_strained || is_second);
+            losses.push(Loss { host: node.host, reason, is_critical });
+        }
+        losses
+    }
+
+    /// Whether nodes are missing, and an operator has given up the hosts of all of them.
+    pub(crate) fn are_all_given_up(&self) -> bool {
+        let is_given_up = |host: &HostId| {
+            self.state.is_muted(self.cluster, host) || !self.health.facts.hosts.contains_key(host)
+        };
+        let facts = &self.health.facts;
+        // A node whose host is not known may be on any silent one.
+        let silent = facts.hosts.keys().copied().filter(|it| facts.is_silent(it));
+        let mut hosts = self.missing_nodes().filter_map(|node| node.host).chain(silent).peekable();
+        facts.hosts.is_empty() || hosts.peek().is_some() && hosts.all(is_given_up)
+    }
+
+    fn missing_nodes(&self) -> impl Iterator<Item = &'a ObservedNode<'a>> {
+        self.health.facts.nodes.values().filter(|node| {
+            node.state.is_down() || node.state == NodeState::Unseen && self.is_silent(node)
+        })
+    }
+
+    fn is_silent(&self, node: &ObservedNode<'_>) -> bool {
+        node.host.is_some_and(|host| self.health.facts.is_silent(host))
+    }
+
+    /// The rollout that has a host's lock, if it takes nodes of this cluster down.
+    fn lock_holder(&self, host: &HostId) -> Option<&'a Rollout> {
+        let rollout = self.state.rollouts.get(&self.state.lock_in_force(host)?.rollout)?;
+        self.state.clusters_of(rollout).any(|it| it == self.cluster).then_some(rollout)
+    }
+
+    fn is_expected(&self, node: &ObservedNode<'_>, is_named: bool) -> bool {
+        // After a failover, nothing tells which nodes a lent machine has in its other clusters.
+        let lent = || {
+            self.state
+                .colocated_turns(self.cluster)
+                .find_map(|it| Some(&it.current_host()?.host))
+                .filter(|it| self.health.facts.is_silent(it))
+        };
+        let Some(host) = node.host.or_else(lent) else { return is_named };
+        if self.state.is_muted(self.cluster, host) || self.is_rebooting(host, node) {
+            return true;
+        }
+
+        let reports = !self.is_silent(node);
+        let Some((rollout, run)) = self.lock_holder(host).and_then(|it| Some((it, it.host(host)?)))
+        else {
+            let is_broken =
+                self.state.unsettled_broken_lock(self.cluster).is_some_and(|it| it.host == *host);
+            return is_named || is_broken && reports;
+        };
+        if rollout.plan.kind().is_turn() {
+            return !rollout.is_overdue();
+        }
+        if rollout.state != RolloutState::Halted || is_busy(run) {
+            return reports;
+        }
+
+        // Just after a halt, the host's facts may be from before its nodes were started.
+        let is_recent = self.view.stages.get(&rollout.id).is_none_or(|stage| {
+            self.now_ms.saturating_sub(stage.at_ms) <= rollout.plan.policy.fact_age_max_ms
+        });
+        is_named || reports && (is_recent || run.may_be_down())
+    }
+
+    /// A crash before the announced shutdown is no part of it.
+    fn is_rebooting(&self, host: &HostId, node: &ObservedNode<'_>) -> bool {
+        let facts = self.health.facts.hosts.get(host).copied().flatten();
+        let is_ahead = facts.is_some_and(|it| it.announces_shutdown());
+        if is_ahead {
+            return node.state == NodeState::Exited
+                && node.local.is_some_and(|it| it.clean_exit.is_some());
+        }
+        self.view.duties.get(self.cluster).is_some_and(|duty| duty.announced_ms.contains_key(host))
+    }
+
+    /// The nodes that a halt, a failure or a consent has told the operator about.
+    fn named_nodes(&self) -> BTreeSet<NodeAlias> {
+        let rollout = self.state.latest_rollout(self.cluster);
+        // A node that fails during a halt is recorded too, but nobody is told of that.
+        let is_recording =
+            |it: &&Rollout| !it.state.is_final() && it.state != RolloutState::Aborting;
+        let recording = rollout.filter(is_recording);
+        let failed_start =
+            recording.filter(|it| it.has_failed_start()).and_then(Rollout::current_host);
+        let failed = self.state.failed_hosts(self.cluster).filter(|record| {
+            recording.is_none()
+                || record.left_down.is_some()
+                || failed_start.is_some_and(|run| run.host == record.failure.host)
+        });
+        let mut named = BTreeSet::from_iter(failed.flat_map(|it| it.nodes.clone()));
+        let Some(rollout) = rollout else { return named };
+
+        let causes = if recording.is_some() {
+            Vec::from_iter(rollout.halted.clone())
+        } else {
+            rollout.standing_causes()
+        };
+        let is_cause = |node: &&NodeAlias| {
+            // The status advises to stop a node that fails its clients.
+            let may_be_stopped = rollout.is_halted_by_probes()
+                && rollout.probes_after.iter().any(|it| it.fails_clients(node));
+            may_be_stopped || causes.iter().any(|why| why.is_about(node))
+        };
+        named.extend(self.health.facts.nodes.keys().copied().filter(is_cause).cloned());
+        named.extend(
+            GateInput::for_rollout(
+                self.state,
+                self.view,
+                rollout,
+                GatePhase::Permit,
+                None,
+                self.now_ms,
+            )
+            .accepted_down(),
+        );
+        named
+    }
+
+    fn describe(&self, node: &ObservedNode<'_>) -> Reason {
+        let NodeSpec { alias, role, .. } = node.spec;
+        let host = node.machine();
+        if self.is_silent(node) {
+            let evidence = "its host agent is silent, so the machine may be lost";
+            let remedy = "start the machine and its host agent; `grayfin hosts` then shows which nodes are down";
+            return Reason::new(Code::PossibleOutage, host, evidence, remedy);
+        }
+
+        let Some((owner, local)) =
+            node.host.zip(node.local).filter(|_| node.state == NodeState::Exited)
+        else {
+            let evidence = format!("this {role} of {host} does not answer");
+            return Reason::new(
+                Code::NodeLost,
+                alias.as_str(),
+                evidence,
+                "see its log now; `grayfin hosts` shows whether it has a process",
+            );
+        };
+        let remedy = match self.lock_holder(owner).filter(|it| it.plan.kind().controls_nodes()) {
+            Some(Rollout { id, .. }) => format!(
+                "its host is locked: `grayfin rollout abort {id}`, and start it when that has ended"
+            ),
+            None => start_now_remedy(owner, local),
+        };
+        Reason::new(
+            Code::NodeLost,
+            alias.as_str(),
+            format!("this {role} of {host} is down"),
+            remedy,
+        )
+    }
+}
+
+/// Whether a host is neither down nor failed in a cluster, so that a mute has no purpose.
+pub(crate) fn is_healthy(
+    state: &State,
+    view: &View,
+    cluster: &ClusterId,
+    host: &HostId,
+    now_ms: u64,
+) -> bool {
+    state.failed_host(cluster, host).is_none()
+        && health::of(state, view, cluster, now_ms).facts.is_up(host)
+}
+
+/// Refuses to mute a healthy host: the mute would end at once.
+pub fn review_mute(
+    state: &State,
+    view: &View,
+    host: &HostId,
+    only: Option<&ClusterId>,
+    now_ms: u64,
+) -> Option<Response> {
+    let clusters = state.hosts.get(host)?.clusters.iter();
+    let mut clusters = clusters.filter(|it| only.is_none_or(|only| only == *it)).peekable();
+    (clusters.peek().is_some() && clusters.all(|it| is_healthy(state, view, it, host, now_ms)))
+        .then(|| {
+            wrong_state(format!(
+                "{host} raises no alarm, so there is nothing to mute: `grayfin hosts` shows it"
+            ))
+        })
+}

@@ -1,0 +1,125 @@
+//! A cluster's health in words.
+
+use std::collections::BTreeSet;
+
+use grayfin_types::{
+    ClusterId,
+    health::{ClusterHealth, HealthLevel},
+    ids::NodeRole,
+    text::quoted,
+};
+
+use crate::{
+    apply::alarms::mute_command,
+    health::{self, Health, NodeState},
+    state::{State, alarms::Mute},
+    view::View,
+};
+
+/// The maximum number of nodes or hosts that are named.
+const NAMED_MAX: usize = 6;
+
+pub fn summarize(state: &State, view: &View, cluster: &ClusterId, now_ms: u64) -> ClusterHealth {
+    let health = health::of(state, view, cluster, now_ms);
+    let mut notes = Vec::new();
+    if health.level == HealthLevel::Degraded {
+        notes.push("Stop nothing else: a second host that fails may stop the database.".to_owned());
+    }
+
+    if state.active_rollout(cluster).is_none() {
+        let unrepaired =
+            state.unrepaired_hosts().filter(|(it, _)| *it == cluster).map(|(_, host)| host);
+        let alarmed = state.alarms.get(cluster).into_iter().flat_map(|it| &it.hosts);
+        let down = unrepaired
+            .chain(alarmed)
+            .filter(|it| !health.facts.is_up(it) && !state.is_muted(cluster, it));
+        for host in BTreeSet::from_iter(down).into_iter().take(NAMED_MAX) {
+            let command = mute_command(state, cluster, host);
+            notes
+                .push(format!("Only if {host} is meant to stay down, end its alarms: `{command}`"));
+        }
+    }
+    for (host, Mute { by, reason, .. }) in state.muted_hosts.get(cluster).into_iter().flatten() {
+        notes.push(format!("`{by}` has muted {host}: {reason}", reason = quoted(reason)));
+    }
+
+    let alarm = !state.alarm_reasons(cluster).is_empty();
+    ClusterHealth {
+        cluster: cluster.clone(),
+        level: health.level,
+        text: health.describe(),
+        alarm,
+        notes,
+    }
+}
+
+/// Among equals, one with an alarm; then the first.
+pub fn worst<'a>(
+    state: &State,
+    view: &View,
+    clusters: impl IntoIterator<Item = &'a ClusterId>,
+    now_ms: u64,
+) -> Option<ClusterHealth> {
+    let summaries = clusters.into_iter().map(|cluster| summarize(state, view, cluster, now_ms));
+    summaries.min_by_key(|health| {
+        (HealthLevel::WORST_FIRST.iter().position(|it| *it == health.level), !health.alarm)
+    })
+}
+
+impl Health<'_> {
+    pub(crate) fn describe(&self) -> String {
+        let facts = &self.facts;
+        let down =
+            facts.nodes.values().filter(|it| it.state.is_down()).map(|it| it.spec.alias.as_str());
+        let silent = facts.hosts.keys().filter(|it| facts.is_silent(it)).map(|it| it.as_str());
+        let unseen =
+            facts.nodes.values().filter(|it| it.state == NodeState::Unseen).map(|it| it.machine());
+
+        let mut sentences = vec![self.headline()];
+        if facts.nodes.values().all(|it| it.state == NodeState::Up)
+            && self.symptom.is_none()
+            && self.client_failure.is_none()
+        {
+            sentences.push("Every node is up.".to_owned());
+        }
+        sentences.extend(list(down).map(|names| format!("Down: {names}.")));
+        sentences.extend(list(silent.chain(unseen)).map(|names| format!("No news of: {names}.")));
+
+        let has_all_data_nodes =
+            facts.with_role(NodeRole::DataNode).all(|it| it.state == NodeState::Up);
+        if self.lacks_copies && has_all_data_nodes {
+            sentences.push("Some chunks lack copies, or are being copied.".to_owned());
+        } else if facts.chunks.is_none() && self.symptom.is_none() && self.client_failure.is_none()
+        {
+            sentences.push("Chunks are not checked.".to_owned());
+        }
+        sentences.join(" ")
+    }
+
+    fn headline(&self) -> String {
+        match self.symptom.as_ref().map(|it| &it.evidence).or(self.client_failure.as_ref()) {
+            Some(why) if self.level == HealthLevel::Unknown => {
+                format!("Whether the database serves is not known: {why}.")
+            }
+            Some(why) => format!("The database may not serve: {why}."),
+            None => {
+                let proof = if self.facts.writes.is_some_and(|it| it.acknowledged > 0) {
+                    "test writes continue"
+                } else {
+                    "its controllers have a leader (no test rows are being written)"
+                };
+                format!("The database serves: {proof}.")
+            }
+        }
+    }
+}
+
+fn list<'a>(names: impl Iterator<Item = &'a str>) -> Option<String> {
+    let names = Vec::from_iter(BTreeSet::from_iter(names));
+    match names.split_at_checked(NAMED_MAX) {
+        Some((named, more @ [_, ..])) => {
+            Some(format!("{names} and {more} more", names = named.join(", "), more = more.len()))
+        }
+        Some(_) | None => (!names.is_empty()).then(|| names.join(", ")),
+    }
+}

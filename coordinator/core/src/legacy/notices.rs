@@ -1,0 +1,60 @@
+//! Notifications of the time when alarms were among a rollout's waits.
+
+use grayfin_types::{
+    Code, RolloutId,
+    notices::NoticeKind,
+    reason::{Reason, Responsible},
+    rollout::RolloutState,
+};
+
+use crate::{
+    apply::{
+        Applier,
+        notices::{enqueue, rollout_notice},
+    },
+    state::{Rollout, alarms::is_alarm, commands::Response},
+};
+
+const fn is_self_resolving(code: Code) -> bool {
+    matches!(
+        code,
+        Code::Soaking
+            | Code::WindowClosed
+            | Code::PartnerBusy
+            | Code::ChunksRecovering
+            | Code::ReplicasMissing
+            | Code::RecoveryRunning
+            | Code::StagingWatched
+    )
+}
+
+impl Rollout {
+    /// Needed up to format 15.
+    pub(crate) fn former_alarm(&self) -> Option<&Reason> {
+        self.waiting.iter().find(|why| is_alarm(why.code))
+    }
+}
+
+impl Applier<'_> {
+    /// Needed up to format 15.
+    pub(crate) fn notify_former_wait(&mut self, id: &RolloutId, since_ms: u64) -> Response {
+        let rollout = self.state.rollouts.get(id).filter(|rollout| {
+            !rollout.state.is_final()
+                && rollout.waiting_since_ms == Some(since_ms)
+                && self.state.notices.waits.get(id) != Some(&since_ms)
+        });
+        let Some(rollout) = rollout else {
+            return Response::ignored("it does not wait any more, or that was told");
+        };
+
+        let waits = &rollout.waiting;
+        let reason = (rollout.former_alarm().filter(|_| rollout.state == RolloutState::Halted))
+            .or_else(|| waits.iter().find(|why| why.code.responsible() != Responsible::Automatic))
+            .or_else(|| waits.iter().find(|why| !is_self_resolving(why.code)))
+            .or_else(|| waits.first());
+        let notice = rollout_notice(rollout, NoticeKind::Waiting, reason, self.at_ms);
+        self.state.notices.waits.insert(id.clone(), since_ms);
+        enqueue(&mut self.state.notices.pending, notice);
+        Response::Done
+    }
+}

@@ -1,0 +1,75 @@
+//! How long a rollout has waited since it last made progress.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use grayfin_types::{
+    Code,
+    reason::Responsible,
+    rollout::{HostPhase, RolloutState},
+};
+use serde::{Deserialize, Serialize};
+
+/// Waits of one class share a clock, so a changed reason does not restart it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum WaitClass {
+    Person,
+    /// A host agent is at work.
+    Step,
+    Recovery,
+    /// Another rollout has to go first.
+    Holder,
+    /// A window, or `--not-before`.
+    Schedule,
+    Job,
+    Soak,
+    StagingWatch,
+    Other,
+    Pause,
+}
+
+const CLASSES: [(Code, WaitClass); 12] = [
+    (Code::ChunksRecovering, WaitClass::Recovery),
+    (Code::ReplicasMissing, WaitClass::Recovery),
+    (Code::RecoveryRunning, WaitClass::Recovery),
+    (Code::PartnerBusy, WaitClass::Holder),
+    (Code::LockOpen, WaitClass::Holder),
+    (Code::TurnTaken, WaitClass::Holder),
+    (Code::WindowClosed, WaitClass::Schedule),
+    (Code::JobDue, WaitClass::Job),
+    (Code::Soaking, WaitClass::Soak),
+    (Code::StagingWatched, WaitClass::StagingWatch),
+    (Code::StepTimeout, WaitClass::Step),
+    (Code::WrongState, WaitClass::Pause),
+];
+
+impl WaitClass {
+    /// A code that is not listed has the shortest deadline.
+    pub fn of(code: Code) -> Self {
+        match CLASSES.iter().find(|(listed, _)| *listed == code) {
+            Some((_, class)) => *class,
+            None if code.responsible() == Responsible::Automatic => Self::Other,
+            None => Self::Person,
+        }
+    }
+}
+
+/// Changes whenever a rollout makes progress. A token that is asked for and given up is none.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Milestone {
+    pub(super) state: RolloutState,
+    pub(super) staged_hosts: usize,
+    pub(super) ended_hosts: usize,
+    pub(super) phase: Option<HostPhase>,
+    pub(super) is_lent: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WaitClocks {
+    /// They count only while the rollout stands here.
+    pub milestone: Milestone,
+    pub elapsed_ms: BTreeMap<WaitClass, u64>,
+    pub overdue: BTreeSet<WaitClass>,
+    /// Those that have been overdue. One that returns soon is so again, without a second notification.
+    pub notified: BTreeSet<WaitClass>,
+}

@@ -1,0 +1,55 @@
+//! The checks that have used up their time and still wait. A new rollout would only wait for them again.
+
+use grayfin_types::{Code, reason::Reason};
+
+use crate::{
+    gates::{Gate, GateInput, GatePhase},
+    state::{Rollout, State, deadlines::WaitClass, verdicts::verdict},
+    view::View,
+};
+
+/// They see one recovery from three sides, so the failure of one is that of all.
+pub(super) const RECOVERY: [Gate; 3] =
+    [Gate::ChunksSettled, Gate::RecoveryIdle, Gate::ReplicasWhole];
+
+/// The checks that let a rollout start, and then hold even a failed host back.
+const GROUPS: [&[Gate]; 3] = [&RECOVERY, &[Gate::GroupsCaughtUp], &[Gate::ControllersCaughtUp]];
+
+/// `state` and `last` are as after the abort of `active`.
+pub(super) fn stalled_checks(
+    state: &State,
+    view: &View,
+    last: &Rollout,
+    active: Option<&Rollout>,
+    now_ms: u64,
+) -> Vec<(Gate, Reason)> {
+    let failed = || state.failed_hosts(&last.cluster);
+    let overdue = active.into_iter().flat_map(|it| &it.waiting);
+    let overdue =
+        overdue.filter(|why| active.is_some_and(|it| it.is_overdue_for(WaitClass::of(why.code))));
+    let codes = failed().flat_map(|it| it.codes.iter().copied()).chain(overdue.map(|why| why.code));
+    let failed_checks = Vec::from_iter(codes.filter_map(|code| verdict(code).check()));
+
+    let hosts = Vec::from_iter(failed().map(|it| it.failure.host.clone()));
+    let input = GateInput::for_rollout(state, view, last, GatePhase::Grant, None, now_ms);
+    // The repair of a node that is down waits for none of them.
+    if !(GateInput { rollout: None, hosts: &hosts, ..input }).unstable_nodes().is_empty() {
+        return Vec::new();
+    }
+
+    let groups =
+        GROUPS.into_iter().filter(|group| group.iter().any(|it| failed_checks.contains(it)));
+    let still_waits = |check: &Gate| {
+        let decision = check.evaluate(&input);
+        let why =
+            decision.reasons().iter().find(|why| verdict(why.code).check() == Some(*check))?;
+        Some((*check, Reason { remedy: remedy(why.code), ..why.clone() }))
+    };
+    groups.flatten().filter_map(still_waits).collect()
+}
+
+fn remedy(code: Code) -> String {
+    format!(
+        "this has outlasted its limit, and a new rollout would only wait for it; `grayfin help {code}` says what to check"
+    )
+}

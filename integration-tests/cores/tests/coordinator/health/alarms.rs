@@ -1,0 +1,232 @@
+//! What raises no alarm, what raises a second one, and how the duty ends.
+
+use grayfin_coordinator_core::{health::review_mute, state::commands::ControlAction};
+use grayfin_types::{Code, events::EventBody, host::Problem, rollout::RolloutState};
+
+use super::site::{Loss, Site, Situation};
+use crate::support::{
+    model::{alias, cluster, host, neighbour},
+    typing::type_command,
+};
+
+#[test]
+fn a_good_night_with_its_election_notifies_only_its_end() {
+    let mut site = Site::new(Situation::Ended);
+    site.wait_minutes(20);
+    assert_eq!((site.world.model.elections, site.notices().count()), (1, 1));
+}
+
+#[test]
+fn an_election_and_restarts_of_grayfin_raise_no_alarm() {
+    for situation in
+        [Situation::Stopping, Situation::Pause, Situation::BetweenWindows, Situation::LeftDown]
+    {
+        let mut site = Site::new(situation);
+        site.world.model.leader = None;
+        site.world.model.elect_at = Some(site.world.now_ms + 16_000);
+        site.wait(30);
+
+        for (loss, seconds) in [(Loss::OneAgent, 20), (Loss::AllAgents, 50)] {
+            site.lose(loss, &host(2));
+            if loss == Loss::AllAgents {
+                site.world.restart_coordinator();
+            }
+            site.wait(seconds);
+            site.mend();
+            site.wait(40);
+        }
+        assert_eq!(site.alarms(), 0, "{situation:?}");
+    }
+}
+
+fn announce_reboot() -> Site {
+    let mut site = Site::new(Situation::Pause);
+    site.world.tamper = |facts| {
+        let reboot = Problem {
+            code: Code::OtherTool,
+            subject: "shutdown".to_owned(),
+            detail: "a reboot is planned".to_owned(),
+        };
+        facts.other_tools.extend((facts.host == host(3)).then_some(reboot));
+    };
+    site.wait(10);
+    site
+}
+
+#[test]
+fn an_announced_reboot_is_expected_until_its_deadline_and_excuses_no_crash() {
+    let mut site = announce_reboot();
+    site.lose(Loss::Machine, &host(3));
+    site.wait_minutes(14);
+    assert_eq!(site.alarms(), 0);
+    site.wait_minutes(3);
+    assert_eq!(site.alarms(), 1);
+
+    let mut site = announce_reboot();
+    site.lose(Loss::Node, &host(3));
+    site.wait(60);
+    assert_eq!(site.alarms(), 1);
+}
+
+#[test]
+fn an_outage_after_a_lost_node_is_notified_and_so_is_the_end_of_each() {
+    let mut site = Site::new(Situation::Pause);
+    for (node, is_up, words) in [
+        ("node3", false, "needs you now: node3"),
+        ("node1", false, "needs you now: chunks"),
+        ("node1", true, "serves again, but still needs you: node3"),
+        ("node3", true, "has ended"),
+    ] {
+        site.world.state.notices.pending.clear();
+        site.world.model.set_up(&alias(node), is_up, site.world.now_ms);
+        site.wait(80);
+        site.world.restart_coordinator();
+        site.wait(80);
+
+        let notices = Vec::from_iter(site.notices());
+        assert!(notices.len() == 1 && notices[0].text.contains(words), "{notices:?}");
+    }
+    // Released command lines read only these.
+    assert!(site.world.bodies().any(|it| matches!(it, EventBody::Waiting { reasons } if reasons.iter().any(|why| why.code == Code::PossibleOutage))));
+}
+
+#[test]
+fn writes_that_failed_without_a_quorum_blame_no_node() {
+    let mut site = Site::new(Situation::Pause);
+    site.lose(Loss::Quorum, &host(3));
+    site.wait(120);
+    // It takes a moment longer than the controllers.
+    site.world.writes.as_mut().unwrap().refusing = vec![alias("node2")];
+    site.mend();
+    site.wait(30);
+    assert_eq!(site.world.halts(), 0);
+
+    site.wait(60);
+    assert_eq!(site.world.halts(), 1);
+}
+
+#[test]
+fn only_a_turn_puts_the_other_cluster_of_its_machine_on_duty() {
+    for (situation, alarms) in [(Situation::Turn, 1), (Situation::Pause, 0)] {
+        let mut site = Site::with_neighbour(situation);
+        for (nodes, expected) in [(&["ctl2", "agent2", "node2"][..], 0), (&["node3"], alarms)] {
+            let model = site.world.neighbour.as_mut().unwrap();
+            nodes.iter().for_each(|node| model.set_up(&alias(node), false, site.world.now_ms));
+            site.world.restart_coordinator();
+            site.wait(90);
+            assert_eq!(site.alarms(), expected, "{situation:?}");
+        }
+        assert!(site.notices().all(|it| it.cluster == Some(neighbour())));
+    }
+}
+
+#[test]
+fn an_outage_is_news_after_an_alarm_that_only_said_unknown() {
+    let mut site = Site::new(Situation::Pause);
+    site.lose(Loss::AllAgents, &host(1));
+    site.wait(60);
+    site.mend();
+    site.lose(Loss::Quorum, &host(1));
+    site.wait(60);
+    assert_eq!(site.alarms(), 2);
+    assert!(site.notices().last().unwrap().text.contains("no majority"));
+}
+
+#[test]
+fn writes_that_are_no_longer_tried_are_not_called_mended() {
+    let mut site = Site::new(Situation::Pause);
+    site.lose(Loss::Writes, &host(1));
+    site.wait(60);
+    site.world.abort();
+    site.wait(90);
+
+    let text = &site.notices().last().unwrap().text;
+    assert!(text.ends_with("no longer watched: canary: test writes fail: read-only"), "{text}");
+    assert_eq!(site.world.probes, []);
+}
+
+#[test]
+fn a_flapping_node_is_notified_once() {
+    let mut site = Site::new(Situation::Pause);
+    for _ in 0..4 {
+        site.lose(Loss::Node, &host(3));
+        site.wait(45);
+        site.mend();
+        site.wait(30);
+    }
+    assert_eq!(site.notices().count(), 1);
+}
+
+#[test]
+fn an_abort_does_not_swallow_an_alarm_that_is_pending() {
+    let mut site = Site::new(Situation::Pause);
+    site.lose(Loss::Node, &host(3));
+    site.wait(5);
+    site.world.abort();
+    assert_eq!(site.alarms(), 0);
+
+    site.wait(50);
+    assert_eq!((site.alarms(), site.world.status().waiting[0].code), (1, Code::NodeLost));
+    site.mend();
+    site.wait(80);
+    assert!(site.resolved_alarms() == 1 && site.world.probes.is_empty());
+}
+
+#[test]
+fn the_printed_command_ends_the_duty_for_a_machine_that_is_off_and_clears_nothing() {
+    for situation in [Situation::LeftDown, Situation::BrokenLock] {
+        let mut site = Site::new(situation);
+        site.lose(Loss::Machine, &host(2));
+        site.wait(60);
+        let before = site.world.state.clone();
+        let notes = site.world.screen().health.unwrap().notes.concat();
+        type_command(&mut site.world, notes.split('`').nth(1).unwrap(), "");
+        site.wait(5);
+        site.world.restart_coordinator();
+        site.lose(Loss::Node, &host(3));
+        site.wait(90);
+
+        let state = &site.world.state;
+        assert!(site.world.probes.is_empty() && state.alarms.is_empty(), "{situation:?}");
+        assert_eq!((&state.failures, &state.broken), (&before.failures, &before.broken));
+        assert!(site.world.screen().health.unwrap().notes.concat().contains("has muted db2"));
+    }
+}
+
+#[test]
+fn a_mute_does_not_call_an_outage_resolved() {
+    let mut site = Site::new(Situation::LeftDown);
+    site.world.model.chunks[0].current_on = vec![alias("node2")];
+    site.wait(60);
+    site.control(ControlAction::MuteHost { host: host(2), cluster: None });
+    site.world.restart_coordinator();
+    site.wait(120);
+    assert_eq!((site.alarms(), site.resolved_alarms()), (1, 0));
+
+    site.mend();
+    site.wait(80);
+    assert!(site.resolved_alarms() == 1 && site.world.probes.is_empty());
+}
+
+#[test]
+fn a_mute_excuses_no_outage_in_a_rollout_and_ends_when_the_host_is_back() {
+    let mut site = Site::new(Situation::Pause);
+    let review = |site: &Site| {
+        review_mute(&site.world.state, &site.world.view, &host(3), None, site.world.now_ms)
+    };
+    assert!(review(&site).is_some());
+    site.lose(Loss::Machine, &host(3));
+    site.wait(20);
+    assert_eq!(review(&site), None);
+    site.control(ControlAction::MuteHost { host: host(3), cluster: Some(cluster()) });
+    site.wait(60);
+    assert_eq!(site.alarms(), 0);
+
+    site.lose(Loss::Writes, &host(1));
+    site.wait(60);
+    assert_eq!(site.alarms(), 1);
+    site.mend();
+    site.control(ControlAction::Resume);
+    site.world.finish(RolloutState::Succeeded);
+    assert!(site.world.state.muted_hosts.is_empty());
+}
