@@ -221,6 +221,13 @@ fn play_all(nights: impl Iterator<Item = Night>) {
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
+#[test]
+fn a_refused_login_has_an_alarm_of_its_own() {
+    play_all(all_nights().into_iter().filter(|night| {
+        matches!((night.cause, night.event), (Cause::Login, Event::LostMachine | Event::Noise))
+    }));
+}
+
 /// The stride is a prime, so that causes, events and goals go round.
 #[test]
 fn a_sample_of_nights_ends_well() {

@@ -7,7 +7,7 @@ use grayfin_types::{
 };
 
 use super::{
-    Event, Goal, Night,
+    Cause, Event, Goal, Night,
     oracle::{Property, Violation},
     site::Site,
 };
@@ -150,7 +150,23 @@ impl Site {
         }
     }
 
+    /// A refused login hides the cluster's health, and so has an alarm of its own. Returns the number of its notifications.
+    fn end_login_alarm(&mut self) -> Result<usize, Violation> {
+        if !matches!(self.night.cause, Cause::Login) {
+            return Ok(0);
+        }
+        self.wait(60);
+        Property::Alarm.require(self.alarms() == 1, "unknown health is not notified once")?;
+
+        self.mend();
+        self.wait(70);
+        let has_ended = self.world.state.alarm_reasons(&cluster()).is_empty();
+        Property::Alarm.require(has_ended, "it outlasts the refused login")?;
+        Ok(1)
+    }
+
     fn lose_machine(&mut self) -> Result<(), Violation> {
+        self.end_login_alarm()?;
         self.wait(3);
         let lost = self.world.state.rollouts[&self.world.id].canary.phase.host().unwrap().clone();
         let running = self.world.model.of_host(&lost).filter(|it| it.up);
@@ -169,6 +185,7 @@ impl Site {
     }
 
     fn make_noise(&mut self) -> Result<(), Violation> {
+        let earlier_alarms = self.end_login_alarm()?;
         let model = &mut self.world.model;
         (model.leader, model.elect_at) = (None, Some(self.world.now_ms + 16_000));
         self.wait(20);
@@ -177,6 +194,6 @@ impl Site {
         self.world.connect(&host(3));
         self.world.restart_coordinator();
         self.wait(35);
-        Property::Alarm.require(self.alarms() == 0, "somebody was woken for nothing")
+        Property::Alarm.require(self.alarms() == earlier_alarms, "somebody was woken for nothing")
     }
 }
