@@ -14,16 +14,24 @@ use parking_lot::Mutex;
 
 use crate::{
     files::open_file,
-    host::logs::{IN_ORDER, LogPosition},
+    host::logs::{LogPosition, find_start_error, is_shutdown},
 };
 
 /// How much of a log's end is searched. The next process writes less between two probes.
 const SEARCH_BYTES: u64 = 1 << 20;
 
+#[derive(Debug, Clone)]
+struct RunningProcess {
+    identity: ProcessIdentity,
+    /// The end of the log when it was first seen. A shutdown before that is an earlier process's.
+    log_end: Option<LogPosition>,
+    /// Then it has started, whatever its log lacks.
+    has_answered: bool,
+}
+
 #[derive(Debug, Default)]
 struct NodeHistory {
-    /// With the end of the log when it was first seen. What stands before that is of earlier processes.
-    running: Option<(ProcessIdentity, Option<LogPosition>)>,
+    running: Option<RunningProcess>,
     clean_exit: Option<ProcessIdentity>,
 }
 
@@ -33,7 +41,7 @@ pub(crate) struct ExitWatcher(Mutex<HashMap<NodeAlias, NodeHistory>>);
 
 impl ExitWatcher {
     /// Blocks when the process has changed.
-    pub(crate) fn observe(&self, node: &NodeAlias, state: ProcessState, log: &Path) {
+    pub(crate) fn observe(&self, node: &NodeAlias, state: ProcessState, answers: bool, log: &Path) {
         let process = match state {
             ProcessState::Running(process) => Some(process),
             ProcessState::Absent => None,
@@ -41,16 +49,24 @@ impl ExitWatcher {
         };
         let key = |it: &ProcessIdentity| (it.pid, it.start_ticks);
         let before = self.0.lock().get(node).and_then(|it| it.running.clone());
-        if before.as_ref().map(|(it, _)| key(it)) == process.as_ref().map(key) {
+        if before.as_ref().map(|it| key(&it.identity)) == process.as_ref().map(key) {
+            if let Some(running) = self.0.lock().get_mut(node).and_then(|it| it.running.as_mut()) {
+                running.has_answered |= answers;
+            }
             return;
         }
+
         let clean_exit = match before {
-            Some((ended, since)) => {
-                since.and_then(|it| has_shutdown_line(log, it)?.then_some(ended))
+            Some(ended) => {
+                (was_stopped_cleanly(log, &ended) == Some(true)).then_some(ended.identity)
             }
             None => self.clean_exit(node),
         };
-        let running = process.map(|it| (it, LogPosition::end_of(log).ok().flatten()));
+        let running = process.map(|identity| RunningProcess {
+            identity,
+            log_end: LogPosition::end_of(log).ok().flatten(),
+            has_answered: answers,
+        });
         self.0.lock().insert(node.clone(), NodeHistory { running, clean_exit });
     }
 
@@ -61,17 +77,23 @@ impl ExitWatcher {
 }
 
 /// `None` if the log cannot be read.
-fn has_shutdown_line(log: &Path, since: LogPosition) -> Option<bool> {
+fn was_stopped_cleanly(log: &Path, process: &RunningProcess) -> Option<bool> {
     let end = LogPosition::end_of(log).ok()??;
-    // After a rotation, all of the file is newer.
-    let first = if end.file == since.file && end.bytes >= since.bytes { since.bytes } else { 0 };
-    let (mut file, mut bytes) = (open_file(log).ok()?, Vec::new());
-    file.seek(SeekFrom::Start(first.max(end.bytes.saturating_sub(SEARCH_BYTES)))).ok()?;
+    let from = end.bytes.saturating_sub(SEARCH_BYTES);
+    let mut file = open_file(log).ok()?;
+    let mut bytes = Vec::new();
+    file.seek(SeekFrom::Start(from)).ok()?;
     file.take(SEARCH_BYTES).read_to_end(&mut bytes).ok()?;
-    // A logged script may quote the words.
-    let is_shutdown =
-        |line: &str| line.split_once("> :").is_some_and(|(_, text)| text.starts_with(IN_ORDER));
-    Some(String::from_utf8_lossy(&bytes).lines().any(is_shutdown))
+
+    // After a rotation, all of the file is newer.
+    let since = process.log_end?;
+    let first = if end.file == since.file && end.bytes >= since.bytes { since.bytes } else { 0 };
+    let (older, newer) = bytes.split_at_checked(first.saturating_sub(from).try_into().ok()?)?;
+    let [older, newer] = [older, newer].map(String::from_utf8_lossy);
+    let Some(shutdown) = newer.lines().position(is_shutdown) else { return Some(false) };
+
+    let lines = Vec::from_iter(older.lines().chain(newer.lines().take(shutdown)));
+    Some(process.has_answered || find_start_error(&lines, None).is_none())
 }
 
 #[cfg(test)]
@@ -88,6 +110,23 @@ mod tests {
             executable_deleted: false,
             working_directory: String::new(),
         })
+    }
+
+    #[test]
+    fn a_failed_start_is_no_clean_stop_but_a_process_that_has_answered_has_started() {
+        let dir = tempfile::tempdir().unwrap();
+        let (log, node) = (dir.path().join("n1.log"), "n1".parse().unwrap());
+        let error = "2026-12-20 08:00:02.000001 <ERROR> :Failed to unmarshall the job.\n";
+        for answers in [false, true] {
+            let watcher = ExitWatcher::default();
+            std::fs::write(&log, error).unwrap();
+            watcher.observe(&node, running(1), false, &log);
+            watcher.observe(&node, running(1), answers, &log);
+
+            std::fs::write(&log, [error, SHUTDOWN].concat()).unwrap();
+            watcher.observe(&node, ProcessState::Absent, false, &log);
+            assert_eq!(watcher.clean_exit(&node).is_some(), answers);
+        }
     }
 
     #[test]
@@ -108,7 +147,7 @@ mod tests {
         ] {
             text += lines;
             std::fs::write(&log, &text).unwrap();
-            watcher.observe(&node, state, &log);
+            watcher.observe(&node, state, false, &log);
             assert_eq!(watcher.clean_exit(&node).map(|it| it.pid), expected, "{text}");
         }
     }

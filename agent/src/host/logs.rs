@@ -32,7 +32,11 @@ const NEAR_END_MS: i64 = 60_000;
 const FILE_SLACK_MS: i64 = 1_000;
 /// How DolphinDB marks errors.
 const ERRORS: [&str; 2] = ["<ERROR>", "<FATAL>"];
-/// The last line of a clean shutdown. The node still marks some lines above it as errors.
+/// Errors that every orderly shutdown logs.
+const HARMLESS_ERRORS: [&str; 2] = ["The socket server ended", "Shut down the subscription daemon"];
+/// Logged when somebody stops a node with `kill`.
+const SIGNAL: &str = "Received signal";
+/// The last line of an orderly shutdown, which may also follow a failed start.
 pub const IN_ORDER: &str = "MainServer shutdown";
 /// A secret may follow these words.
 const SECRETS: [&str; 8] =
@@ -59,32 +63,67 @@ impl fmt::Display for LogLine {
 }
 
 /// Returns the last error that a node logged since `since_ms` (Unix milliseconds). Without a start time, the last lines
-/// before it fell silent count. After a clean shutdown, returns the shutdown line.
+/// before it fell silent count. After a clean stop, returns the shutdown line.
 pub fn last_error(log: &Path, since_ms: Option<i64>) -> Option<LogLine> {
     let text = read_tail(log)?;
     let lines = non_blank_lines(&text);
     let since_ms = since_ms.map(|at| to_log_time(log, at));
     let since_ms = since_ms.or_else(|| Some(last_timestamp(&lines)? - NEAR_END_MS));
-    let ended = lines.last().filter(|line| line.contains(IN_ORDER));
-    let (at, line) = match ended {
-        Some(line) => (last_timestamp(&lines), *line),
-        None => find_last_error(&lines)?,
+
+    let line = match lines.split_last()? {
+        (last, before) if is_shutdown(last) => {
+            let end_ms = last_timestamp(&lines);
+            if !is_since(end_ms, since_ms) {
+                return None;
+            }
+            find_start_error(before, since_ms).unwrap_or(last)
+        }
+        _ => find_last_error(&lines).filter(|(at, _)| is_since(*at, since_ms))?.1,
     };
-    is_since(at, since_ms).then(|| quote_line(log, line))
+    Some(quote_line(log, line))
 }
 
 /// Returns the error that a process exited with: one of its own, and near the end of its log.
 pub fn last_exit_error(log: &Path, started_ms: Option<i64>) -> Option<LogLine> {
-    last_error(log, None).and_then(|_| last_error(log, started_ms))
+    let near_end = last_error(log, None)?;
+    // The last start may be later than that of the last process that was seen.
+    last_error(log, started_ms).map(|_| near_end)
 }
 
-/// Whether a node logged an error that is certainly later than `moment_ms`.
+/// Whether a node logged an error or its shutdown, certainly later than `moment_ms`.
 pub fn has_failed_since(log: &Path, moment_ms: i64) -> bool {
     // The file system's clock may be a few milliseconds behind.
-    let surely = to_log_time(log, moment_ms).saturating_add(FILE_SLACK_MS + 10);
+    let since_ms = to_log_time(log, moment_ms).saturating_add(FILE_SLACK_MS + 10);
     let text = read_tail(log).unwrap_or_default();
-    let found = find_last_error(&non_blank_lines(&text));
-    found.is_some_and(|(at, _)| at.is_some() && is_since(at, Some(surely)))
+    let lines = non_blank_lines(&text);
+
+    let failed_ms = if lines.last().is_some_and(|line| is_shutdown(line)) {
+        last_timestamp(&lines)
+    } else {
+        find_last_error(&lines).and_then(|(at, _)| at)
+    };
+    failed_ms.is_some() && is_since(failed_ms, Some(since_ms))
+}
+
+/// Whether a line is an error that can be the cause of something.
+pub fn is_error(line: &str) -> bool {
+    ERRORS.iter().any(|mark| line.contains(mark))
+        && !HARMLESS_ERRORS.iter().any(|text| line.contains(text))
+}
+
+/// A logged script may quote the words.
+pub(crate) fn is_shutdown(line: &str) -> bool {
+    line.split_once("> :").is_some_and(|(_, text)| text.trim_start().starts_with(IN_ORDER))
+}
+
+/// The cause of a failed start, in the lines before a shutdown line. `None` if the process had started, or was stopped.
+pub(crate) fn find_start_error<'a>(lines: &[&'a str], since_ms: Option<i64>) -> Option<&'a str> {
+    let since_ms = since_ms.or_else(|| Some(last_timestamp(lines)? - NEAR_END_MS));
+    let is_own = |line: &&str| !is_shutdown(line) && is_since(parse_timestamp_ms(line), since_ms);
+    let mut own_lines = lines.iter().copied().rev().take_while(is_own);
+
+    let is_clean_stop = own_lines.clone().any(|line| is_marker(line) || line.contains(SIGNAL));
+    own_lines.find(|line| !is_clean_stop && is_error(line))
 }
 
 /// Returns the last line that a node logged since `since_ms`: what it is doing.
@@ -111,10 +150,9 @@ pub fn to_log_time(log: &Path, moment_ms: i64) -> i64 {
 
 /// The last error of the newest process, with its time.
 fn find_last_error<'a>(lines: &[&'a str]) -> Option<(Option<i64>, &'a str)> {
-    let is_error = |line: &&str| ERRORS.iter().any(|mark| line.contains(mark));
-    let at = lines.iter().rposition(is_error)?;
+    let at = lines.iter().rposition(|line| is_error(line))?;
     // What precedes a clean shutdown is from an earlier process.
-    if lines.get(at..)?.iter().any(|line| line.contains(IN_ORDER)) {
+    if lines.get(at..)?.iter().any(|line| is_shutdown(line)) {
         return None;
     }
     Some((last_timestamp(lines.get(..=at)?), lines.get(at).copied()?))

@@ -509,8 +509,13 @@ impl Inner {
     ) -> FileSystemFacts {
         let log = |spec: &NodeSpec| (self.start_marker(local, spec), self.exit_error(local, spec));
         let logs = own.iter().map(log).collect();
-        for spec in own {
-            self.exits.observe(&spec.alias, local.process_state(spec), &self.log_path(local, spec));
+        for (spec, response) in own.iter().zip(answers) {
+            self.exits.observe(
+                &spec.alias,
+                local.process_state(spec),
+                response.answered,
+                &self.log_path(local, spec),
+            );
         }
         let installed = self.installed_version(local, own, answers);
         // After a hotfix of the executable, the oldest node tells which package the other files are from.

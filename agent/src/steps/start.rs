@@ -23,7 +23,7 @@ use crate::{
             start_logs::{LOG_MARKS, log_excerpt, log_marks},
             starting::{
                 START_INTENT, runs_installed_executable, start_controlling_nodes,
-                start_worker_nodes,
+                start_failure_code, start_worker_nodes,
             },
             stopping::release_executable,
             systemd::{move_into_scopes, unmask_units},
@@ -71,6 +71,7 @@ impl HostStep for StartStep {
             let names = format_aliases(down.iter().map(|node| &node.spec.alias));
             let executable = display_path(&installation_interlock(ctx).open);
             let mut message = format!("did not start from {open}: {names}", open = executable);
+            let code = start_failure_code(down.iter().all(|node| node.process.is_some()));
             for node in down {
                 if let Some(process) = &node.process {
                     let (pid, other) = (process.pid, &process.executable);
@@ -79,7 +80,7 @@ impl HostStep for StartStep {
                     message.push_str(&log_excerpt(host, ctx, &node.spec).await);
                 }
             }
-            return Err(StepError::new(Code::StartFailed, message));
+            return Err(StepError::new(code, message));
         }
         Ok(format!("{} nodes run", nodes.len()).into())
     }
@@ -136,7 +137,7 @@ fn ensure_executable(ctx: &Context) -> Result<(), StepError> {
         return Ok(());
     }
     let message = format!("{} is not executable: `chmod a+x` it and retry", display_path(&path));
-    Err(StepError::new(Code::StartFailed, message))
+    Err(StepError::new(Code::StartObstructed, message))
 }
 
 async fn mark_logs(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
@@ -160,7 +161,8 @@ fn start_failure_file(ctx: &Context) -> PathBuf {
 
 /// Records that the nodes used up their start timeout, and why they did not start.
 fn record_start_failure(ctx: &Context, error: &StepError) {
-    let timed_out = matches!(error.code, Code::StartFailed | Code::StepTimeout);
+    let timed_out =
+        matches!(error.code, Code::StartFailed | Code::StartObstructed | Code::StepTimeout);
     if ctx.has_first_start() && timed_out {
         let bytes = serde_json::to_vec(&(error.code, &error.message)).unwrap_or_default();
         if let Err(error) = std::fs::write(start_failure_file(ctx), bytes) {
@@ -190,7 +192,9 @@ pub(super) fn add_accepted_down_hint(ctx: &Context, mut error: StepError) -> Ste
     let accepted_here = format_aliases(
         nodes.filter(|alias| accepted.contains(alias) && !ctx.plan().failed_nodes.contains(*alias)),
     );
-    if !accepted_here.is_empty() && matches!(error.code, Code::StartFailed | Code::JoinFailed) {
+    if !accepted_here.is_empty()
+        && matches!(error.code, Code::StartFailed | Code::StartObstructed | Code::JoinFailed)
+    {
         error.message.push_str(&format!(
             "; this host is finished only when all its nodes run, also those that were accepted as down ({own}): \
              repair what does not start, and retry", own = accepted_here

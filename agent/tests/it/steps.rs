@@ -398,7 +398,7 @@ async fn an_executable_that_cannot_be_executed_is_named_at_once() {
     fs::set_permissions(&held, fs::Permissions::from_mode(mode & !0o111)).unwrap();
     host.double.set_first_start(true);
     let error = host.run(Step::Start).await.unwrap_err();
-    assert_eq!(error.code, Code::StartFailed);
+    assert_eq!(error.code, Code::StartObstructed);
     assert!(error.message.contains("chmod"), "{error}");
     let open = host.installation.server_dir.join("testnode");
     fs::set_permissions(&open, fs::Permissions::from_mode(mode)).unwrap();

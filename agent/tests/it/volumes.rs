@@ -25,7 +25,7 @@ async fn nothing_is_started_while_data_of_a_node_are_not_there() {
             (error.code != Code::StepTimeout).then_some(error)
         });
         let error = error.await;
-        assert_eq!(error.code, Code::StartFailed, "{error}");
+        assert_eq!(error.code, Code::StartObstructed, "{error}");
         assert!(error.message.contains(&format!("{named}` is not there any more")), "{error}");
         assert_eq!(host.count(), 0, "{named}");
         fs::rename(&away, &folder).unwrap();

@@ -47,6 +47,8 @@ pub(super) fn cluster(
 ) -> v1::Cluster {
     v1::Cluster {
         health: Some(cluster_health(health::summarize(state, view, &line.cluster, monotonic_ms()))),
+        unavailable: unavailable_goals(found.as_ref()).collect(),
+        remaining_hosts: found.iter().flat_map(|it| strings(&it.remaining_hosts)).collect(),
         ways_out: ways(found),
         failed_hosts: state
             .failed_hosts(&line.cluster)
@@ -88,8 +90,16 @@ fn waits(status: &RolloutStatus) -> Vec<v1::Reason> {
     waits
 }
 
+fn unavailable_goals(ways: Option<&WaysOut>) -> impl Iterator<Item = (String, String)> {
+    let goals = ways.into_iter().flat_map(|it| &it.unavailable);
+    goals.map(|(goal, why)| (goal.name().to_owned(), why.clone()))
+}
+
 fn ways(found: Option<WaysOut>) -> Vec<v1::WayOut> {
+    let recommended = found.iter().flat_map(WaysOut::menu).find(|it| it.is_recommended);
+    let recommended = recommended.and_then(|it| Some(it.way.ok()?.kind));
     let way = |it: WayOut| v1::WayOut {
+        recommended: recommended == Some(it.kind),
         goal: it.goal.map(|goal| goal.name().to_owned()).unwrap_or_default(),
         kind: it.kind.name().to_owned(),
         title: it.title,
@@ -189,6 +199,12 @@ pub(super) fn rollout(status: RolloutStatus) -> v1::Rollout {
         end_time: status.ended_ms.and_then(timestamp),
         last_sequence: status.last_seq.0,
         plan_hash: status.plan_hash,
+        unavailable: unavailable_goals(status.ways_out.as_ref()).collect(),
+        remaining_hosts: status
+            .ways_out
+            .iter()
+            .flat_map(|it| strings(&it.remaining_hosts))
+            .collect(),
         ways_out: ways(status.ways_out),
         traffic_notes,
     }

@@ -212,6 +212,14 @@ pub(crate) async fn acknowledge(
     output: Output,
 ) -> Result<Exit, Error> {
     let HostInCluster { cluster, host } = &args.place;
+    let lines = show::fetch_hosts(client).await?;
+    for failure in lines.iter().filter(|it| it.host == *host).flat_map(|it| &it.failures) {
+        let is_named = cluster.as_ref().is_none_or(|it| *it == failure.cluster);
+        if is_named && (failure.holds_host || args.clear_version) {
+            output.print_note(&failure.text);
+        }
+    }
+
     let is_plain = cluster.is_none() && !args.clear_version;
     let action =
         if is_plain { ControlAction::AcknowledgeHost } else { ControlAction::AcknowledgeFailure };

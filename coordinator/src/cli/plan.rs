@@ -86,6 +86,9 @@ pub(crate) struct StartArgs {
     /// Then watch it
     #[arg(long)]
     pub(crate) watch: bool,
+    /// Print every event, instead of the live view or the short log
+    #[arg(long, requires = "watch")]
+    verbose: bool,
     /// An ID of your choice, for scripts: a second start with the same ID starts nothing more
     #[arg(long, value_name = "ID")]
     pub(crate) request_id: Option<String>,
@@ -161,7 +164,8 @@ pub(crate) async fn start(
         print_unseen_findings(&answer.findings, output);
     }
     if start_args.watch {
-        return watch::run(client, Some(&id), None, until_halt, output).await;
+        return watch::run(client, Some(&id), start_args.verbose.then_some(1), until_halt, output)
+            .await;
     }
     output.print_note(&format!("`grayfin rollout watch {id}` shows its progress."));
     Ok(Exit::Done)

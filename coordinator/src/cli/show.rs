@@ -542,6 +542,7 @@ mod tests {
             lent_to: None,
             problems: Vec::new(),
             ways_out: Vec::new(),
+            failures: Vec::new(),
         }
     }
 

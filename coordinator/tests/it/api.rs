@@ -169,7 +169,19 @@ fn an_upgrade_is_planned_started_steered_and_watched() {
             .into_inner()
             .rollouts;
         assert_eq!(ended.ways_out[0].kind, "finish", "the skipped host is left to do");
-        assert_eq!(listed, [v1::Rollout { ways_out: Vec::new(), ..ended }]);
+        assert_eq!(ended.ways_out.iter().rposition(|it| it.recommended), Some(0));
+        assert_eq!(ended.remaining_hosts.len(), 1);
+        assert!(ended.unavailable["stop"].contains("no rollout runs"));
+        assert_eq!(ended.health.as_ref().unwrap().level(), v1::HealthLevel::Serves);
+        assert_eq!(
+            listed,
+            [v1::Rollout {
+                ways_out: Vec::new(),
+                unavailable: [].into(),
+                remaining_hosts: Vec::new(),
+                ..ended
+            }]
+        );
         running.stop().await.unwrap();
     });
 }

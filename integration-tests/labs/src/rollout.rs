@@ -91,6 +91,15 @@ impl Lab {
         answers: &str,
         limit: Duration,
     ) -> anyhow::Result<CliOutput> {
+        let mut child = self.spawn_at_terminal(arguments)?;
+        // It stays open: its end would reach the program as CTRL-D.
+        let mut keyboard = child.stdin.take().context("its input")?;
+        tokio::io::AsyncWriteExt::write_all(&mut keyboard, answers.as_bytes()).await?;
+        Ok(wait::within(&arguments.join(" "), limit, child.wait_with_output()).await??.into())
+    }
+
+    /// Starts the CLI at a terminal, whose keyboard and screen are the child's pipes.
+    pub fn spawn_at_terminal(&self, arguments: &[&str]) -> anyhow::Result<tokio::process::Child> {
         let direct = self.grayfin(arguments);
         let direct = direct.as_std();
         let words = [direct.get_program()].into_iter().chain(direct.get_args());
@@ -102,11 +111,7 @@ impl Lab {
         script.envs(direct.get_envs().filter_map(|(name, value)| Some((name, value?))));
         script.envs([("LC_ALL", "C.UTF-8"), ("NO_COLOR", "1")]).kill_on_drop(true);
         let piped = Stdio::piped;
-        let mut child = script.stdin(piped()).stdout(piped()).stderr(piped()).spawn()?;
-        // It stays open: its end would reach the program as CTRL-D.
-        let mut keyboard = child.stdin.take().context("its input")?;
-        tokio::io::AsyncWriteExt::write_all(&mut keyboard, answers.as_bytes()).await?;
-        Ok(wait::within(&line, limit, child.wait_with_output()).await??.into())
+        Ok(script.stdin(piped()).stdout(piped()).stderr(piped()).spawn()?)
     }
 
     /// Runs the CLI and reads the one document that it prints.

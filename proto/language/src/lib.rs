@@ -282,6 +282,14 @@ mod tests {
     }
 
     #[test]
+    fn only_amounts_become_a_fraction() {
+        let exit =
+            Chinese.translate("node43: this data node has exited after the upgrade of host43");
+        assert_eq!(exit, "node43：host43 升级后，该数据节点退出了");
+        assert_eq!(Chinese.translate("2m 10s of 11m 00s"), "2 分 10 秒 / 11 分 00 秒");
+    }
+
+    #[test]
     fn a_line_of_any_length_has_an_end() {
         for unit in ["1 of ", "(", "`", "waits, ", "3 hosts ", "节 ", ". ", ".", "a (b) "] {
             for times in [99, 570, 3_900, 100_000] {

@@ -396,6 +396,9 @@ impl<'a> LineParser<'a> {
             let is_amount = value
                 .split_once(' ')
                 .is_some_and(|it| is_valid_value(PlaceholderKind::Number, it.0));
+            if is_fraction(template) && !value.starts_with(|it: char| it.is_ascii_digit()) {
+                return None;
+            }
             let kind = if is_amount { PlaceholderKind::Nested } else { kind };
             let read = if kind == PlaceholderKind::Nested {
                 self.parse_part(value, true)
@@ -430,6 +433,11 @@ impl<'a> LineParser<'a> {
         }
         Some(all)
     }
+}
+
+/// `{done} of {all}` is for amounts. Any sentence may have that word.
+fn is_fraction(template: &Template) -> bool {
+    matches!(template.english.as_slice(), [_, TemplateSegment::Literal(word), _] if word == " of ")
 }
 
 /// Whether a placeholder follows a colon or is in quotes, where any value is allowed.

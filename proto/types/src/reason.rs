@@ -231,6 +231,7 @@ codes! {
     Aborted = "GF0514", You, "an operator aborted the rollout";
     VolumeSilent = "GF0515", HostAdmin, "a step waits for a volume that does not answer";
     WrongAccount = "GF0516", HostAdmin, "something else has started a node under another account";
+    StartObstructed = "GF0517", HostAdmin, "something on the host keeps a node from starting";
     HookFailed = "GF0521", You, "a hook of the site failed";
     PromiseMissing = "GF0601", Automatic, "a host agent has not promised the fencing token";
     TokenStale = "GF0602", You, "an order or a command is out of date";

@@ -287,6 +287,9 @@ pub struct RolloutStatus {
     /// The hosts that a restart, a rollback or a repair does not stop.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub untouched_hosts: Vec<HostId>,
+    /// The hosts that needed no stop when it was planned.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub already_done: Vec<HostId>,
     /// The change ticket of `--change`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub change: Option<String>,
@@ -344,9 +347,21 @@ pub struct HostLine {
     /// The ways out in its clusters. Only the first host of a cluster has them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ways_out: Vec<WaysOut>,
+    /// The failures that are recorded against it, or against a version on it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub failures: Vec<FailureLine>,
     /// The health of its clusters. Only the first host of a cluster has it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub health: Vec<crate::health::ClusterHealth>,
+}
+
+/// A recorded failure.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FailureLine {
+    pub cluster: ClusterId,
+    pub text: String,
+    /// Otherwise only its version is still failed.
+    pub holds_host: bool,
 }
 
 /// A join token, without its secret.

@@ -210,6 +210,12 @@ pub struct WayOut {
     /// What becomes of edited files, and what was not checked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub edits_note: Option<String>,
+    /// What else to read before taking it, such as the failures that it clears.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub notes: Vec<String>,
+    /// Taken if its abort fails.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fallback: Option<WayStep>,
     /// Some checks cannot be judged before the abort, or before the start.
     #[serde(default)]
     pub unchecked: bool,
@@ -347,6 +353,8 @@ impl WayOut {
             lacks: Vec::new(),
             package_wait: None,
             edits_note: None,
+            notes: Vec::new(),
+            fallback: None,
             unchecked: false,
             steps,
         }
@@ -390,6 +398,9 @@ pub struct WaysRequest {
     /// The client knows `undo` and `stop`, and wants every [`Outcome`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub knows_goals: bool,
+    /// Answer the goals in a pause and after a success too. The client only prints them.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_preview: bool,
 }
 
 impl WaysRequest {
@@ -401,6 +412,7 @@ impl WaysRequest {
             overrides: Vec::new(),
             edited_files: None,
             knows_goals: true,
+            is_preview: false,
         }
     }
 }

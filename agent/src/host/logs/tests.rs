@@ -36,9 +36,36 @@ fn the_last_error_counts_and_none_from_before_the_start() {
     assert_eq!(last_error(&path, None), None, "it did not end with that one");
     assert_eq!(last_exit_error(&path, Some(0)), None, "however long it had run");
     assert_eq!(last_error(Path::new("/nowhere/x.log"), None), None);
-    let (_dir, path) =
-        log(&format!("{LINES}2026-12-20 08:00:03.000001 <INFO> :MainServer shutdown.\n"));
-    assert!(last_error(&path, None).unwrap().line.ends_with("MainServer shutdown."));
+}
+
+#[test]
+fn a_failed_start_that_shuts_down_in_order_names_its_cause() {
+    let cause = "<ERROR> :Failed to unmarshall the job [daily].";
+    let signal = "<INFO> :Received signal 15";
+    let shutdown = "<INFO> :MainServer shutdown.";
+    let ending = [
+        "<ERROR> : The socket server ended.",
+        "<ERROR> : AsynchronousSubscriberImp::run Shut down the subscription daemon.",
+        shutdown,
+    ];
+    for (lines, expected) in [
+        (&[cause][..], cause),
+        (&[NEW, signal, shutdown, cause], cause),
+        (&[], shutdown),
+        (&[NEW, cause], shutdown),
+        (&[cause, OLD], shutdown),
+        (&[cause, signal], shutdown),
+        (&[cause, shutdown], shutdown),
+    ] {
+        let stamped = lines.iter().chain(&ending).map(|it| format!("2026-12-20 08:00:05.1 {it}"));
+        let (_dir, path) = log(&Vec::from_iter(stamped).join("\n"));
+        let started_ms = parse_timestamp_ms("2026-12-20 08:00:00");
+        for since_ms in [None, started_ms] {
+            assert!(last_error(&path, since_ms).unwrap().line.ends_with(expected), "{lines:?}");
+        }
+        assert!(has_failed_since(&path, started_ms.unwrap()), "it has run and exited");
+        assert!(!has_failed_since(&path, started_ms.unwrap() + 6_000));
+    }
 }
 
 #[test]

@@ -241,7 +241,7 @@ pub(in crate::steps) async fn wait_for_volumes(ctx: &Context) -> Result<(), Step
         let Some(gone) = looked.await? else { return Ok(()) };
         if ctx.now() >= until {
             let text = describe_missing_dir(&gone, token);
-            return Err(StepError::new(Code::StartFailed, text));
+            return Err(StepError::new(Code::StartObstructed, text));
         }
         poller.pause(ctx).await?;
     }

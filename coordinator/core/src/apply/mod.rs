@@ -19,6 +19,7 @@ pub mod locks;
 pub mod lost_state;
 pub mod notices;
 pub mod operator_actions;
+pub(crate) mod remaining;
 pub mod requests;
 pub(crate) mod rollback;
 pub(crate) mod rollout;
@@ -62,6 +63,7 @@ pub fn apply(state: &mut State, command: &StampedCmd, hasher: Hasher<'_>) -> App
         applier.signed_with.clone_from(&command.signed_with);
         applier.request_digest.clone_from(&command.request_digest);
         applier.form = command.form;
+        applier.convert_failures();
         applier.dispatch(&command.cmd)
     })
 }
@@ -187,7 +189,9 @@ impl<'a> Applier<'a> {
             Cmd::SiteChecked { rollout, result, findings } => {
                 self.apply_site_check(rollout, result, findings)
             }
-            Cmd::HostRecovered { rollout, host } => self.clear_recovered_host(rollout, host),
+            Cmd::HostRecovered { rollout, host, only_codes } => {
+                self.clear_recovered_host(rollout, host, only_codes)
+            }
             Cmd::VersionProven { rollout } => self.record_proven_version(rollout),
             Cmd::RecordHaltCauses { rollout, seq, causes } => {
                 self.record_halt_causes(rollout, *seq, causes)

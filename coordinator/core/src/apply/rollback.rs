@@ -15,6 +15,8 @@ use crate::{
     },
 };
 
+const ROLLBACKS_KEPT: usize = 50;
+
 /// Whether two versions differ in nothing but the fourth number.
 pub(crate) fn is_same_release(one: &DdbVersion, other: &DdbVersion) -> bool {
     one.release() == other.release() && one.has_same_variant(other)
@@ -87,6 +89,29 @@ pub(crate) fn has_ever_failed(state: &State, cluster: &ClusterId, previous: &Ddb
             && it.plan.target == *previous
             && has_failed(it)
     })
+}
+
+/// The rollbacks that have taken a host away from a version, in any cluster.
+pub(crate) fn rollbacks_from<'a>(
+    state: &'a State,
+    version: &DdbVersion,
+) -> impl Iterator<Item = &'a Rollout> {
+    begun_rollbacks(state).filter(|rollout| {
+        let stopped = rollout.plan.hosts.iter().filter(|it| !it.already_done);
+        !rollout.plan.target.has_same_numbers(version)
+            && stopped.flat_map(|it| &it.from).any(|it| it.has_same_numbers(version))
+    })
+}
+
+fn begun_rollbacks(state: &State) -> impl Iterator<Item = &Rollout> {
+    state.rollouts.values().filter(|it| it.plan.kind().is_rollback() && it.has_begun())
+}
+
+/// These are not evicted, because later plans quote their reasons.
+pub(super) fn retained_rollbacks(state: &State) -> impl Iterator<Item = RolloutId> {
+    let mut rollbacks = Vec::from_iter(begun_rollbacks(state));
+    rollbacks.sort_by_key(|it| it.started_ms);
+    rollbacks.into_iter().rev().take(ROLLBACKS_KEPT).map(|it| it.id.clone())
 }
 
 pub(crate) fn refuse_without_consent(plan: &Plan) -> Option<Response> {

@@ -168,7 +168,13 @@ impl Applier<'_> {
         let mut pinned: BTreeSet<RolloutId> =
             self.state.broken.iter().map(|b| b.rollout.clone()).collect();
         let failed_hosts = self.state.failures.values().flat_map(|it| it.hosts.values());
-        pinned.extend(failed_hosts.map(|it| it.failure.rollout.clone()));
+        pinned.extend(
+            failed_hosts.flat_map(crate::state::FailedHost::entries).map(|it| it.rollout.clone()),
+        );
+        if self.is_after_format_15() {
+            pinned.extend(rollback::retained_rollbacks(self.state));
+        }
+
         for (tracked, kept) in [(false, FINISHED_KEPT), (true, TURNS_KEPT)] {
             let mut finished: Vec<(bool, u64, RolloutId)> = self
                 .state
@@ -243,6 +249,7 @@ impl Applier<'_> {
         exits: &BTreeMap<NodeAlias, Reason>,
         clean_exits: &BTreeSet<NodeAlias>,
     ) -> Response {
+        let keeps_crashes = self.is_after_format_15();
         let Some(entry) = self.state.rollouts.get_mut(id).filter(|r| !r.state.is_final()) else {
             return Response::ignored("there is no such unfinished rollout");
         };
@@ -255,7 +262,13 @@ impl Applier<'_> {
         };
         run.watched = Some(watched.clone());
         run.exits = run.exits.saturating_add(exits.len() as u64);
-        entry.exits.extend(exits.clone());
+        for (node, exit) in exits {
+            let would_hide = clean_exits.contains(node) && entry.exits.contains_key(node);
+            if !(keeps_crashes && would_hide) {
+                entry.exits.insert(node.clone(), exit.clone());
+            }
+        }
+
         for (node, exit) in exits {
             if clean_exits.contains(node) {
                 self.record_clean_exit(id, host, node, exit);

@@ -1,6 +1,6 @@
 //! Watches the upgraded nodes, and halts the rollout when they show that the new version is bad (S7).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
     reason::{Decision, Finding, Reason},
@@ -112,12 +112,18 @@ impl RolloutDecider<'_> {
                 .state
                 .failed_host(&rollout.cluster, &run.host)
                 .filter(|it| it.left_down.is_none() || it.left_down < run.token);
-            if record.is_some_and(|record| gates::failures::has_recovered(&input, record, findings))
-            {
-                self.commands.push(Cmd::HostRecovered {
-                    rollout: rollout.id.clone(),
-                    host: run.host.clone(),
-                });
+            let Some(record) = record else { continue };
+
+            let recovered = |only_codes| Cmd::HostRecovered {
+                rollout: rollout.id.clone(),
+                host: run.host.clone(),
+                only_codes,
+            };
+            if gates::failures::has_recovered(&input, record, findings) {
+                self.commands.push(recovered(BTreeSet::new()));
+            } else {
+                self.commands
+                    .extend(gates::failures::ended_codes(&input, record, findings).map(recovered));
             }
         }
         if gates::failures::proves_version(&input, rollout, findings) {

@@ -241,7 +241,7 @@ fn client_failure(facts: &HealthFacts<'_>) -> Option<String> {
         .failing_hosts
         .iter()
         .find(|it| facts.reads.is_none() && it.nodes.iter().any(is_up))?;
-    Some(record.failure.describe())
+    Some(record.describe())
 }
 
 fn lacks_copies(facts: &HealthFacts<'_>) -> bool {

@@ -22,7 +22,7 @@ impl Applier<'_> {
     }
 
     /// A command of an earlier format records nothing about the objects that were gone before a stop, and takes a
-    /// name for its cluster.
+    /// name for its cluster. It keeps one entry for a failed host or version.
     ///
     /// Needed up to format 15.
     pub(crate) const fn is_after_format_15(&self) -> bool {

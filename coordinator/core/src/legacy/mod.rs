@@ -1,6 +1,7 @@
 //! What exists only for older states, logs and peers. `docs/develop/adding.md` explains the marks.
 
 mod advice;
+mod evidence;
 mod failures;
 pub mod halt_cause;
 mod log;

@@ -3,7 +3,7 @@
 pub mod assess;
 mod next_step;
 mod notes;
-mod overrides;
+pub(crate) mod overrides;
 mod rollback;
 
 use std::collections::BTreeSet;

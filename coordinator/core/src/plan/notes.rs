@@ -17,7 +17,7 @@ use crate::{
     apply::windows::inverted_calendar_warning,
     gates::{
         GateInput,
-        failures::{other_cluster_notes, repair},
+        failures::{other_cluster_notes, repair, rollback_note},
         new_version::serving,
         software::edited_files,
         workload::{memory, pipelines, scheduled_jobs, subscriptions},
@@ -39,10 +39,11 @@ const SETTINGS_MAX: usize = 30;
 /// Describes what changes and the impact on users, one sentence per item.
 pub(super) fn describe(input: &GateInput<'_>, plan: Option<&Plan>) -> Vec<String> {
     let failed_hosts = input.state.failed_hosts(input.cluster);
-    let mut notes: Vec<String> = failed_hosts.map(|it| it.failure.describe()).collect();
+    let mut notes: Vec<String> = failed_hosts.map(crate::state::FailedHost::describe).collect();
     let hung = repair::hung_failed_nodes(input).into_iter();
     notes.extend(hung.map(|why| format!("{}: {}; {}", why.subject, why.evidence, why.remedy)));
     notes.extend(other_cluster_notes(input));
+    notes.extend(rollback_note(input));
     notes.extend(inverted_calendar_warning(&input.state.fleet, input.cluster));
     notes.extend(rollback::warnings(input));
     notes.extend(plan.and_then(no_undo_note));

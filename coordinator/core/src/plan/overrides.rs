@@ -23,7 +23,7 @@ pub(super) fn requested(request: &PlanRequest) -> Vec<Override> {
 
 /// An override must name a check that can be overridden. Otherwise an operator would believe that a rule no longer
 /// applies.
-pub(super) fn invalid(request: &PlanRequest) -> impl Iterator<Item = Reason> {
+pub(crate) fn invalid(request: &PlanRequest) -> impl Iterator<Item = Reason> {
     request.overrides.iter().filter_map(|(name, reason)| {
         let (check, _) = split_override(name);
         let evidence = match Gate::from_name(check) {

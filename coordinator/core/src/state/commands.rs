@@ -267,7 +267,13 @@ pub enum Cmd {
         leader: NodeAlias,
     },
     /// A failed host has passed a soak.
-    HostRecovered { rollout: RolloutId, host: HostId },
+    HostRecovered {
+        rollout: RolloutId,
+        host: HostId,
+        /// If there are any, only their entries end, and the host stays failed.
+        #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+        only_codes: BTreeSet<Code>,
+    },
     /// The last soak of an upgrade has passed every check with which its version had failed.
     VersionProven { rollout: RolloutId },
     /// The causes of a halt have changed. `seq` is the last event that the leader knew.

@@ -1,6 +1,11 @@
 //! The hosts and versions that have failed in a cluster. They outlive their rollouts (S7).
+//!
+//! Each has a set of entries, so that no failure hides another.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+};
 
 use grayfin_types::{
     ClusterId, Code, DdbVersion, HostId, NodeAlias, RolloutId, Token, host::MemoryObject,
@@ -9,14 +14,20 @@ use serde::{Deserialize, Serialize};
 
 use crate::state::State;
 
+/// Far more failed versions than a cluster ever sees; it bounds what a host agent's reports can add.
+pub(crate) const VERSIONS_MAX: usize = 100;
+
+/// A sentence quotes this many entries.
+const QUOTED_MAX: usize = 5;
+
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterFailures {
     pub hosts: BTreeMap<HostId, FailedHost>,
-    /// One for each version, from the newest rollout in which it failed.
+    /// The entries of all versions, oldest first.
     pub versions: Vec<Failure>,
 }
 
-/// The first thing that went wrong with a host or a version in a rollout. What follows is often its consequence.
+/// An entry: one way in which a node or host has failed with a version, from the newest rollout that saw it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Failure {
     pub rollout: RolloutId,
@@ -30,7 +41,7 @@ pub struct Failure {
     pub evidence: String,
     #[serde(default, skip_serializing_if = "super::is_default")]
     pub cause: FailureCause,
-    /// For a version: the other ways in which it has failed.
+    /// Up to format 15, a version had one entry. These are the other ways in which it had failed.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub other_codes: BTreeSet<Code>,
     /// For a version: an old node was down, and the host has not failed.
@@ -50,13 +61,17 @@ pub enum FailureCause {
     Node,
 }
 
-/// Its rollout is retained, with the previous version and the baselines.
+/// The rollouts of its entries are retained, with the previous version and the baselines.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FailedHost {
+    /// The first thing that went wrong in its newest rollout. What follows is often its consequence.
     pub failure: Failure,
+    /// Oldest first. Empty up to format 15.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) entries: Vec<Failure>,
     /// Every node that has failed since the host was last healthy. After a failed start, all its nodes.
     pub nodes: BTreeSet<NodeAlias>,
-    /// Every way in which it has failed since then.
+    /// Those of its entries.
     pub codes: BTreeSet<Code>,
     /// What its startup scripts had created before a [`Code::MemoryLoss`]. It must all be there again.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -66,7 +81,43 @@ pub struct FailedHost {
     pub left_down: Option<Token>,
 }
 
+impl FailedHost {
+    pub fn entries(&self) -> &[Failure] {
+        if self.entries.is_empty() { std::slice::from_ref(&self.failure) } else { &self.entries }
+    }
+
+    pub fn describe(&self) -> String {
+        describe_entries(self.entries(), Failure::describe)
+    }
+}
+
+/// Quotes the strongest entries first.
+pub(crate) fn describe_entries<'a>(
+    entries: impl IntoIterator<Item = &'a Failure>,
+    describe: impl Fn(&Failure) -> String,
+) -> String {
+    let mut entries = Vec::from_iter(entries);
+    entries.sort_by_key(|it| Reverse(it.strength()));
+
+    let omitted = entries.len().saturating_sub(QUOTED_MAX);
+    let mut parts = Vec::from_iter(entries.into_iter().take(QUOTED_MAX).map(describe));
+    parts.extend((omitted > 0).then(|| format!("and {omitted} more like this")));
+    parts.join("; ")
+}
+
 impl Failure {
+    const fn strength(&self) -> (FailureCause, bool) {
+        (self.cause, !self.spares_host)
+    }
+
+    pub(crate) fn is_same_entry(&self, other: &Self) -> bool {
+        self.host == other.host
+            && self.node == other.node
+            && self.is_of(&other.version)
+            && self.code == other.code
+            && self.strength() == other.strength()
+    }
+
     pub(crate) fn is_of(&self, version: &DdbVersion) -> bool {
         self.version.has_same_numbers(version) && self.version.has_same_variant(version)
     }
@@ -153,22 +204,44 @@ impl State {
             || self.partner_left_down(cluster, partner).is_some()
     }
 
-    pub fn failed_versions(&self, cluster: &ClusterId) -> &[Failure] {
+    pub fn version_entries(&self, cluster: &ClusterId) -> &[Failure] {
         self.failures.get(cluster).map_or(&[], |failures| &failures.versions)
     }
 
-    pub fn failed_version(&self, cluster: &ClusterId, version: &DdbVersion) -> Option<&Failure> {
-        self.failed_versions(cluster).iter().find(|failure| failure.is_of(version))
+    /// The strongest entry of each version.
+    pub fn failed_versions(&self, cluster: &ClusterId) -> Vec<&Failure> {
+        let entries = self.version_entries(cluster).iter();
+        entries.filter(|it| self.failed_version(cluster, &it.version) == Some(it)).collect()
     }
 
-    /// The failures of a version in all clusters.
+    /// Its strongest entry.
+    pub fn failed_version(&self, cluster: &ClusterId, version: &DdbVersion) -> Option<&Failure> {
+        let entries = self.version_entries(cluster).iter().filter(|it| it.is_of(version));
+        entries.min_by_key(|it| Reverse(it.strength()))
+    }
+
+    /// The entries of a version in all clusters.
     pub(crate) fn version_failures<'a>(
         &'a self,
         version: &'a DdbVersion,
     ) -> impl Iterator<Item = (&'a ClusterId, &'a Failure)> {
-        self.failures
-            .keys()
-            .filter_map(|cluster| Some((cluster, self.failed_version(cluster, version)?)))
+        self.failures.iter().flat_map(move |(cluster, failures)| {
+            failures.versions.iter().filter(|it| it.is_of(version)).map(move |it| (cluster, it))
+        })
+    }
+
+    /// What acknowledging a host clears.
+    pub(crate) fn acknowledged_entries(
+        &self,
+        cluster: &ClusterId,
+        host: &HostId,
+        clears_version: bool,
+    ) -> Vec<&Failure> {
+        let of_host = self.failed_host(cluster, host).map(FailedHost::entries).unwrap_or_default();
+        let of_versions = self.version_entries(cluster).iter();
+        let of_versions =
+            of_versions.filter(|it| clears_version && it.host == *host && !of_host.contains(it));
+        of_host.iter().chain(of_versions).collect()
     }
 
     /// Those of them for which an upgrade of this cluster needs consent.

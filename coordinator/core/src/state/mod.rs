@@ -31,6 +31,7 @@ use self::commands::Response;
 
 pub use self::shared_map::SharedMap;
 pub use failures::{ClusterFailures, FailedHost, Failure, FailureCause};
+pub(crate) use failures::{VERSIONS_MAX, describe_entries};
 pub use fleet::{
     AppliedSettings, FLEET_ROLLOUTS_KEPT, FREEZES_MAX, Fleet, FleetRollout, FleetRolloutMember,
     FleetRolloutStage, MarketCalendar, VersionFailure,

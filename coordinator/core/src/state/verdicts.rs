@@ -182,6 +182,8 @@ pub const fn verdict(code: Code) -> Verdict {
         Code::SiteCheckFailed => {
             unknown(Gate::SiteCheck).recorded(AtHalt).probed().stops_fleet(Always)
         }
+        // The cause is the host's, but the new version has not shown that it starts.
+        Code::StartObstructed => unknown(Gate::Versions).recorded(AtFailedStart),
         Code::OldNodeFails => unknown(Gate::OldNodesServe).stops_fleet(Always).offers_rollback(),
         Code::ChunksRecovering => unknown(Gate::ChunksSettled),
         Code::ReplicasMissing | Code::ReplicaAtRisk => unknown(Gate::ReplicasWhole),

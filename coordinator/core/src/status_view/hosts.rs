@@ -219,7 +219,8 @@ pub(super) fn annotate_down_hosts(
         let step = &line.step;
         line.step = match line.group {
             HostGroup::Pending if state.is_left_down(&rollout.cluster, &line.host) => {
-                "down, waits for its repair".to_owned()
+                let is_up = !down_hosts.contains(&line.host) && !health.facts.is_silent(&line.host);
+                if is_up { "waits for its repair" } else { "down, waits for its repair" }.to_owned()
             }
             _ if health.facts.is_silent(&line.host) => {
                 line.progress = None;
@@ -443,7 +444,11 @@ pub(crate) fn add_obstacles(
 /// Whether the halt is about this exit.
 fn is_named(rollout: &Rollout, exit: &Reason) -> bool {
     let halted = rollout.halted.as_ref();
-    halted.is_some_and(|why| why.code == exit.code && why.subject_key() == exit.subject_key())
+    halted.is_some_and(|why| {
+        why.code == exit.code
+            && why.subject_key() == exit.subject_key()
+            && why.evidence == exit.evidence
+    })
 }
 
 fn describe_current_host(rollout: &Rollout, run: &HostRun) -> String {

@@ -7,7 +7,11 @@ use serde::Serialize;
 
 use crate::{
     State, View,
-    apply::data_loss,
+    apply::{
+        data_loss,
+        failures::{mixed_versions, owes_soak},
+        remaining::is_restart_unfinished,
+    },
     health::{self, losses::LossReview},
     state::Rollout,
     view::live_canary_status,
@@ -71,7 +75,7 @@ pub fn for_cluster(
     };
     let urgency = if rollout_state == Some(RolloutState::Succeeded)
         && !is_degraded
-        && !state.has_failed_hosts(cluster)
+        && !has_work_left(state, view, cluster)
     {
         "Nothing is to be done.".to_owned()
     } else if has_ended || rollout_state == Some(RolloutState::Halted) {
@@ -80,6 +84,21 @@ pub fn for_cluster(
         format!("It can wait until the morning{careful}.")
     };
     ImpactSummary { serves: health.describe(), urgent: false, urgency, health: Some(health.level) }
+}
+
+fn has_work_left(state: &State, view: &View, cluster: &ClusterId) -> bool {
+    let runs_failed_version = |host| {
+        let version = view.facts(host, cluster).and_then(|it| it.value.installed.known());
+        version.is_some_and(|it| state.failed_version(cluster, it).is_some())
+    };
+
+    state.has_failed_hosts(cluster)
+        || !state.dead_hosts(cluster).is_empty()
+        || mixed_versions(state, view, cluster).is_some()
+        || is_restart_unfinished(state, cluster)
+        || state
+            .hosts_of(cluster)
+            .any(|it| runs_failed_version(&it.host) || owes_soak(state, cluster, &it.host))
 }
 
 fn describe_lost_rows(view: &View, rollout: &Rollout) -> Option<String> {

@@ -3,11 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
-    ClusterId, Code, RolloutId,
+    ClusterId, Code, HostId, RolloutId,
     host::{NodeFacts, Problem, ProcessState},
     plan::{HostPlan, PlanResponse},
     reason::{Finding, Observed, Reason, Responsible},
-    rollout::{Explanation, HostLine, HostPhase, HostStatus, LockStatus, RolloutStatus},
+    rollout::{
+        Explanation, FailureLine, HostLine, HostPhase, HostStatus, LockStatus, RolloutStatus,
+    },
     status_view::{Check, CheckResult, HostTime, Preflight, PreflightOutcome},
     text::pluralize,
 };
@@ -112,6 +114,7 @@ fn build_status(
     let upgraded = rollout.plan.hosts.iter().filter(|host| !host.already_done);
     let from: BTreeSet<_> = upgraded.filter_map(|host| host.from.clone()).collect();
     let mut waiting = wait_reasons(rollout, now);
+    waiting.extend(later_exit(rollout));
     dead_hosts::update_reasons(state, rollout, &mut waiting);
     RolloutStatus {
         id: rollout.id.clone(),
@@ -151,6 +154,13 @@ fn build_status(
         unapplied_settings: rollout.unapplied_settings.clone(),
         missed_jobs: rollout.missed_jobs(),
         unjudged_checks: rollout.unjudged_checks.clone(),
+        already_done: rollout
+            .plan
+            .hosts
+            .iter()
+            .filter(|it| it.already_done)
+            .map(|it| it.host.clone())
+            .collect(),
         untouched_hosts: rollout.plan.untouched_hosts().cloned().collect(),
         change: rollout.plan.schedule.change.clone(),
         started_ms: rollout.started_ms.saturating_add_signed(rollout.jumped_ms),
@@ -177,6 +187,13 @@ fn wait_reasons(rollout: &Rollout, now: &BTreeMap<RolloutId, Vec<Reason>>) -> Ve
     }
     let newer = now.get(&rollout.id).filter(|newer| are_same_reasons(newer, &rollout.waiting));
     newer.unwrap_or(&rollout.waiting).clone()
+}
+
+/// A halt may quote the clean stop of a node that has crashed since.
+fn later_exit(rollout: &Rollout) -> Option<Reason> {
+    let halt = rollout.halted.as_ref().filter(|why| why.code == Code::NodeExited)?;
+    let exit = rollout.exits.values().find(|why| why.subject_key() == halt.subject_key())?;
+    (exit.evidence != halt.evidence).then(|| Reason { remedy: halt.remedy.clone(), ..exit.clone() })
 }
 
 /// All hosts. The first one of a cluster also lists the cluster's machines on which no host agent has joined.
@@ -224,6 +241,7 @@ pub fn hosts(state: &State, view: &View, now_ms: u64) -> Vec<HostLine> {
 /// Removes what has failed in the other clusters of a cluster's machines.
 pub fn keep_failures_of(state: &State, cluster: &ClusterId, lines: &mut [HostLine]) {
     for line in lines {
+        line.failures.retain(|it| it.cluster == *cluster);
         for other in line.clusters.iter().filter(|it| *it != cluster) {
             let record = state.failed_host(other, &line.host);
             let failure =
@@ -231,6 +249,18 @@ pub fn keep_failures_of(state: &State, cluster: &ClusterId, lines: &mut [HostLin
             line.problems.retain(|it| Some(it) != failure.as_ref() && it.subject != other.as_str());
         }
     }
+}
+
+fn failure_lines(state: &State, cluster: &ClusterId, host: &HostId) -> Vec<FailureLine> {
+    let of_host = state.acknowledged_entries(cluster, host, false);
+    let entries = state.acknowledged_entries(cluster, host, true).into_iter();
+    entries
+        .map(|it| FailureLine {
+            cluster: cluster.clone(),
+            text: it.describe(),
+            holds_host: of_host.contains(&it),
+        })
+        .collect()
 }
 
 fn to_problem(Reason { code, subject, evidence, remedy, .. }: Reason) -> Problem {
@@ -285,6 +315,11 @@ pub fn enrolled_hosts(state: &State, view: &View, now_ms: u64) -> Vec<HostLine> 
                 problems.extend(traffic.note(facts).map(to_problem));
             }
             HostLine {
+                failures: enrolment
+                    .clusters
+                    .iter()
+                    .flat_map(|it| failure_lines(state, it, &enrolment.host))
+                    .collect(),
                 host: enrolment.host.clone(),
                 clusters: enrolment.clusters.iter().cloned().collect(),
                 connected: seen.is_some_and(|h| h.connection.is_some()),

@@ -203,7 +203,9 @@ fn headline(status: &RolloutStatus) -> String {
         return turns::headline(status.state, run.phase, run.sequence.as_ref());
     }
     let (all, target) = (touched_hosts(status).count(), &status.target);
-    let done = status.hosts.iter().filter(|run| run.phase == HostPhase::Done).count();
+    let is_done =
+        |run: &&HostStatus| run.phase == HostPhase::Done || status.already_done.contains(&run.host);
+    let done = touched_hosts(status).filter(is_done).count();
     let turn = current_host(status);
     match status.state {
         RolloutState::Staging => {

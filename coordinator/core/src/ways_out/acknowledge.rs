@@ -22,7 +22,7 @@ impl Situation<'_> {
         // Without a rollout, only these are judged anew.
         let of_processes = [Gate::NodesUp, Gate::StaysUp, Gate::Versions].map(Some);
         let stands = |why: &Reason| !of_processes.contains(&verdict(why.code).check());
-        let of_host = self.host_failures().filter(|it| it.host == failure.host);
+        let of_host = self.host_entries().filter(|it| it.host == failure.host);
         let mut causes = of_host.chain([failure]).flat_map(|it| self.standing_causes(it));
         let rollout = self.state.rollouts.get(&failure.rollout);
         let fails_site_check =
@@ -35,7 +35,7 @@ impl Situation<'_> {
 
     /// What `--clear-version` would clear.
     fn versions_failed_on(&self, host: &HostId) -> Vec<&Failure> {
-        self.state.failed_versions(self.cluster).iter().filter(|it| it.host == *host).collect()
+        self.state.version_entries(self.cluster).iter().filter(|it| it.host == *host).collect()
     }
 
     fn acknowledge_step(&self, host: &HostId, clears_version: bool) -> WayStep {
@@ -53,11 +53,19 @@ impl Situation<'_> {
         let mut hosts = BTreeSet::from_iter(&self.failed_hosts);
         let is_version_only = hosts.is_empty();
         hosts.extend(of_versions.filter(|_| is_version_only));
-        let failures = Vec::from_iter(hosts.iter().flat_map(|host| self.versions_failed_on(host)));
+
+        // A version is cleared only with its entries of all hosts.
+        let own = Vec::from_iter(hosts.iter().flat_map(|host| self.versions_failed_on(host)));
+        let entries = self.state.version_entries(self.cluster).iter();
+        let related = entries.filter(|entry| own.iter().any(|it| it.is_of(&entry.version)));
+        let version_hosts = BTreeSet::from_iter(related.map(|it| &it.host));
+        let failures =
+            Vec::from_iter(version_hosts.iter().flat_map(|host| self.versions_failed_on(host)));
         let clears_version =
             !failures.is_empty() && !failures.iter().any(|it| self.is_still_failing(it));
-        let (names, versions) =
-            (join_names(&hosts), join_names(failures.iter().map(|it| &it.version)));
+
+        let names = join_names(&hosts);
+        let versions = join_versions(&failures);
         let title = match (is_version_only, clears_version) {
             (true, false) => return None,
             (true, true) => format!("clear {versions} for all clusters, only after a false alarm"),
@@ -72,12 +80,21 @@ impl Situation<'_> {
             }
             (false, false) => format!("clear only {names}, since {versions} was last seen to fail"),
         };
+
+        hosts.extend(version_hosts.into_iter().filter(|_| clears_version));
+        // A repair ends with its last failed host.
+        let mut hosts = Vec::from_iter(hosts);
+        hosts.sort_by_key(|host| self.failed_hosts.contains(host));
+        let entries = hosts
+            .iter()
+            .flat_map(|host| self.state.acknowledged_entries(self.cluster, host, clears_version));
+        let notes = entries.map(Failure::describe).collect();
         let steps = hosts.iter().map(|host| self.acknowledge_step(host, clears_version)).collect();
         let blocker = |host: &&HostId| {
             acknowledgement_blocker(self.state, self.judge.view, self.cluster, host)
         };
         let way = self.judge.after_abort(WayKind::Acknowledge, title, steps);
-        Some(WayOut { lacks: hosts.iter().filter_map(blocker).collect(), ..way })
+        Some(WayOut { lacks: hosts.iter().filter_map(blocker).collect(), notes, ..way })
     }
 
     /// The commands that no way has. They are refused until the rollout has ended.
@@ -88,14 +105,18 @@ impl Situation<'_> {
         };
         let hosts = self.failed_hosts.iter().filter_map(|host| command(host, false));
         let hosts = hosts.map(|command| format!("To let another host go first: `{command}`"));
-        let versions = self.version_failures().filter_map(|failure| {
-            let command = command(&failure.host, true)?;
-            let versions =
-                join_names(self.versions_failed_on(&failure.host).iter().map(|it| &it.version));
+        let version_hosts = BTreeSet::from_iter(self.version_failures().map(|it| &it.host));
+        let versions = version_hosts.into_iter().filter_map(|host| {
+            let command = command(host, true)?;
+            let versions = join_versions(&self.versions_failed_on(host));
             Some(format!(
                 "Only after a false alarm, to clear {versions} for all clusters: `{command}`"
             ))
         });
         hosts.chain(versions).collect()
     }
+}
+
+fn join_versions(entries: &[&Failure]) -> String {
+    join_names(BTreeSet::from_iter(entries.iter().map(|it| &it.version)))
 }

@@ -18,26 +18,29 @@ use grayfin_types::{
 
 use crate::{
     apply::{
-        failures::{is_failed_start, owes_soak},
-        operator_actions::{RolloutAction, possible_actions, start_now_remedy},
-        rollback::{has_ever_failed, is_same_release},
+        failures::{halt_causes::add_cause, is_failed_start, owes_soak},
+        operator_actions::{RolloutAction, can_leave_down, possible_actions, start_now_remedy},
+        remaining::unrestarted_hosts,
+        rollback::{has_ever_failed, is_same_release, rollbacks_from},
     },
     gates::{
         self, Gate, GateInput, GatePhase,
-        failures::{clearing_checks, is_provable},
+        failures::{clearing_checks, provable_entries},
         is_target,
         workload::memory,
     },
-    state::{Failure, HostRun, Rollout, verdicts::verdict},
-    ways_out::{
-        abort::abort_blocker, progress::unrestarted_hosts, situation::Situation, stalled::RECOVERY,
-    },
+    state::{Failure, HostRun, Rollout, describe_entries, verdicts::verdict},
+    ways_out::{abort::abort_blocker, situation::Situation, stalled::RECOVERY},
 };
 
 /// Never an empty list.
 type Ways = Result<Vec<WayOut>, String>;
 
 const UNKNOWN_VERSION: &str = "the installed version is not known";
+
+const RETRY_KEEPS_LIMITS: &str = "A retry keeps the limits and options of its rollout. New ones apply to the ways that start another.";
+
+const TIMEOUTS: [Code; 2] = [Code::StepTimeout, Code::StopFailed];
 
 /// The checks that judge the site's own workload as a whole, by the codes with which they halt.
 const WORKLOAD_CHECKS: [(Code, Gate); 5] = [
@@ -102,7 +105,7 @@ impl Situation<'_> {
         self.judge.request.fix.is_none()
             && is_restart(self.requested)
             && !self.has_version_problem()
-            && self.host_failures().all(is_of_restart)
+            && self.host_entries().all(is_of_restart)
     }
 
     /// The failed hosts, or else the cluster.
@@ -127,8 +130,17 @@ impl Situation<'_> {
 
     /// The probes that the failed hosts were last seen to fail.
     fn failing_probes(&self) -> Vec<(Gate, Reason)> {
-        let causes = self.host_failures().flat_map(|it| self.standing_causes(it));
-        let checks = causes.filter_map(|why| Some((verdict(why.code).check()?, why)));
+        let mut causes = Vec::new();
+        for record in self.state.failed_hosts(self.cluster) {
+            let entries =
+                record.entries().iter().rev().filter(|it| it.is_of(&record.failure.version));
+            let standing = entries.flat_map(|it| self.standing_causes(it));
+            standing
+                .filter(|why| record.codes.contains(&why.code))
+                .for_each(|why| add_cause(&mut causes, why));
+        }
+
+        let checks = causes.into_iter().filter_map(|why| Some((verdict(why.code).check()?, why)));
         checks.filter(|(check, _)| Gate::PROBES.contains(check)).collect()
     }
 
@@ -141,11 +153,31 @@ impl Situation<'_> {
         checks
     }
 
+    fn is_finish_chosen(&self) -> bool {
+        self.judge.request.probe == Some(WayKind::Finish)
+    }
+
+    fn is_halted_by(&self, codes: &[Code]) -> bool {
+        self.active.and_then(|it| it.halted.as_ref()).is_some_and(|why| codes.contains(&why.code))
+    }
+
+    /// A retry keeps its plan, so it can take no new consent or limit.
+    fn needs_new_plan(&self) -> bool {
+        self.is_finish_chosen()
+            || !self.failing_checks().is_empty()
+            || self.is_halted_by(&TIMEOUTS)
+            || self.failed_hosts.is_empty() && self.is_halted_by(&[Code::MemoryLoss])
+    }
+
+    /// Under the menu only where a limit has caused the halt.
+    pub(super) fn limits_note(&self) -> Option<String> {
+        self.is_halted_by(&TIMEOUTS).then(|| RETRY_KEEPS_LIMITS.to_owned())
+    }
+
     fn ways_to_continue(&self) -> Ways {
         let (retry, restart) = (self.retry(), self.restart());
         let fails_probes = !self.failing_probes().is_empty();
-        let finish = if !self.is_rollback_requested()
-            && (retry.is_none() || !self.failing_checks().is_empty())
+        let finish = if !self.is_rollback_requested() && (retry.is_none() || self.needs_new_plan())
         {
             self.finish()
         } else {
@@ -194,6 +226,8 @@ impl Situation<'_> {
             self.describe_lossy_retry(rollout, host)
         } else if self.is_version_suspect() {
             "retry, only if the version is not at fault".to_owned()
+        } else if causes.iter().any(|it| it.code == Code::StartObstructed) {
+            "retry, once you have removed the cause on the host".to_owned()
         } else if let Some(Reason { subject, .. }) =
             causes.iter().find(|it| rollout.is_old_node_down(it))
         {
@@ -204,7 +238,8 @@ impl Situation<'_> {
             "retry, once you have fixed the cause, such as a wrong setting".to_owned()
         };
         let step = WayStep::Continue { rollout: rollout.id.clone(), is_retry };
-        Some(WayOut::new(WayKind::Retry, title, vec![step]))
+        let notes = vec![RETRY_KEEPS_LIMITS.to_owned()];
+        Some(WayOut { notes, ..WayOut::new(WayKind::Retry, title, vec![step]) })
     }
 
     fn describe_lossy_retry(&self, rollout: &Rollout, host: &HostId) -> String {
@@ -322,8 +357,8 @@ impl Situation<'_> {
         let mut risks = repeated_consents(&request);
         let of_version =
             risks.iter_mut().find(|it| it.consent == Consent::Override(FAILED_VERSION.to_owned()));
-        if let Some((risk, failure)) = of_version.zip(self.version_failures().last()) {
-            risk.text = failure.describe();
+        if let Some(risk) = of_version.filter(|_| self.version_failures().next().is_some()) {
+            risk.text = describe_entries(self.version_failures(), Failure::describe);
         }
         if request.allow_kill {
             title = format!("{title}, again with `--allow-kill`");
@@ -347,12 +382,13 @@ impl Situation<'_> {
         let plain =
             PlanRequest { target: target.to_string(), repair: Vec::new(), ..self.base_request() };
         if self.hosts_without(&target).is_empty() {
-            let can_prove =
-                self.version_failures().any(|it| it.is_of(&target) && is_provable(self.state, it));
+            let can_prove = !provable_entries(self.state, self.cluster, &target).is_empty();
             let owes_soak = self.hosts().any(|it| owes_soak(self.state, self.cluster, it));
             let is_due = (can_prove || owes_soak || !self.failed_hosts.is_empty())
                 && self.hosts().all(|host| self.needs_no_stop(host, &target))
-                && self.failing_checks().is_empty();
+                && (self.failing_checks().is_empty()
+                    || self.active.is_some()
+                    || self.is_finish_chosen());
             let request = if can_prove { plain.with_override(FAILED_VERSION) } else { plain };
             return is_due.then(|| (format!("check {target} again, without a stop"), request));
         }
@@ -443,14 +479,17 @@ impl Situation<'_> {
     }
 
     /// An abort repeats a failed step or its undo, unless it leaves the host down or undoes a start.
-    fn with_precondition(&self, title: String) -> String {
-        let is_repeated = self.judge.ending.is_some_and(|it| it.starts_nodes)
+    fn repeats_failed_step(&self) -> bool {
+        self.judge.ending.is_some_and(|it| it.starts_nodes)
             && matches!(
-                self.failed_step().and_then(HostRun::sequence),
-                Some(SequenceState::Failed { step, code, .. })
-                    if !is_failed_start(*step, *code) && verdict(*code).check() != Some(Gate::MemoryLoss)
-            );
-        if is_repeated { format!("{title}; fix the cause first") } else { title }
+                            self.failed_step().and_then(HostRun::sequence),
+                            Some(SequenceState::Failed { step, code, .. })
+                                if !is_failed_start(*step, *code) && verdict(*code).check() != Some(Gate::MemoryLoss)
+            )
+    }
+
+    fn with_precondition(&self, title: String) -> String {
+        if self.repeats_failed_step() { format!("{title}; fix the cause first") } else { title }
     }
 
     fn rollback(&self) -> Result<WayOut, String> {
@@ -534,6 +573,7 @@ impl Situation<'_> {
             is_same_release(it, newest)
                 && it.patch() > newest.patch()
                 && self.state.version_failures(it).next().is_none()
+                && rollbacks_from(self.state, it).next().is_none()
         };
         added.chain(present).filter(is_candidate).max()
     }
@@ -559,12 +599,29 @@ impl Situation<'_> {
         // Only its host agent can close the lock.
         let locked = self.active.and_then(Rollout::current_host).map(|run| &run.host);
         let silent = locked.filter(|host| !self.judge.view.is_connected(host));
-        let way = self.judge.after_abort(
-            WayKind::Stop,
-            self.with_precondition(parts.join("; ")),
-            Vec::new(),
-        );
+
+        // With its nodes up, what fails is a hook or a unit. That must not keep the rollout alive.
+        let stuck = self.failed_step().filter(|run| {
+            self.repeats_failed_step()
+                && can_leave_down(run.sequence())
+                && self.is_running(&run.host)
+        });
+        let fallback = stuck.and(self.active).map(|rollout| WayStep::Abort {
+            rollout: rollout.id.clone(),
+            leave_down: true,
+            accept_disk_risk: false,
+        });
+        let title = match stuck.zip(fallback.as_ref().map(WayStep::command)) {
+            Some((HostRun { host, .. }, command)) => {
+                parts.push(format!("if its step fails again, {host} is left as it is, and counts as failed: `{command}`"));
+                parts.join("; ")
+            }
+            None => self.with_precondition(parts.join("; ")),
+        };
+
+        let way = self.judge.after_abort(WayKind::Stop, title, Vec::new());
         Ok(WayOut {
+            fallback,
             lacks: silent.map(gates::cluster::restart::unknown_host).into_iter().collect(),
             ..way
         })

@@ -21,6 +21,15 @@ use crate::{
 /// One consent can uncover the need for another, as that for down nodes does for their memory.
 const ROUNDS_MAX: usize = 3;
 
+/// Faults of the request itself, which no abort mends.
+const OF_REQUEST: [Code; 5] = [
+    Code::BadRequest,
+    Code::UnknownVersion,
+    Code::Downgrade,
+    Code::MajorLine,
+    Code::VariantMismatch,
+];
+
 pub(super) struct Judge<'a> {
     /// After the abort, if one is needed.
     pub(super) state: &'a State,
@@ -187,7 +196,10 @@ impl Judge<'_> {
                     && why.code.responsible() != Responsible::Automatic;
             if is_package && why.code == Code::PackageMissing && !self.has_package(way) {
                 needs_package = true;
-            } else if needs_person && !is_in_doubt && !gates::allows_start(finding) {
+            } else if needs_person
+                && (!is_in_doubt || OF_REQUEST.contains(&why.code))
+                && !gates::allows_start(finding)
+            {
                 way.lacks.push(why.clone());
             } else {
                 way.unchecked = true;

@@ -17,7 +17,8 @@ use std::collections::BTreeMap;
 
 use grayfin_types::{
     ClusterId,
-    plan::NODES_UP,
+    plan::{NODES_UP, PlanRequest},
+    rollout::RolloutState,
     ways_out::{Consent, Goal, Outcome, WayKind, WayOut, WaysOut, WaysRequest},
 };
 
@@ -27,7 +28,8 @@ pub use self::screens::{
 };
 use self::{abort::Ending, judge::Judge, situation::Situation};
 use crate::{
-    legacy,
+    apply::remaining::rollouts_of,
+    legacy, plan,
     state::{Rollout, State},
     status_view::impact,
     view::View,
@@ -37,7 +39,8 @@ use crate::{
 pub fn find(state: &State, view: &View, request: &WaysRequest, now_ms: u64) -> Option<WaysOut> {
     let cluster = &request.cluster;
     let active = state.active_rollout(cluster);
-    if active.is_some_and(|rollout| !abort::is_decision_due(state, rollout))
+    let is_previewed = |it: &Rollout| request.is_preview && it.state == RolloutState::Paused;
+    if active.is_some_and(|it| !abort::is_decision_due(state, it) && !is_previewed(it))
         || state.unsettled_broken_lock(cluster).is_some()
     {
         return None;
@@ -71,10 +74,12 @@ pub fn find(state: &State, view: &View, request: &WaysRequest, now_ms: u64) -> O
         progress,
         notes: Vec::new(),
     };
-    if matches!(outcome, Outcome::Open | Outcome::Undone) {
+    if request.is_preview || matches!(outcome, Outcome::Open | Outcome::Undone) {
         answer_goals(&situation, &mut found);
         found.ways.extend(situation.acknowledge().filter(|_| can_abort));
         found.notes = situation.clearing_notes(&found);
+        found.notes.extend(situation.limits_note());
+        refuse_invalid_overrides(request, &mut found.ways);
     }
     if request.knows_goals { Some(found) } else { legacy::peers::ways_without_goals(found) }
 }
@@ -105,6 +110,16 @@ fn answer_goals(situation: &Situation<'_>, found: &mut WaysOut) {
         (is_safe && !is_rolling_back && !gives_up_objects && !is_waiting).then_some(best);
 }
 
+/// Also for the ways that plan nothing.
+fn refuse_invalid_overrides(request: &WaysRequest, ways: &mut [WayOut]) {
+    let checks = request.overrides.iter().map(String::as_str);
+    let request =
+        checks.fold(PlanRequest::new(request.cluster.clone(), ""), PlanRequest::with_override);
+    for way in ways.iter_mut().filter(|it| it.lacks.is_empty()) {
+        way.lacks.extend(plan::overrides::invalid(&request));
+    }
+}
+
 fn risks_data(way: &WayOut) -> bool {
     way.risks.iter().any(|risk| match &risk.consent {
         Consent::RollbackRisk | Consent::Vendor | Consent::CompatRisk | Consent::Loss(_) => true,
@@ -112,12 +127,6 @@ fn risks_data(way: &WayOut) -> bool {
         Consent::Override(check) => check == NODES_UP,
         Consent::DiskRisk | Consent::LostRows | Consent::Proof => false,
     })
-}
-
-/// The cluster's rollouts, without turns.
-fn rollouts_of<'a>(state: &'a State, cluster: &ClusterId) -> impl Iterator<Item = &'a Rollout> {
-    let all = state.rollouts.values();
-    all.filter(move |it| it.cluster == *cluster && it.plan.kind().controls_nodes())
 }
 
 fn last_rollout<'a>(state: &'a State, cluster: &ClusterId) -> Option<&'a Rollout> {

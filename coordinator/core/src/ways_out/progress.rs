@@ -1,38 +1,19 @@
 //! How far a cluster is from what was requested. The request is derived from its rollouts, and not stored.
 
 use grayfin_types::{
-    ClusterId, DdbVersion, HostId, RolloutKind, health::HealthLevel, text::join_names,
-    ways_out::Outcome,
+    DdbVersion, HostId, RolloutKind, health::HealthLevel, text::join_names, ways_out::Outcome,
 };
 
 use crate::{
     apply::{
         data_loss,
         failures::{mixed_versions, owes_soak},
+        remaining::{is_restart_unfinished, unrestarted_hosts},
     },
     health,
-    state::{HostRun, Rollout, State},
-    ways_out::{
-        rollouts_of,
-        situation::{Situation, requested_rollout},
-    },
+    state::Rollout,
+    ways_out::{rollouts_of, situation::Situation},
 };
-
-/// The hosts of a requested restart that no rollout has started since.
-pub(super) fn unrestarted_hosts(state: &State, cluster: &ClusterId) -> Vec<HostId> {
-    let Some(restart) = requested_rollout(state, cluster).filter(|it| it.plan.kind().is_restart())
-    else {
-        return Vec::new();
-    };
-    let is_restarted = |run: &HostRun| run.started_ms.is_some() && run.is_upgraded();
-    let is_due = |host: &&HostId| {
-        let mut since =
-            rollouts_of(state, cluster).filter(|it| it.started_ms >= restart.started_ms);
-        restart.plan.host(host).is_some_and(|it| !it.already_done)
-            && !since.any(|it| it.host(host).is_some_and(is_restarted))
-    };
-    state.hosts_of(cluster).map(|it| &it.host).filter(is_due).cloned().collect()
-}
 
 impl Situation<'_> {
     /// Those of which a node has another version, as far as that is known.
@@ -79,7 +60,7 @@ impl Situation<'_> {
         if self.active.is_some()
             || !self.failed_hosts.is_empty()
             || self.has_version_problem()
-            || is_restart_left && self.requested.is_some_and(Rollout::has_begun)
+            || is_restart_unfinished(self.state, self.cluster)
         {
             return (Outcome::Open, self.describe_remaining(is_restart_left));
         }

@@ -13,10 +13,11 @@ use crate::{
     apply::{
         failures::{mixed_versions, owes_soak},
         operator_actions::RolloutAction,
+        remaining::unrestarted_hosts,
     },
     state::{Rollout, State},
     view::View,
-    ways_out::{find, last_rollout, progress::unrestarted_hosts, rollouts_of},
+    ways_out::{find, last_rollout, rollouts_of},
 };
 
 /// Each takes a few plans, so a list of a whole fleet has them only for so many clusters.
@@ -41,7 +42,10 @@ pub fn for_cluster(
     }
     let found = find(state, view, &WaysRequest::new(cluster.clone()), now_ms);
     let mut found = found.filter(|it| it.outcome == Outcome::Open)?;
-    found.ways.iter_mut().for_each(|way| way.steps.clear());
+    found.ways.iter_mut().for_each(|way| {
+        way.steps.clear();
+        way.fallback = None;
+    });
     Some(found)
 }
 

@@ -10,9 +10,9 @@ use grayfin_types::{
 };
 
 use crate::{
-    apply::{rollback, temporary_settings::is_up},
+    apply::{remaining::requested_rollout, rollback, temporary_settings::is_up},
     gates::{failures::is_acknowledged, host_version},
-    state::{Failure, FailureCause, Rollout, State},
+    state::{FailedHost, Failure, FailureCause, Rollout, State, verdicts::verdict},
     ways_out::{judge::Judge, rollouts_of},
 };
 
@@ -27,17 +27,6 @@ pub(super) struct Situation<'a> {
     /// See [`requested_rollout`].
     pub(super) requested: Option<&'a Rollout>,
     pub(super) failed_hosts: Vec<HostId>,
-}
-
-/// The newest rollout that planned to stop a healthy host. Repairs only serve it.
-pub(super) fn requested_rollout<'a>(state: &'a State, cluster: &ClusterId) -> Option<&'a Rollout> {
-    let stops_healthy_host = |it: &&Rollout| {
-        it.plan
-            .hosts
-            .iter()
-            .any(|host| !host.already_done && !it.plan.failed_hosts.contains(&host.host))
-    };
-    rollouts_of(state, cluster).filter(stops_healthy_host).max_by_key(|it| it.started_ms)
 }
 
 impl<'a> Situation<'a> {
@@ -77,6 +66,10 @@ impl<'a> Situation<'a> {
 
     pub(super) fn host_failures(&self) -> impl Iterator<Item = &'a Failure> {
         self.state.failed_hosts(self.cluster).map(|it| &it.failure)
+    }
+
+    pub(super) fn host_entries(&self) -> impl Iterator<Item = &'a Failure> {
+        self.state.failed_hosts(self.cluster).flat_map(FailedHost::entries)
     }
 
     /// By the host's last report, however old.
@@ -119,9 +112,15 @@ impl<'a> Situation<'a> {
             && view.facts(host, self.cluster).is_some_and(|it| it.value.nodes.iter().all(answers))
     }
 
-    /// What was still seen to fail when the rollout of a failure ended.
+    /// What was still seen to fail when the rollout of an entry ended.
     pub(super) fn standing_causes(&self, failure: &Failure) -> Vec<Reason> {
-        self.state.rollouts.get(&failure.rollout).map(Rollout::standing_causes).unwrap_or_default()
+        let rollout = self.state.rollouts.get(&failure.rollout);
+        let mut causes = rollout.map(Rollout::standing_causes).unwrap_or_default();
+        // An entry from format 15 has lost its node and its own rollout.
+        if verdict(failure.code).fails_clients() && failure.node.is_none() {
+            causes.push(Reason::new(failure.code, failure.host.as_str(), &failure.evidence, ""));
+        }
+        causes
     }
 
     /// The version that an undo has brought back on a failed host, unless the host had failed in that too.
@@ -146,7 +145,7 @@ impl<'a> Situation<'a> {
     /// The failures of the version to continue with, and of those with which hosts are failed.
     pub(super) fn version_failures(&self) -> impl Iterator<Item = &'a Failure> {
         let target = self.upgrade_target();
-        self.state.failed_versions(self.cluster).iter().filter(move |it| {
+        self.state.version_entries(self.cluster).iter().filter(move |it| {
             target.as_ref().is_some_and(|target| it.is_of(target))
                 || self.host_failures().any(|host| it.is_of(&host.version))
         })
@@ -154,14 +153,26 @@ impl<'a> Situation<'a> {
 
     /// Whether a host has failed with a version, and has not passed with it since.
     pub(super) fn is_version_suspect(&self) -> bool {
-        let is_clean_exit = |it: &Failure| {
-            it.cause == FailureCause::Unknown
-                && it.code == Code::NodeExited
-                && it.other_codes.iter().all(|code| *code == Code::NodeDown)
-        };
-        self.version_failures()
-            .any(|it| !it.spares_host && !is_clean_exit(it) && !self.has_recovered(it))
+        self.version_failures().any(|it| !self.has_other_cause(it) && !self.has_recovered(it))
             || self.judge.last.is_some_and(|it| rollback::has_failed(self.state, it))
+    }
+
+    /// Whether an entry is explained without a fault of its version.
+    fn has_other_cause(&self, failure: &Failure) -> bool {
+        let is_clean_exit =
+            |it: &Failure| it.cause == FailureCause::Unknown && it.code == Code::NodeExited;
+        let follows_clean_exit = failure.code == Code::NodeDown
+            && self.version_failures().any(|it| is_clean_exit(it) && it.host == failure.host);
+        let has_started_since = failure.code == Code::StartFailed
+            && self.active.is_some_and(|it| it.id == failure.rollout)
+            && self.has_version(&failure.host, &failure.version)
+            && self.is_running(&failure.host);
+
+        failure.spares_host
+            || failure.code == Code::StartObstructed
+            || is_clean_exit(failure)
+            || follows_clean_exit
+            || has_started_since
     }
 
     /// Whether hosts remain of a rollback of the whole cluster, which no fix has overtaken.
@@ -187,7 +198,7 @@ impl<'a> Situation<'a> {
         let mut request =
             self.judge.last.map_or_else(usual, Rollout::repeat_request).for_fixed_version();
         // What the canary has found, only the canary can clear.
-        let mut failures = self.host_failures().chain(self.version_failures());
+        let mut failures = self.host_entries().chain(self.version_failures());
         let failed_in = failures.find_map(|it| self.state.rollouts.get(&it.rollout));
         if let Some(rollout) = failed_in.filter(|_| request.canary == CanarySpec::Off) {
             request.canary = rollout.plan.canary.clone();
@@ -198,7 +209,7 @@ impl<'a> Situation<'a> {
 
     /// The failed hosts, and the halt unless it is one of their failures. Otherwise the failed version.
     pub(super) fn describe_failures(&self) -> Vec<String> {
-        let mut failures = Vec::from_iter(self.host_failures().map(Failure::describe));
+        let mut failures = Vec::from_iter(self.host_entries().map(Failure::describe));
         let unrecorded =
             self.active.filter(|it| self.host_failures().all(|host| host.rollout != it.id));
         let halt = unrecorded.and_then(|it| it.halted.as_ref());

@@ -7,7 +7,8 @@ use grayfin_types::{
     edited_files::EditChoice,
     plan::PlanRequest,
     start_command::split_override,
-    ways_out::{Consent, Risk, WayKind, WayOut},
+    text::join_names,
+    ways_out::{Consent, Risk, WayKind, WayOut, WayStep},
 };
 
 use crate::cli::{
@@ -50,6 +51,9 @@ pub(super) struct ConsentArgs {
     /// What becomes of shipped files that you have edited, and that the new package changes too
     #[arg(long, value_name = "keep|replace")]
     pub(super) edited_files: Option<EditChoice>,
+    /// Allow SIGKILL for a process that does not end in time
+    #[arg(long)]
+    allow_kill: bool,
     /// Acknowledge the rows that an earlier rollout has lost
     #[arg(long)]
     acknowledge_loss: bool,
@@ -63,13 +67,49 @@ impl ConsentArgs {
         self.overrides.iter().map(|it| it.gate.clone()).collect()
     }
 
+    /// The flags that change a plan, and so need a new rollout.
+    pub(super) fn plan_flags(&self) -> Vec<&'static str> {
+        let flags = [
+            ("--accept-loss", !self.accept_loss.is_empty()),
+            ("--allow-kill", self.allow_kill),
+            ("--edited-files", self.edited_files.is_some()),
+            ("--override", !self.overrides.is_empty()),
+        ];
+        flags.into_iter().filter_map(|(flag, is_set)| is_set.then_some(flag)).collect()
+    }
+
+    /// The flags that have no effect on a way.
+    fn unused_flags(&self, way: &WayOut) -> Vec<String> {
+        let consents = [
+            Consent::DiskRisk,
+            Consent::LostRows,
+            Consent::RollbackRisk,
+            Consent::Vendor,
+            Consent::CompatRisk,
+            Consent::Proof,
+        ];
+        let is_used = |consent: &Consent| {
+            way.risks.iter().any(|it| it.consent == *consent)
+                || *consent == Consent::Vendor && way.kind == WayKind::Rollback
+        };
+        let unused = consents.iter().filter(|it| self.has(it) && !is_used(it));
+
+        let mut plan_flags = self.plan_flags();
+        if let Some(WayStep::Start(request)) = way.steps.last() {
+            plan_flags.retain(|it| *it == "--edited-files" && !request.kind().replaces_software());
+        }
+        unused.map(Consent::flag).chain(plan_flags.into_iter().map(str::to_owned)).collect()
+    }
+
     fn has(&self, consent: &Consent) -> bool {
+        let is_given =
+            |text: &Option<String>| text.as_ref().is_some_and(|it| !it.trim().is_empty());
         match consent {
             Consent::DiskRisk => self.accept_disk_risk,
             Consent::LostRows => self.acknowledge_loss,
-            Consent::RollbackRisk => self.accept_rollback_risk.is_some(),
-            Consent::Vendor => self.vendor_confirmed.is_some(),
-            Consent::CompatRisk => self.accept_compat_risk.is_some(),
+            Consent::RollbackRisk => is_given(&self.accept_rollback_risk),
+            Consent::Vendor => is_given(&self.vendor_confirmed),
+            Consent::CompatRisk => is_given(&self.accept_compat_risk),
             Consent::Proof => self.accept_proof,
             Consent::Loss(name) => self.accept_loss.contains(name),
             Consent::Override(check) => self.overrides.iter().any(|it| it.gate == *check),
@@ -79,12 +119,11 @@ impl ConsentArgs {
 
 /// What the operator has accepted so far.
 pub(super) struct Consents<'a> {
-    args: &'a ConsentArgs,
+    pub(super) args: &'a ConsentArgs,
     output: Output,
     /// `None` until the way itself is accepted.
     accepted: Option<Vec<Consent>>,
-    /// The last one that was printed.
-    edits_note: Option<String>,
+    printed_notes: Vec<String>,
     reason: String,
     vendor_reference: Option<String>,
 }
@@ -97,9 +136,9 @@ impl<'a> Consents<'a> {
             args,
             output,
             accepted: None,
-            edits_note: None,
+            printed_notes: Vec::new(),
             reason,
-            vendor_reference: args.vendor_confirmed.clone(),
+            vendor_reference: args.vendor_confirmed.clone().filter(|it| !it.trim().is_empty()),
         }
     }
 
@@ -111,18 +150,48 @@ impl<'a> Consents<'a> {
         &self.reason
     }
 
-    /// Succeeds once every risk of the way is accepted. It asks again only for a risk that is new.
-    pub(super) fn obtain(&mut self, cluster: &ClusterId, way: &WayOut) -> Result<(), Error> {
-        if way.edits_note != self.edits_note {
-            self.edits_note.clone_from(&way.edits_note);
-            way.edits_note.iter().for_each(|note| self.output.print_note(note));
+    /// The next [`Self::obtain`] asks anew.
+    pub(super) fn withdraw(&mut self) {
+        self.accepted = None;
+    }
+
+    fn check_unused_flags(&self, way: &WayOut) -> Result<(), Error> {
+        let flags = join_names(self.args.plan_flags());
+        if way.kind == WayKind::Retry && !flags.is_empty() {
+            return Err(Error::usage(format!(
+                "a retry keeps its rollout's options, so it cannot take `{flags}`"
+            ))
+            .hint("take a way that starts a new rollout, such as `--way finish`"));
+        }
+
+        let flags = join_names(self.args.unused_flags(way));
+        if !flags.is_empty() {
+            self.output.print_warning(&format!("this way does not need `{flags}`"));
+        }
+        Ok(())
+    }
+
+    /// Succeeds once every risk of the way is accepted. It asks again only for a risk, or a failure to clear, that is
+    /// new. Returns whether it has waited for an answer.
+    pub(super) fn obtain(&mut self, cluster: &ClusterId, way: &WayOut) -> Result<bool, Error> {
+        if self.accepted.is_none() {
+            self.check_unused_flags(way)?;
+        }
+        if way.notes.iter().any(|it| !self.printed_notes.contains(it)) {
+            self.withdraw();
+        }
+        for note in way.notes.iter().chain(&way.edits_note) {
+            if !self.printed_notes.contains(note) {
+                self.output.print_note(note);
+                self.printed_notes.push(note.clone());
+            }
         }
 
         let is_new =
             |risk: &&Risk| self.accepted.as_ref().is_none_or(|it| !it.contains(&risk.consent));
         let risks: Vec<&Risk> = way.risks.iter().filter(is_new).collect();
         if self.accepted.is_some() && risks.is_empty() {
-            return Ok(());
+            return Ok(false);
         }
         self.args.confirm.iter().try_for_each(|name| ensure_cluster_named(name, cluster))?;
         if self.can_ask() {
@@ -132,7 +201,7 @@ impl<'a> Consents<'a> {
             self.check_flags(cluster, way, &risks)?;
         }
         self.accepted.get_or_insert_default().extend(risks.iter().map(|it| it.consent.clone()));
-        Ok(())
+        Ok(self.can_ask())
     }
 
     fn ask(&mut self, cluster: &ClusterId, way: &WayOut, risks: &[&Risk]) -> Result<(), Error> {
@@ -183,9 +252,11 @@ impl<'a> Consents<'a> {
         Err(open.iter().fold(error, |error, risk| error.cause(&risk.text)))
     }
 
-    /// Puts the operator's reasons in place of a request's placeholders.
+    /// Puts the operator's reasons in place of a request's placeholders, and adds the options that no check has asked for.
     pub(super) fn fill(&self, mut request: PlanRequest) -> PlanRequest {
-        let reason = |given: Option<&String>| given.unwrap_or(&self.reason).clone();
+        let reason = |given: Option<&String>| {
+            given.filter(|it| !it.trim().is_empty()).unwrap_or(&self.reason).clone()
+        };
         for (check, text) in &mut request.overrides {
             *text = reason(
                 self.args
@@ -203,6 +274,10 @@ impl<'a> Consents<'a> {
             consent.confirm = request.cluster.to_string();
             consent.vendor_reference.clone_from(&self.vendor_reference);
         }
+
+        request.allow_kill |= self.args.allow_kill;
+        request.accept_losses.retain(|it| !self.args.accept_loss.contains(it));
+        request.accept_losses.extend_from_slice(&self.args.accept_loss);
         request
     }
 }

@@ -19,7 +19,7 @@ use grayfin_types::{
     plan::{PlanRequest, PlanResponse},
     rollout::{RolloutState, RolloutStatus},
     text::join_names,
-    ways_out::{Outcome, WayKind, WayOut, WayStep, WaysOut, WaysRequest, repair_command},
+    ways_out::{Goal, Outcome, WayKind, WayOut, WayStep, WaysOut, WaysRequest, repair_command},
 };
 use tokio::time::{Instant, sleep};
 
@@ -57,6 +57,9 @@ pub(crate) struct RepairArgs {
     /// The version with the fix; if not given, the newest patch that has a package
     #[arg(long, value_name = "VERSION", value_parser = parse_version)]
     to: Option<String>,
+    /// Print every event, instead of the live view or the short log
+    #[arg(long)]
+    verbose: bool,
     #[command(flatten)]
     consents: ConsentArgs,
 }
@@ -71,9 +74,12 @@ pub(crate) async fn run(client: &Client, args: &RepairArgs, output: Output) -> R
     if args.to.is_some() && args.way.is_some_and(|way| way != WayKind::Fix) {
         return Err(Error::usage("`--to` goes only with `--way fix`"));
     }
+    let fix = args.to.as_deref().map(str::parse::<DdbVersion>).transpose();
+    let fix = fix.map_err(|bad| Error::refused(Code::UnknownVersion, bad.to_string()))?;
+
     let cluster = resolve_cluster(client, args).await?;
     let request = WaysRequest {
-        fix: args.to.as_ref().and_then(|it| it.parse::<DdbVersion>().ok()),
+        fix,
         overrides: args.consents.overridden_checks(),
         edited_files: args.consents.edited_files,
         ..WaysRequest::new(cluster)
@@ -83,9 +89,9 @@ pub(crate) async fn run(client: &Client, args: &RepairArgs, output: Output) -> R
     let Some(id) =
         repair.begin(args.way.or_else(|| args.to.as_ref().map(|_| WayKind::Fix))).await?
     else {
-        return repair.print_remaining_work().await;
+        return repair.print_remaining_work(args.way).await;
     };
-    let exit = watch::run(client, Some(&id), None, true, output).await?;
+    let exit = watch::run(client, Some(&id), args.verbose.then_some(1), true, output).await?;
     // The last screen of the watch has what is left to do.
     if exit == Exit::Done {
         repair.request.probe = None;
@@ -142,7 +148,7 @@ impl Repair<'_> {
                 && status.state != RolloutState::Halted
                 && self.fetch_ways().await?.is_none()
             {
-                return self.reattach(status, chosen).map(Some);
+                return self.reattach(status, chosen).await.map(Some);
             }
         }
         let Some(found) = self.fetch_ways().await?.filter(|it| !it.ways.is_empty()) else {
@@ -175,19 +181,49 @@ impl Repair<'_> {
         }
     }
 
-    fn reattach(&self, status: RolloutStatus, chosen: Option<WayKind>) -> Result<RolloutId, Error> {
+    async fn reattach(
+        &self,
+        status: RolloutStatus,
+        chosen: Option<WayKind>,
+    ) -> Result<RolloutId, Error> {
         let id = &status.id;
+        let is_paused = status.state == RolloutState::Paused;
+        let way_back = if is_paused { self.describe_way_back().await } else { None };
         if let Some(way) =
             chosen.filter(|way| !is_result_of(&status, *way, self.request.fix.as_ref()))
         {
             let message =
                 format!("rollout {id} has not halted, so `--way {}` does not apply", way.name());
-            return Err(Error::refused(Code::WrongState, message).hint(format!(
-                "`grayfin rollout watch {id}` shows it, and `grayfin rollout abort {id}` ends it"
-            )));
+            let hint = way_back.filter(|_| way.goal() == Some(Goal::GoBack)).unwrap_or_else(|| {
+                format!("`grayfin rollout watch {id}` shows it, and `grayfin rollout abort {id}` ends it")
+            });
+            return Err(Error::refused(Code::WrongState, message).hint(hint));
         }
-        self.output.print_note(&format!("Rollout {} is under way.", status.id));
+
+        if is_paused {
+            self.output.print_note(&format!(
+                "Rollout {id} is paused. To continue: `grayfin rollout resume {id}`"
+            ));
+            way_back.iter().for_each(|text| self.output.print_note(text));
+        } else {
+            self.output.print_note(&format!("Rollout {id} is under way."));
+        }
+        let flags = join_names(self.consents.args.plan_flags());
+        if !flags.is_empty() {
+            self.output.print_warning(&format!(
+                "it keeps the options with which it was started, whatever `{flags}` says"
+            ));
+        }
         Ok(status.id)
+    }
+
+    /// The commands that go back, or why there are none. An older coordinator does not tell.
+    async fn describe_way_back(&self) -> Option<String> {
+        let request =
+            WaysRequest { is_preview: true, ..WaysRequest::new(self.request.cluster.clone()) };
+        let preview = self.request_ways(&request).await.ok()??;
+        let item = preview.menu().find(|it| it.goal == Goal::GoBack)?;
+        Some(item.text(WayOut::describe))
     }
 
     /// Takes the first step of the chosen way, until a rollout runs or nothing is left.
@@ -199,8 +235,14 @@ impl Repair<'_> {
             first.failed_hosts.is_empty() || self.request.probe == Some(WayKind::Finish);
         let starts_no_rollout = matches!(self.request.probe, Some(WayKind::Retry | WayKind::Stop));
         let (mut is_over, mut may_clear_version) = (false, true);
+        // What the operator saw at the last question, until a step is taken.
+        let mut shown = self.consents.can_ask().then(|| first.clone());
         loop {
             let found = self.fetch_ways().await?;
+            if let Some(shown) = &shown {
+                self.ensure_unchanged(shown, found.as_ref())?;
+            }
+
             let is_open = |it: &WaysOut| {
                 takes_cluster || !it.failed_hosts.is_empty() || it.is_repair() && starts_no_rollout
             };
@@ -233,7 +275,13 @@ impl Repair<'_> {
                 sleep(POLL_INTERVAL).await;
                 continue;
             }
-            self.consents.obtain(&found.cluster, way)?;
+            if self.consents.obtain(&found.cluster, way)? {
+                shown = Some(found);
+                deadline = Instant::now() + WAIT_MAX;
+                continue;
+            }
+            shown = None;
+
             let Some(step) = way.steps.first() else { return Ok(None) };
             last_sent = Some(step.clone());
             is_over = way.steps.len() == 1 && !matches!(step, WayStep::Start(_));
@@ -250,7 +298,7 @@ impl Repair<'_> {
                 WayStep::Continue { rollout, .. } => return Ok(Some(rollout.clone())),
                 WayStep::Abort { rollout, .. } => {
                     self.request.overrides.extend(workload_overrides(way));
-                    self.wait_for_abort(rollout).await?;
+                    self.finish_abort(rollout, way).await?;
                     deadline = Instant::now() + WAIT_MAX;
                 }
                 WayStep::Start(request) => match self.start(request).await {
@@ -264,6 +312,28 @@ impl Repair<'_> {
                 WayStep::AddPackage => return Ok(None),
             }
         }
+    }
+
+    /// An answer counts only for the situation in which its question was asked.
+    fn ensure_unchanged(
+        &mut self,
+        shown: &WaysOut,
+        current: Option<&WaysOut>,
+    ) -> Result<(), Error> {
+        let is_same = |it: &&WaysOut| {
+            it.rollout == shown.rollout && it.remaining_hosts == shown.remaining_hosts
+        };
+        let Some(current) = current.filter(is_same) else {
+            let message = "the situation has changed meanwhile, so nothing was started";
+            return Err(Error::refused(Code::WrongState, message)
+                .hint(format!("`{}`", repair_command(&shown.cluster))));
+        };
+
+        let [before, now] = [shown, current].map(|it| Some(&it.way(self.request.probe?)?.title));
+        if before != now {
+            self.consents.withdraw();
+        }
+        Ok(())
     }
 
     /// The chosen way as it is now, unless it cannot be taken. It stays with the version that the operator has seen.
@@ -332,6 +402,15 @@ impl Repair<'_> {
             prompt = match numbered
                 .or_else(|| found.ways.iter().find(|way| name == way.kind.name()).map(Ok))
             {
+                // The number stands for the goal, and a retry takes no new options.
+                Some(Ok(way))
+                    if way.kind == WayKind::Retry
+                        && numbered.is_some()
+                        && !self.consents.args.plan_flags().is_empty() =>
+                {
+                    let other = found.other_ways().find(|it| it.goal == way.goal);
+                    return Ok(Some(other.map_or(WayKind::Finish, |it| it.kind)));
+                }
                 Some(Ok(way)) => return Ok(Some(way.kind)),
                 Some(Err(why)) => format!("{}\n{question} ", grayfin_language::translate(why)),
                 None => format!("{question} "),
@@ -365,6 +444,21 @@ impl Repair<'_> {
             reason: self.consents.reason().to_owned(),
             ..request
         })
+    }
+
+    async fn finish_abort(&self, id: &RolloutId, way: &WayOut) -> Result<(), Error> {
+        let Err(error) = self.wait_for_abort(id).await else { return Ok(()) };
+        if way.fallback.is_none() {
+            return Err(error);
+        }
+
+        // Nodes may have gone down meanwhile.
+        let current = self.fetch_ways().await?;
+        let fallback = current.as_ref().and_then(|it| it.way(way.kind)?.fallback.as_ref());
+        let request = fallback.and_then(|step| self.control_request(step)).ok_or(error)?;
+        self.output.print_note("The step has failed again, so the host is left as it is.");
+        control::request_control(self.client, &request).await?;
+        self.wait_for_abort(id).await
     }
 
     async fn wait_for_abort(&self, id: &RolloutId) -> Result<(), Error> {
@@ -421,7 +515,7 @@ impl Repair<'_> {
     }
 
     /// For a repair that has no rollout to watch.
-    async fn print_remaining_work(&mut self) -> Result<Exit, Error> {
+    async fn print_remaining_work(&mut self, chosen: Option<WayKind>) -> Result<Exit, Error> {
         let cluster = self.request.cluster.clone();
         let (hosts, locks) =
             (show::fetch_hosts(self.client).await?, show::fetch_locks(self.client).await?);
@@ -443,6 +537,10 @@ impl Repair<'_> {
         self.request = WaysRequest::new(cluster.clone());
         let found = self.fetch_ways().await?;
         let open = found.as_ref().filter(|it| it.outcome == Outcome::Open);
+        let wants_back = chosen.and_then(WayKind::goal) == Some(Goal::GoBack)
+            && found.as_ref().is_some_and(|it| it.ways.is_empty());
+        let way_back = if wants_back { self.describe_way_back().await } else { None };
+
         self.output.print_view(&open, |width| {
             let mut text = Text::default();
             if !open.is_some_and(WaysOut::is_repair) {
@@ -450,7 +548,12 @@ impl Repair<'_> {
             }
             match &found {
                 Some(found) if found.ways.is_empty() => {
-                    text.paragraph(Tone::Plain, "", &found.progress, width);
+                    text.paragraph(
+                        Tone::Plain,
+                        "",
+                        way_back.as_ref().unwrap_or(&found.progress),
+                        width,
+                    );
                 }
                 Some(found) => ways_out::append(&mut text, found, width),
                 None => {}

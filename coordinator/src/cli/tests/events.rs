@@ -193,6 +193,7 @@ fn hosts_fit_in_chinese() {
         HostLine {
             health: Vec::new(),
             ways_out: Vec::new(),
+            failures: Vec::new(),
             host: name.parse().unwrap(),
             clusters: vec!["trade".parse().unwrap()],
             connected,

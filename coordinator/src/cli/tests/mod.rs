@@ -137,6 +137,7 @@ pub(crate) fn status() -> RolloutStatus {
         unapplied_settings: Vec::new(),
         missed_jobs: Vec::new(),
         unjudged_checks: [].into(),
+        already_done: Vec::new(),
         untouched_hosts: Vec::new(),
         change: None,
         situation: None,

@@ -187,6 +187,7 @@ pub(super) fn add_never_connected(lines: &mut Vec<HostLine>, state: &State) {
 pub(super) fn unknown_host_line(host: HostId, problem: Problem) -> HostLine {
     HostLine {
         ways_out: Vec::new(),
+        failures: Vec::new(),
         health: Vec::new(),
         host,
         clusters: Vec::new(),

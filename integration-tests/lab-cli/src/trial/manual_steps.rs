@@ -109,7 +109,7 @@ pub(super) async fn start(lab: &Lab, host: u8) -> anyhow::Result<()> {
         if let Err(error) = Box::pin(start_node(lab, node)).await {
             let log = probes::node_log(lab, node);
             let is_new_error = |line: &&str| {
-                (line.contains("<ERROR>") || line.contains("<FATAL>")) && !log_start.contains(line)
+                grayfin_agent::host::logs::is_error(line) && !log_start.contains(line)
             };
             let logged = log
                 .lines()

@@ -27,7 +27,7 @@ use crate::{
     steps::support::{
         host::HostSteps,
         start_logs::{StartProgress, has_failed, has_start_failed, last_command, log_excerpt},
-        starting::{find_node_process, launch_node, local_node, pending_start},
+        starting::{find_node_process, launch_node, local_node, pending_start, start_failure_code},
     },
 };
 
@@ -139,7 +139,7 @@ pub(super) async fn start_with_retries(
         let why = taken.iter().fold(why, |why, whose| format!("{why}; {whose}"));
         if left.is_zero() && attempt >= attempts {
             let text = format!("`{alias}` did not start in {attempt} attempts; the last: {why}");
-            return Err(StepError::new(Code::StartFailed, text));
+            return Err(StepError::new(start_failure_code(taken.is_some()), text));
         }
         ctx.report_start_failure(alias, &why, left);
         wait_before_retry(ctx, spec, pace.next_delay(), taken.is_some()).await?;

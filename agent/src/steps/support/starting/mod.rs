@@ -49,6 +49,11 @@ pub(in crate::steps) fn is_version_match(answered: &DdbVersion, wanted: &DdbVers
         && (answered.variant().is_empty() || answered.has_same_variant(wanted))
 }
 
+/// A cause that Grayfin has found on the host is no evidence against the version.
+pub(in crate::steps) const fn start_failure_code(has_local_cause: bool) -> Code {
+    if has_local_cause { Code::StartObstructed } else { Code::StartFailed }
+}
+
 /// The file that stores a node's environment.
 pub(in crate::steps) fn environment_file(ctx: &Context, alias: &NodeAlias) -> PathBuf {
     ctx.work_dir().join(format!("environment-{alias}.json"))
@@ -245,13 +250,13 @@ async fn start_through_leader(
         let due = asked_at.is_none_or(|at| at.elapsed() >= again);
         let gone = due && asked_at.is_some() && missing.iter().all(|node| has_failed(ctx, node));
         if gone || ctx.now() >= deadline {
-            let (said, has_port) = describe_missing(host, ctx, &missing).await?;
-            let left = pace.remaining(ctx, has_port);
+            let (said, taken_ports) = describe_missing(host, ctx, &missing).await?;
+            let left = pace.remaining(ctx, taken_ports > 0);
             let in_vain = ctx.has_first_start() && *accepted >= attempts && left.is_zero();
             if in_vain || ctx.now() >= deadline {
                 let names = format_aliases(missing.iter().map(|node| &node.spec.alias));
                 let text = format!("{names} did not start{why}{said}");
-                return Err(StepError::new(Code::StartFailed, text));
+                return Err(StepError::new(start_failure_code(taken_ports == missing.len()), text));
             }
             for node in &missing {
                 ctx.report_start_failure(&node.spec.alias, said.trim_start_matches("; "), left);
@@ -313,21 +318,21 @@ async fn are_all_responsive(
     Ok(true)
 }
 
-/// Returns the log excerpts of the missing nodes, and whether another process holds the port of any of them.
+/// Returns the log excerpts of the missing nodes, and how many of their ports other processes hold.
 async fn describe_missing(
     host: &HostSteps,
     ctx: &Context,
     missing: &[LocalNode],
-) -> Result<(String, bool), StepError> {
-    let (mut said, mut has_port) = (String::new(), false);
+) -> Result<(String, usize), StepError> {
+    let (mut said, mut taken_ports) = (String::new(), 0);
     for node in missing {
         said.push_str(&log_excerpt(host, ctx, &node.spec).await);
         if let Some(whose) = find_port_owner(ctx, &node.spec).await? {
             said.push_str(&format!("; {whose}"));
-            has_port = true;
+            taken_ports += 1;
         }
     }
-    Ok((said, has_port))
+    Ok((said, taken_ports))
 }
 
 async fn local_node(

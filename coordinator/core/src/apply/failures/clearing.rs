@@ -1,17 +1,24 @@
 //! Clears failed hosts and versions.
 
+use std::collections::BTreeSet;
+
 use grayfin_types::{ClusterId, Code, HostId, RolloutId, rollout::LossAcknowledgement};
 
 use crate::{
     apply::Applier,
     state::{
-        ClusterFailures, OrderBody, OrderKind, Rollout,
+        OrderBody, OrderKind, Rollout,
         commands::{Control, Response, wrong_state},
     },
 };
 
 impl Applier<'_> {
-    pub(crate) fn clear_recovered_host(&mut self, id: &RolloutId, host: &HostId) -> Response {
+    pub(crate) fn clear_recovered_host(
+        &mut self,
+        id: &RolloutId,
+        host: &HostId,
+        only_codes: &BTreeSet<Code>,
+    ) -> Response {
         let rollout = self
             .state
             .rollouts
@@ -20,8 +27,27 @@ impl Applier<'_> {
         let Some(cluster) = rollout.map(|it| it.cluster.clone()) else {
             return Response::ignored(not_failed(host));
         };
-        self.remove_failed_host(&cluster, host);
+        if only_codes.is_empty() {
+            self.remove_failed_host(&cluster, host);
+        } else {
+            self.remove_entries(&cluster, host, only_codes);
+        }
         Response::Done
+    }
+
+    /// The host stays failed, so its last entry is never removed.
+    fn remove_entries(&mut self, cluster: &ClusterId, host: &HostId, codes: &BTreeSet<Code>) {
+        let record = self.state.failures.get_mut(cluster).and_then(|it| it.hosts.get_mut(host));
+        let Some(record) = record else { return };
+        let Some(newest) = record.entries.iter().rfind(|it| !codes.contains(&it.code)) else {
+            return;
+        };
+
+        if codes.contains(&record.failure.code) {
+            record.failure = newest.clone();
+        }
+        record.entries.retain(|it| !codes.contains(&it.code));
+        record.codes.retain(|it| !codes.contains(it));
     }
 
     pub(crate) fn remove_failed_host(&mut self, cluster: &ClusterId, host: &HostId) {
@@ -72,9 +98,8 @@ impl Applier<'_> {
         }
         let is_named = |cluster: &ClusterId| only.is_none_or(|it| it == cluster);
         let named = self.state.failures.iter().filter(|(cluster, _)| is_named(cluster));
-        let failures = named.flat_map(|(_, it)| {
-            let versions = it.versions.iter().filter(|it| clears_version && it.host == *host);
-            it.hosts.get(host).map(|it| &it.failure).into_iter().chain(versions)
+        let failures = named.flat_map(|(cluster, _)| {
+            self.state.acknowledged_entries(cluster, host, clears_version)
         });
         let rollouts: Vec<RolloutId> = failures.map(|it| it.rollout.clone()).collect();
         if rollouts.is_empty() {
@@ -98,6 +123,8 @@ impl Applier<'_> {
                 run.acknowledged.clone_from(&acknowledged);
             }
         }
+
+        let has_entries = self.is_after_format_15();
         for (cluster, failures) in self.state.failures.iter_mut().filter(|(it, _)| is_named(it)) {
             let left_down =
                 failures.hosts.get(host).and_then(|it| Some((it.left_down?, &it.failure.rollout)));
@@ -112,8 +139,10 @@ impl Applier<'_> {
             } else {
                 failures.hosts.remove(host);
             }
-            if clears_version {
-                clear_versions(failures, host);
+            if clears_version && has_entries {
+                failures.versions.retain(|it| it.host != *host);
+            } else if clears_version {
+                failures.clear_former_versions(host);
             }
         }
         self.drop_empty_failures();
@@ -135,18 +164,4 @@ impl Applier<'_> {
 
 fn not_failed(host: &HostId) -> String {
     format!("`{host}` is not a failed host")
-}
-
-/// Clears the versions that failed on a host. One that has failed on another host too stays, with that failure.
-fn clear_versions(ClusterFailures { hosts, versions }: &mut ClusterFailures, host: &HostId) {
-    versions.retain_mut(|failure| {
-        if failure.host != *host {
-            return true;
-        }
-        let mut others = hosts.values().map(|it| &it.failure).filter(|it| it.host != *host);
-        others
-            .find(|it| it.is_of(&failure.version))
-            .inspect(|other| failure.clone_from(other))
-            .is_some()
-    });
 }

@@ -17,7 +17,7 @@ impl Applier<'_> {
         };
         let failures =
             || self.state.blocking_failures(&plan.cluster, &plan.target).map(|(_, it)| it);
-        let until_ms = failures().find(|it| it.rollout == *named).map(|it| it.at_ms);
+        let until_ms = failures().filter(|it| it.rollout == *named).map(|it| it.at_ms).max();
         failures().filter(|it| Some(it.at_ms) <= until_ms).map(|it| it.rollout.clone()).collect()
     }
 

@@ -24,7 +24,7 @@ use crate::{
         operator_actions::{describe_fix, upgrade_request},
         rollback,
     },
-    state::{Failure, HostRun, Rollout, State},
+    state::{FailedHost, Failure, HostRun, Rollout, State},
     view::View,
 };
 
@@ -38,7 +38,14 @@ pub fn host_reason(state: &State, cluster: &ClusterId, failure: &Failure) -> Rea
         _ if state.is_left_down(cluster, host) => return left_down_reason(state, cluster, failure),
         _ => repair_remedy(state, cluster, host),
     };
-    Reason::new(Code::HostFailed, host.as_str(), failure.describe(), remedy)
+    Reason::new(Code::HostFailed, host.as_str(), describe_host(state, cluster, failure), remedy)
+}
+
+/// Quotes every entry of a failure's host.
+pub(crate) fn describe_host(state: &State, cluster: &ClusterId, failure: &Failure) -> String {
+    state
+        .failed_host(cluster, &failure.host)
+        .map_or_else(|| failure.describe(), FailedHost::describe)
 }
 
 pub(crate) fn repair_remedy(state: &State, cluster: &ClusterId, host: &HostId) -> String {
@@ -48,7 +55,10 @@ pub(crate) fn repair_remedy(state: &State, cluster: &ClusterId, host: &HostId) -
 
 pub(crate) fn left_down_reason(state: &State, cluster: &ClusterId, failure: &Failure) -> Reason {
     let host = &failure.host;
-    let evidence = format!("it is left down, so no other host is stopped; {}", failure.describe());
+    let evidence = format!(
+        "it is left down, so no other host is stopped; {}",
+        describe_host(state, cluster, failure)
+    );
     let (repair, place) = (repair_command(cluster), acknowledge_target(state, cluster, host));
     let remedy = format!(
         "`{repair}`. Only if another host must go first: `grayfin host acknowledge {place} --reason REASON`"

@@ -10,14 +10,11 @@ use grayfin_types::{
 use crate::{
     apply::{Applier, data_loss},
     state::{
-        FailedHost, Failure, FailureCause, HostRun, Rollout, State,
+        FailedHost, Failure, FailureCause, HostRun, Rollout, State, VERSIONS_MAX,
         gate::Gate,
         verdicts::{Cause, Recording, verdict},
     },
 };
-
-/// Far more than a cluster ever sees; it bounds what a host agent's reports can add.
-const VERSIONS_MAX: usize = 100;
 
 /// What is known of a failure beyond its code.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -75,6 +72,23 @@ fn only_checks_undo(state: &State, plan: &Plan) -> bool {
             .iter()
             .all(|host| previous(host).is_some_and(|it| it.has_same_numbers(&plan.target)))
         && state.failed_version(&plan.cluster, &plan.target).is_none()
+}
+
+/// Whether a restart is the repair of a failed upgrade. What fails in it is further evidence against the version.
+fn restarts_failed_upgrade(state: &State, plan: &Plan, failure: &Failure) -> bool {
+    let Some(record) = state.failed_host(&plan.cluster, &failure.host) else { return false };
+    let mut of_version =
+        state.version_entries(&plan.cluster).iter().filter(|it| it.is_of(&failure.version));
+    plan.kind().is_restart()
+        && of_version.any(|entry| record.entries().iter().any(|it| it.is_same_entry(entry)))
+}
+
+/// An entry that is there already moves to the newer rollout, so that no earlier consent covers it.
+fn add_entry(entries: &mut Vec<Failure>, failure: &Failure) {
+    entries.retain(|it| !it.is_same_entry(failure) || it.rollout == failure.rollout);
+    if !entries.iter().any(|it| it.is_same_entry(failure)) {
+        entries.push(failure.clone());
+    }
 }
 
 impl Applier<'_> {
@@ -174,6 +188,7 @@ impl Applier<'_> {
             && is_failed_start(*step, *code)
         {
             if self.is_after_format_14()
+                && *code != Code::StartObstructed
                 && self.state.rollouts.get(id).is_some_and(|it| it.plan.kind().is_rollback())
                 && let Some(run) = self.run_mut(id, host)
             {
@@ -230,7 +245,10 @@ impl Applier<'_> {
             other_codes: BTreeSet::new(),
             spares_host: self.is_after_format_14() && rollout.is_old_node_down(why),
         };
-        let is_blamed = rollout.plan.kind().is_upgrade()
+        let tries_version = rollout.plan.kind().is_upgrade()
+            || self.is_after_format_15()
+                && restarts_failed_upgrade(self.state, &rollout.plan, &failure);
+        let is_blamed = tries_version
             && !spares_version(rollout, why)
             && !(self.is_after_format_14() && only_checks_undo(self.state, &rollout.plan));
         if failure.spares_host {
@@ -264,28 +282,17 @@ impl Applier<'_> {
     }
 
     fn insert_version_failure(&mut self, cluster: &ClusterId, failure: &Failure) {
-        let keeps_codes = self.is_after_format_14();
-        let versions = &mut self.state.failures.entry(cluster.clone()).or_default().versions;
-        let earlier = versions.iter().find(|known| known.is_of(&failure.version)).cloned();
-        let is_known = |known: &Failure| {
-            known.rollout == failure.rollout
-                && known.cause >= failure.cause
-                && known.spares_host <= failure.spares_host
-        };
-        // Weaker evidence does not excuse a version, nor hide what a host has shown.
-        let would_hide = failure.spares_host && earlier.as_ref().is_some_and(|it| !it.spares_host);
-        if !would_hide && !versions.iter().any(is_known) {
-            let cause = earlier.iter().map(|it| it.cause).fold(failure.cause, Ord::max);
-            versions.retain(|known| !known.is_of(&failure.version));
-            versions.push(Failure { cause, ..failure.clone() });
-            versions.drain(..versions.len().saturating_sub(VERSIONS_MAX));
+        if !self.is_after_format_15() {
+            return self.replace_version_failure(cluster, failure);
         }
-        if let Some(known) =
-            versions.iter_mut().find(|it| keeps_codes && it.is_of(&failure.version))
-        {
-            known.other_codes.extend(earlier.iter().chain([failure]).flat_map(Failure::codes));
-            known.other_codes.remove(&known.code);
-        }
+        let failed = self.state.failed_versions(cluster);
+        let is_full =
+            failed.len() >= VERSIONS_MAX && !failed.iter().any(|it| it.is_of(&failure.version));
+        let evicted = failed.first().filter(|_| is_full).map(|it| it.version.clone());
+
+        let entries = &mut self.state.failures.entry(cluster.clone()).or_default().versions;
+        entries.retain(|it| evicted.as_ref().is_none_or(|version| !it.is_of(version)));
+        add_entry(entries, failure);
     }
 
     pub(crate) fn insert_failure(
@@ -297,15 +304,21 @@ impl Applier<'_> {
         if blames_version {
             self.insert_version_failure(cluster, &failure);
         }
+
+        let has_entries = self.is_after_format_15();
         let hosts = &mut self.state.failures.entry(cluster.clone()).or_default().hosts;
         let record = hosts.entry(failure.host.clone()).or_insert_with(|| FailedHost {
             failure: failure.clone(),
+            entries: Vec::new(),
             nodes: BTreeSet::new(),
             codes: BTreeSet::new(),
             memory: Vec::new(),
             left_down: None,
         });
         record.codes.insert(failure.code);
+        if has_entries {
+            add_entry(&mut record.entries, &failure);
+        }
         if record.failure.rollout != failure.rollout {
             record.failure = failure;
         }

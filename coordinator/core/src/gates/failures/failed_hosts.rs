@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use grayfin_types::{Code, HostId, NodeAlias, ids::NodeRole, reason::Reason};
 
 use crate::{
-    apply::failures::{acknowledge_target, repair_remedy},
+    apply::failures::{acknowledge_target, describe_host, repair_remedy},
     gates::{self, Gate, GateInput, GateResult, GateVerdict, failures::clearing_checks},
     state::{FailedHost, Failure, verdicts::verdict},
 };
@@ -101,6 +101,9 @@ fn repair_reason(input: &GateInput<'_>, failure: &Failure) -> Reason {
     if let Some(rollout) = input.rollout.filter(|it| it.cluster == *cluster) {
         remedy = format!("`grayfin rollout abort {}`; {}", rollout.id, remedy);
     }
-    let evidence = format!("it goes first, so no healthy host is stopped; {}", failure.describe());
+    let evidence = format!(
+        "it goes first, so no healthy host is stopped; {}",
+        describe_host(state, cluster, failure)
+    );
     Reason::new(Code::HostFailed, host.as_str(), evidence, remedy)
 }

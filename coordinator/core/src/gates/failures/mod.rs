@@ -3,18 +3,27 @@
 pub(super) mod failed_hosts;
 pub(crate) mod repair;
 
+use std::collections::BTreeSet;
+
 use grayfin_types::{
     ClusterId, Code, DdbVersion, HostId, RolloutKind,
     plan::CanarySpec,
     reason::{Finding, Reason},
+    text::quoted,
 };
 
 use crate::{
-    apply::failures::{has_soaked, owes_soak, unfinished_soak},
+    apply::{
+        failures::{has_soaked, owes_soak, unfinished_soak},
+        rollback::rollbacks_from,
+    },
     gates::{
         Gate, GateInput, GateResult, GateVerdict, new_version::serving, workload::subscriptions,
     },
-    state::{FailedHost, Failure, FailureCause, HostRun, Rollout, State, verdicts::verdict},
+    state::{
+        FailedHost, Failure, FailureCause, HostRun, Rollout, State, describe_entries,
+        verdicts::verdict,
+    },
 };
 
 /// A plan names this many failures in other clusters.
@@ -26,14 +35,23 @@ pub(super) fn failed_version(input: &GateInput<'_>) -> GateResult {
     if input.rollout.is_none()
         && input.state.newest_blocking_failure(input.cluster, input.target).is_none()
     {
-        verdict.note = other_cluster_notes(input).into_iter().next();
+        let notes = other_cluster_notes(input).into_iter().take(1).chain(rollback_note(input));
+        verdict.note = notes.reduce(|first, second| [first, second].join("; "));
     }
-    for (cluster, failure) in input.state.blocking_failures(input.cluster, input.target) {
+
+    let blocking = input.state.blocking_failures(input.cluster, input.target);
+    let open = Vec::from_iter(
+        blocking.filter(|(_, failure)| input.rollout.is_none_or(|it| !is_accepted(it, failure))),
+    );
+    for entries in open.chunk_by(|one, other| one.0 == other.0) {
+        let Some(&(cluster, _)) = entries.first() else { continue };
         let is_own = cluster == input.cluster;
-        let evidence = if is_own { failure.describe() } else { failure.describe_in(cluster) };
+        let evidence = describe_entries(entries.iter().map(|(_, it)| *it), |failure| {
+            if is_own { failure.describe() } else { failure.describe_in(cluster) }
+        });
         let why = |remedy| Reason::new(Code::VersionFailed, cluster.as_str(), evidence, remedy);
         match input.rollout {
-            Some(rollout) if !is_accepted(rollout, failure) => {
+            Some(rollout) => {
                 let id = &rollout.id;
                 verdict.wait(why(format!(
                     "`grayfin rollout abort {id}`, and upgrade to a version with the fix. Only if this version was not at fault: `grayfin rollout resume {id} --override failed-version=REASON`"
@@ -42,7 +60,7 @@ pub(super) fn failed_version(input: &GateInput<'_>) -> GateResult {
             None if !input.hosts.is_empty() || is_own && input.state.has_failed_hosts(cluster) => {
                 verdict.block(why(start_remedy(input)));
             }
-            Some(_) | None => {}
+            None => {}
         }
     }
     Ok(verdict)
@@ -74,12 +92,22 @@ pub(crate) fn other_cluster_notes(input: &GateInput<'_>) -> Vec<String> {
     failure_notes(input.state, input.target, Some(input.cluster))
 }
 
+/// Users find faults that no check sees. The cluster's own rollback is preferred.
+pub(crate) fn rollback_note(input: &GateInput<'_>) -> Option<String> {
+    let version = input.target;
+    let rollbacks = rollbacks_from(input.state, version).filter(|_| input.kind.is_upgrade());
+    let Rollout { id, cluster, plan, .. } =
+        rollbacks.max_by_key(|it| (it.cluster == *input.cluster, it.started_ms))?;
+    let reason = quoted(&plan.rollback.as_ref()?.reason);
+    Some(format!("{cluster} was rolled back from {version} in rollout {id}: {reason}"))
+}
+
 pub(crate) fn failure_notes(
     state: &State,
     version: &DdbVersion,
     except: Option<&ClusterId>,
 ) -> Vec<String> {
-    let all = state.version_failures(version);
+    let all = state.failures.keys().filter_map(|it| Some((it, state.failed_version(it, version)?)));
     let mut others: Vec<_> = all.filter(|(cluster, _)| Some(*cluster) != except).collect();
     others.sort_by_key(|(_, failure)| std::cmp::Reverse(failure.cause));
     let named =
@@ -101,16 +129,14 @@ pub(crate) fn hosts_to_soak(input: &GateInput<'_>, staying: &[HostId]) -> Vec<Ho
     let is_due = |host: &HostId, is_unproven: bool| {
         input.is_failed_host(host) || !input.hosts.is_empty() && (is_unproven || is_cut_short(host))
     };
-    let provable = input.state.failed_version(input.cluster, input.target);
-    let provable = provable.filter(|it| {
-        input.is_overridden(Gate::FailedVersion.name()) && is_provable(input.state, it)
-    });
+    let mut provable = provable_entries(input.state, input.cluster, input.target);
+    provable.retain(|_| input.is_overridden(Gate::FailedVersion.name()));
     let must_soak = |host: &&HostId| match input.kind {
         // The repair of another host waits for no soak.
         RolloutKind::Upgrade | RolloutKind::Rollback if input.keeps_version(host) => false,
         RolloutKind::Upgrade => {
             is_due(host, !has_soaked(&upgrades, host))
-                || input.hosts.is_empty() && provable.is_some_and(|it| it.host == **host)
+                || input.hosts.is_empty() && provable.iter().any(|it| it.host == **host)
                 || owes_soak(input.state, input.cluster, host)
         }
         RolloutKind::Rollback => {
@@ -140,6 +166,24 @@ pub(crate) fn has_recovered(
         && !reasons.any(|why| record.nodes.iter().any(|node| why.is_about(node)))
 }
 
+/// For a host that stays failed: the codes whose own checks have passed in this soak, if there are any.
+pub(crate) fn ended_codes(
+    input: &GateInput<'_>,
+    record: &FailedHost,
+    findings: &[Finding],
+) -> Option<BTreeSet<Code>> {
+    // A node that is down, or fails queries, may hide any other fault.
+    let is_blind = [Gate::NodesUp, Gate::Serves].iter().any(|it| input.is_overridden(it.name()));
+    if is_blind || record.left_down.is_some() {
+        return None;
+    }
+
+    let input = GateInput { hosts: std::slice::from_ref(&record.failure.host), ..*input };
+    let mut codes = record.codes.clone();
+    codes.retain(|code| verdict(*code).check().is_some_and(|it| has_passed(&input, it, findings)));
+    (!codes.is_empty() && codes != record.codes).then_some(codes)
+}
+
 /// Whether an operator has cleared the host of a failure.
 pub(crate) fn is_acknowledged(state: &State, failure: &Failure) -> bool {
     let since = state.rollouts.get(&failure.rollout);
@@ -149,8 +193,19 @@ pub(crate) fn is_acknowledged(state: &State, failure: &Failure) -> bool {
     later.filter_map(|it| it.host(&failure.host)).any(|run| run.acknowledged.is_some())
 }
 
-/// Whether a soak could clear a version. With an acknowledged host, what some checks compare with is gone.
-pub(crate) fn is_provable(state: &State, failure: &Failure) -> bool {
+/// The entries of a version, if a soak could clear them all.
+pub(crate) fn provable_entries<'a>(
+    state: &'a State,
+    cluster: &ClusterId,
+    version: &DdbVersion,
+) -> Vec<&'a Failure> {
+    let entries =
+        Vec::from_iter(state.version_entries(cluster).iter().filter(|it| it.is_of(version)));
+    if entries.iter().all(|it| is_provable(state, it)) { entries } else { Vec::new() }
+}
+
+/// With an acknowledged host, what some checks compare with is gone.
+fn is_provable(state: &State, failure: &Failure) -> bool {
     let compares = |gate| {
         matches!(gate, Gate::MemoryLoss | Gate::Subscriptions | Gate::Latency | Gate::ReplicasWhole)
     };
@@ -167,10 +222,18 @@ pub(crate) fn proves_version(
     let is_last = input.kind.is_upgrade()
         && !rollout.plan.is_repair()
         && rollout.hosts.iter().all(HostRun::is_upgraded);
-    let failure = input.state.failed_version(input.cluster, input.target);
-    let Some(failure) = failure.filter(|it| is_last && is_provable(input.state, it)) else {
-        return false;
-    };
+    let entries = provable_entries(input.state, input.cluster, input.target);
+    is_last
+        && !entries.is_empty()
+        && entries.iter().all(|it| disproves(input, rollout, it, findings))
+}
+
+fn disproves(
+    input: &GateInput<'_>,
+    rollout: &Rollout,
+    failure: &Failure,
+    findings: &[Finding],
+) -> bool {
     let accepted_then =
         input.state.rollouts.get(&failure.rollout).map(|it| &it.plan.accepted_losses);
     let given_up = rollout.hosts.iter().flat_map(|run| &run.missing_objects);

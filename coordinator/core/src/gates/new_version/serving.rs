@@ -314,10 +314,13 @@ pub(crate) fn baseline_probes(
     let to_record =
         nodes.iter().filter(|node| !node.upgraded && (!has_begun || node.before.is_none()));
     // A fix for slowness is measured against the time before it. So are the other nodes, which are its control.
-    let mut slow_hosts =
-        input.state.failed_hosts(input.cluster).filter(|it| it.codes.contains(&Code::NodeSlow));
-    let healthy_probes = slow_hosts
-        .find_map(|it| Some(&input.state.rollouts.get(&it.failure.rollout)?.probes_before));
+    let mut slow_hosts = input
+        .state
+        .failed_hosts(input.cluster)
+        .flat_map(crate::state::FailedHost::entries)
+        .filter(|it| it.code == Code::NodeSlow);
+    let healthy_probes =
+        slow_hosts.find_map(|it| Some(&input.state.rollouts.get(&it.rollout)?.probes_before));
     let unstable = input.unstable_nodes();
     let to_record = to_record
         .filter(|node| !unstable.contains(node.alias) || node.now.successes >= BASELINE_PROBES);

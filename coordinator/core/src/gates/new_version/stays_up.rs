@@ -126,10 +126,7 @@ fn compare_host(input: &GateInput<'_>, run: &HostRun) -> Result<ProcessChanges, 
             }
         }
     }
-    // A node that has exited is watched again from the resume on: until then the operator may restart it.
-    let has_exited =
-        |alias: &NodeAlias| input.rollout.is_some_and(|it| it.exits.contains_key(alias));
-    running.nodes.retain(|alias, _| !changes.exits.contains_key(alias) && !has_exited(alias));
+
     if running != before.processes {
         changes.watched = Some(WatchedProcesses { processes: running, position });
     }

@@ -2,6 +2,7 @@
 
 pub(crate) mod dead_ends;
 pub(crate) mod dead_host;
+mod evidence;
 pub(crate) mod failed_first;
 pub(crate) mod failures;
 pub(crate) mod halts;

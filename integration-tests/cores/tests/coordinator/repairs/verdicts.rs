@@ -17,7 +17,7 @@ fn what_stored_commands_depend_on_stays() {
     assert_eq!(recorded(Recording::AtOnce), "NodeExited");
     assert_eq!(
         recorded(Recording::AtFailedStart),
-        "VersionNotReached StepTimeout StartFailed JoinFailed"
+        "VersionNotReached StepTimeout StartFailed JoinFailed StartObstructed"
     );
     assert_eq!(recorded(Recording::AtHalt), "NotServing WritesRefused SiteCheckFailed");
     assert_eq!(recorded(Recording::AtAbort), "NodeSlow NodeHung SubscriptionFails");

@@ -407,3 +407,16 @@ fn a_machine_with_two_clusters_has_the_same_ways() {
     assert!(alone.iter().all(|way| way.lacks.is_empty()), "{alone:?}");
     assert_eq!(shared, alone);
 }
+
+#[test]
+fn hosts_that_an_earlier_rollout_has_upgraded_count_as_done() {
+    let request = PlanRequest { pause_after: PauseAfter::First, ..request(CANARY) };
+    let mut world = started(&request, |_| FAST);
+    world.until_state(RolloutState::Paused);
+    world.abort();
+
+    assert!(world.start_next(&request).ready);
+    world.until_state(RolloutState::Paused);
+    let screen = format!("{:?}", world.screen());
+    assert!(screen.contains("2 of 3 hosts done"), "{screen}");
+}

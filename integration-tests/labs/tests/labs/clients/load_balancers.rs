@@ -48,7 +48,7 @@ fn work_dir(lab: &Lab, host: u8) -> anyhow::Result<PathBuf> {
     Ok(lab.paths().work(&lab.host(host)?.name, lab.cluster()))
 }
 
-fn put_on_hosts(lab: &Lab, name: &str, script: &str) -> anyhow::Result<()> {
+pub(crate) fn put_on_hosts(lab: &Lab, name: &str, script: &str) -> anyhow::Result<()> {
     for host in &lab.topology().hosts {
         let path = work_dir(lab, host.number)?.join(name);
         fs::write(&path, script)?;

@@ -1,5 +1,8 @@
 //! An operator at a terminal reaches a goal by its number, and accepts no risk to the data.
 
+mod causes;
+mod promises;
+
 use std::{fs, time::Duration};
 
 use anyhow::ensure;
@@ -26,6 +29,12 @@ pub(crate) async fn choose(lab: &Lab, answer: &str, texts: &[&str]) -> anyhow::R
         ensure!(output.out.contains(text), "it does not say: {text}");
         Ok(())
     })
+}
+
+/// Takes a way as a script would. Further flags follow its name.
+async fn repair(lab: &Lab, way: &str, code: i32) -> anyhow::Result<String> {
+    let command = format!("rollout repair --yes --reason tried --way {way}");
+    run(lab, &Vec::from_iter(command.split(' ')), code).await
 }
 
 pub(crate) async fn ensure_healthy(lab: &Lab, version: &str) -> anyhow::Result<()> {

@@ -34,7 +34,12 @@ while not os.path.exists(end):
 "#;
 
 /// Somebody waits for the port of a node; returns the command that ends this.
-async fn wants_port(lab: &Lab, host: u8, role: Role, how: &str) -> anyhow::Result<String> {
+pub(super) async fn wants_port(
+    lab: &Lab,
+    host: u8,
+    role: Role,
+    how: &str,
+) -> anyhow::Result<String> {
     let other = lab.host(if host == 1 { 2 } else { 1 })?;
     let node = lab.node(&lab.alias(host, role)?)?.node;
     let target = lab.node(&lab.alias(other.number, Role::DataNode)?)?.node;

@@ -72,6 +72,13 @@ impl Log {
         self.write(Level::Error, text);
     }
 
+    /// How a real node's log ends at a clean stop, and also after a failed start. The errors mean nothing.
+    pub(crate) fn shutdown(&self) {
+        self.error("The socket server ended.");
+        self.error("AsynchronousSubscriberImp::run Shut down the subscription daemon.");
+        self.info("MainServer shutdown.");
+    }
+
     fn write(&self, level: Level, text: &str) {
         if level < self.level {
             return;

@@ -55,6 +55,7 @@ pub(crate) async fn start(options: &Options, trailer: Trailer) -> Result<Started
         && let Ok(log) = Log::open(&work.join(&options.log_file), options.log_to, &version)
     {
         log.error(&refused.0);
+        log.shutdown();
     }
     started
 }

@@ -101,10 +101,7 @@ async fn stop(node: &Node, failed: &mut mpsc::UnboundedReceiver<store::Error>) {
         (Ok(Err(error)), _) | (_, Some(error)) => log.error(&error.to_string()),
         (Ok(Ok(())) | Err(_), None) => {}
     }
-    // Real nodes write these at every clean stop; they mean nothing.
-    log.error("The socket server ended.");
-    log.error("AsynchronousSubscriberImp::run Shut down the subscription daemon.");
-    log.info("MainServer shutdown.");
+    log.shutdown();
 }
 
 /// Waits for the transactions this node coordinates, however long they take; for those of others

@@ -1,0 +1,115 @@
+//! Up to format 15, a failed host or version had one entry, and only the codes of its other failures.
+
+use std::collections::BTreeSet;
+
+use grayfin_types::{ClusterId, Code, HostId};
+
+use crate::{
+    apply::Applier,
+    state::{ClusterFailures, Failure, Rollout, State, VERSIONS_MAX},
+};
+
+impl Applier<'_> {
+    /// A later rollout's failure replaced the entry.
+    ///
+    /// Needed up to format 15.
+    pub(crate) fn replace_version_failure(&mut self, cluster: &ClusterId, failure: &Failure) {
+        let keeps_codes = self.is_after_format_14();
+        let versions = &mut self.state.failures.entry(cluster.clone()).or_default().versions;
+        let earlier = versions.iter().find(|known| known.is_of(&failure.version)).cloned();
+        let is_known = |known: &Failure| {
+            known.rollout == failure.rollout
+                && known.cause >= failure.cause
+                && known.spares_host <= failure.spares_host
+        };
+        // Weaker evidence does not excuse a version, nor hide what a host has shown.
+        let would_hide = failure.spares_host && earlier.as_ref().is_some_and(|it| !it.spares_host);
+        if !would_hide && !versions.iter().any(is_known) {
+            let cause = earlier.iter().map(|it| it.cause).fold(failure.cause, Ord::max);
+            versions.retain(|known| !known.is_of(&failure.version));
+            versions.push(Failure { cause, ..failure.clone() });
+            versions.drain(..versions.len().saturating_sub(VERSIONS_MAX));
+        }
+        if let Some(known) =
+            versions.iter_mut().find(|it| keeps_codes && it.is_of(&failure.version))
+        {
+            known.other_codes.extend(earlier.iter().chain([failure]).flat_map(Failure::codes));
+            known.other_codes.remove(&known.code);
+        }
+    }
+
+    /// Gives each stored code an entry, at the first command of a later format.
+    ///
+    /// Needed up to format 15.
+    pub(crate) fn convert_failures(&mut self) {
+        if !self.is_after_format_15() {
+            return;
+        }
+        let unconverted = self.state.failures.iter().filter(|(_, failures)| {
+            failures.hosts.values().any(|it| it.entries.is_empty())
+                || failures.versions.iter().any(|it| !it.other_codes.is_empty())
+        });
+        let unconverted =
+            Vec::from_iter(unconverted.map(|(cluster, it)| (cluster.clone(), it.clone())));
+
+        for (cluster, mut failures) in unconverted {
+            for record in failures.hosts.values_mut().filter(|it| it.entries.is_empty()) {
+                record.entries = expand(self.state, &cluster, &record.failure, &record.codes);
+            }
+            let versions = failures.versions.iter();
+            failures.versions =
+                versions.flat_map(|it| expand(self.state, &cluster, it, &it.other_codes)).collect();
+
+            // A version's entry named only one of the hosts that have failed with it.
+            let is_of_other_host = |entry: &&Failure| {
+                failures.versions.iter().any(|it| it.is_of(&entry.version) && it.host != entry.host)
+            };
+            let entries =
+                failures.hosts.values().flat_map(|it| &it.entries).filter(is_of_other_host);
+            let entries = Vec::from_iter(entries.cloned());
+            failures.versions.extend(entries);
+            self.state.failures.insert(cluster, failures);
+        }
+    }
+}
+
+/// The new entries inherit rollout and cause, so consents cover what they did. A retained rollout may have their evidence.
+fn expand(
+    state: &State,
+    cluster: &ClusterId,
+    stored: &Failure,
+    codes: &BTreeSet<Code>,
+) -> Vec<Failure> {
+    let stored = Failure { other_codes: BTreeSet::new(), ..stored.clone() };
+    let rollouts = state.upgrades_to(cluster, &stored.version);
+    let causes = Vec::from_iter(rollouts.into_iter().flat_map(Rollout::standing_causes));
+
+    let to_entry = |code: &Code| {
+        let cause = causes.iter().find(|why| why.code == *code);
+        let evidence = cause.map_or_else(
+            || code.title().to_owned(),
+            |why| format!("{}: {}", why.subject, why.evidence),
+        );
+        Failure { code: *code, node: None, evidence, ..stored.clone() }
+    };
+    codes.iter().filter(|it| **it != stored.code).map(to_entry).chain([stored.clone()]).collect()
+}
+
+impl ClusterFailures {
+    /// Clears the versions that failed on a host. One that has failed on another host too stays, with that failure.
+    ///
+    /// Needed up to format 15.
+    pub(crate) fn clear_former_versions(&mut self, host: &HostId) {
+        let Self { hosts, versions } = self;
+        versions.retain_mut(|failure| {
+            if failure.host != *host {
+                return true;
+            }
+            let mut others = hosts.values().map(|it| &it.failure).filter(|it| it.host != *host);
+            others
+                .find(|it| it.is_of(&failure.version))
+                .inspect(|other| failure.clone_from(other))
+                .is_some()
+        });
+    }
+}
