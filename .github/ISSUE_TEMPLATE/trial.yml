@@ -5,8 +5,15 @@ body:
   - type: markdown
     attributes:
       value: |
-        English or Chinese is fine. This issue is public: read each file before you attach it, and never attach a licence.
-        可以使用中文。此问题是公开的：上传文件前请先通读，切勿上传许可证。
+        English or Chinese is fine. **This issue is public.** `DolphinDB_Evaluation_License_Agreement.pdf` in the vendor's package seems to allow only internal evaluation. Sharing a report, logs or timings may need the vendor's consent. Never attach a licence.
+        可以使用中文。**此问题是公开的。** 厂商安装包中的 `DolphinDB_Evaluation_License_Agreement.pdf` 似乎只允许内部评估。分享报告、日志或耗时数据可能需要厂商同意。切勿上传许可证。
+  - type: textarea
+    id: result
+    attributes:
+      label: Grayfin's own verdicts and codes / Grayfin 自己的结论和错误码
+      description: The command, its exit code, the names of the parts that were shown or failed, and codes such as GF0505. Leave out DolphinDB's words and timings.
+    validations:
+      required: true
   - type: input
     id: grayfin
     attributes:
@@ -24,12 +31,6 @@ body:
     attributes:
       label: Operating system and processor / 操作系统和处理器
   - type: textarea
-    id: result
-    attributes:
-      label: The command, and how it ended / 命令及其结果
-    validations:
-      required: true
-  - type: textarea
     id: replication
     attributes:
       label: If you replicate, does `lastFinishedTaskId` lag on a master without writes? / 如使用集群间复制，主集群无写入时该值是否滞后？
@@ -40,5 +41,5 @@ body:
   - type: textarea
     id: files
     attributes:
-      label: Files / 文件
-      description: Attach `grayfin-trial.json`, or the file of `grayfin-agent doctor --report`.
+      label: Files, optional / 文件（可选）
+      description: Only if the vendor allows it, attach `grayfin-trial.json` or the file of `grayfin-agent doctor --report`, and say so. Read it first.

@@ -1,5 +1,5 @@
 name: trial
-# Only by hand: whoever starts it accepts the vendor's terms.
+# Only by hand: whoever starts it states that the vendor allows it.
 on:
   workflow_dispatch:
     inputs:
@@ -11,8 +11,8 @@ on:
         description: That of the newer one. For a rollback, only the fourth number may differ
         type: string
         required: true
-      accept_terms:
-        description: I accept the vendor's terms (dolphindb.cn/product/download-term). Grayfin's developers have not read them
+      vendor_allows:
+        description: The vendor has allowed this run on GitHub, and its log and report. The evaluation agreement in the package alone seems not to
         type: boolean
         required: true
         default: false
@@ -27,11 +27,11 @@ jobs:
         with:
           persist-credentials: false
       # Inputs reach the shell only as variables, so they stay text.
-      - run: .ci/hosted .ci/trial "$OLD_URL" "$NEW_URL" "$ACCEPT_TERMS"
+      - run: .ci/hosted .ci/trial "$OLD_URL" "$NEW_URL" "$VENDOR_ALLOWS"
         env:
           OLD_URL: ${{ inputs.old_url }}
           NEW_URL: ${{ inputs.new_url }}
-          ACCEPT_TERMS: ${{ inputs.accept_terms }}
+          VENDOR_ALLOWS: ${{ inputs.vendor_allows }}
       - if: always()
         uses: actions/upload-artifact@v6
         with:

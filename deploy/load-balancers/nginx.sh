@@ -79,6 +79,11 @@ workers() {
 if [ "$hook" = check ]; then
     workers >/dev/null || fail "no nginx runs with $pid_file"
     config=$("$@" -q -T) || fail "\`$* -T\` has failed"
+    is_included=
+    while IFS= read -r included; do
+        if [ "$included" -ef "$file" ]; then is_included=yes; fi
+    done < <(sed -n 's/^# configuration file \(.*\):$/\1/p' <<<"$config")
+    [ -n "$is_included" ] || fail "nginx does not include $file, so the hooks would change nothing. \`$* -T\` lists its files"
     if grep -q '^[[:space:]]*worker_shutdown_timeout' <<<"$config"; then
         echo "warning: worker_shutdown_timeout cuts the queries on all hosts after each reload"
     fi

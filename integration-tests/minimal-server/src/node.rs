@@ -83,7 +83,12 @@ impl Node {
         let me = Site::parse(&format!("{},{}", get("localSite")?, get("mode")?));
         let mut sites: Vec<Site> = match get("nodesFile") {
             Ok(file) => fs::read_to_string(file)?.lines().skip(1).map(Site::parse).collect(),
-            Err(_) => get("sites").unwrap_or_default().split(',').map(Site::parse).collect(),
+            Err(_) => get("sites")
+                .or_else(|_| get("controllerSite").map(|it| it + ":controller"))
+                .unwrap_or_default()
+                .split(',')
+                .map(Site::parse)
+                .collect(),
         };
         if sites.iter().all(|it| it.alias != me.alias) {
             sites.push(me.clone());

@@ -53,6 +53,7 @@ questions! {
     TWO_VERSIONS = "two-versions", "members of a streaming Raft group understand each other across the two versions";
     GROUP_GRANT = "compute-group-grant", "an administrator with `COMPUTE_GROUP_EXEC` can query a node of that compute group";
     OLDER_PATCH = "older-patch", "an older patch starts on the files of a newer one, and finds all rows";
+    ADDED_VOLUME = "added-volume", "`getConfig()` shows a volume that `addVolumes` has added";
     DEGRADED_WRITES = "degraded-writes", "with one of two data nodes down, an existing partition accepts writes";
     DEGRADED_PARTITIONS = "degraded-partitions", "with one of two data nodes down, a new partition is refused";
 }
@@ -151,6 +152,17 @@ pub(super) async fn check_running_cluster(lab: &Lab, trial: &mut Trial) {
     trial.record_answer(&ALIAS_IN_ARGUMENTS, check_arguments(lab));
     trial.record_answer(&PLAIN_SUBSCRIPTION, check_subscription(lab).await);
     trial.record_answer(&JOB_LISTS, Box::pin(check_job_lists(lab)).await);
+}
+
+/// Asked last: a restart would forget the volume, and the chunks on it.
+pub(super) async fn check_added_volume(lab: &Lab) -> CheckResult {
+    let volume = lab.home(node(lab, Role::DataNode)?)?.join("addedVolume");
+    let client = client(lab, Role::DataNode)?;
+    client.run(&format!("addVolumes(\"{}\")", volume.display())).await?;
+
+    let volumes = key(&client.eval("getConfig()").await?, "volumes");
+    let volumes = volumes.as_ref().map(text).unwrap_or_default();
+    Ok((volumes.contains("addedVolume"), format!("volumes={volumes}")))
 }
 
 /// Grayfin's own reader is the judge. The job is deleted again, so that the upgrade does not wait for it.

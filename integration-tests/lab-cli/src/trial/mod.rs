@@ -1,9 +1,11 @@
-//! A trial on the vendor's own server: the demo with `--server`. It produces one file to send back.
+//! A trial on the vendor's own server: the demo with `--server`. It produces one report.
 //!
 //! Nothing is taken for granted here. Failures are recorded, and the trial continues with what is left.
 
 mod assumptions;
+mod consents;
 mod degraded_writes;
+mod log_tails;
 mod manual_steps;
 mod probes;
 mod record;
@@ -15,7 +17,7 @@ mod whole_cluster;
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context, anyhow};
+use anyhow::{Context, anyhow, ensure};
 use integration_tests::demo::{Arguments, print_line};
 use integration_tests::lab::net;
 use integration_tests::vendor::Vendor;
@@ -29,6 +31,16 @@ const ROLLOUT_LIMIT: Duration = Duration::from_mins(20);
 
 const MANUAL_RESTART: &str = "a stop and a start by hand";
 
+const AGREEMENT_NOTICE: &str = "\
+Before you share anything, read DolphinDB_Evaluation_License_Agreement.pdf in the vendor's package.
+It seems to allow only internal evaluation. Sharing the report may need the vendor's consent.";
+
+// The clusters' directories, below that of the trial.
+const LAB_DIR: &str = "lab";
+const ONE_HOST_DIR: &str = "one";
+const ZONES_DIR: &str = "zones";
+const LAB_DIRS: [&str; 3] = [LAB_DIR, ONE_HOST_DIR, ZONES_DIR];
+
 /// A node's words about a licence that does not allow the cluster.
 #[derive(Debug, thiserror::Error)]
 #[error("the licence refuses this cluster: {0}")]
@@ -38,6 +50,7 @@ struct LicenceRefusal(String);
 struct ReportGuard<'a> {
     trial: Trial,
     unwritten: Option<&'a Path>,
+    folder: &'a Path,
 }
 
 impl Drop for ReportGuard<'_> {
@@ -49,7 +62,22 @@ impl Drop for ReportGuard<'_> {
             Ok(()) => format!("`{}` has what was seen so far.", file.display()),
             Err(error) => format!("error: {error:#}"),
         });
+        suite::print_line(&describe_kept_files(self.folder));
+        suite::print_line(AGREEMENT_NOTICE);
     }
+}
+
+fn describe_kept_files(folder: &Path) -> String {
+    format!("All files and logs are kept in `{}`. Remove them when you are done.", folder.display())
+}
+
+/// Leaves a directory that the user has named, with whatever else is in it.
+fn remove_files(folder: &Path, is_temporary: bool) -> std::io::Result<()> {
+    if is_temporary {
+        return std::fs::remove_dir_all(folder);
+    }
+    let labs = LAB_DIRS.iter().map(|name| folder.join(name));
+    labs.filter(|it| it.exists()).try_for_each(std::fs::remove_dir_all)
 }
 
 /// Runs it; true if nothing failed. Once the input is accepted, the file is written whatever happens.
@@ -57,15 +85,26 @@ pub(crate) async fn run(arguments: &Arguments) -> anyhow::Result<bool> {
     let (vendor, file) = (&arguments.vendor, &arguments.output);
     let [old, new] = vendor.packages().context("no packages are named")?;
     let versions = arguments.two_hosts.then(|| two_hosts::Versions::new(old, new)).transpose()?;
+    net::check_system_versions()?;
     vendor.check()?;
     let is_stand_in = probes::is_stand_in(old)? || probes::is_stand_in(new)?;
     net::check_network_support()?;
     Trial::ensure_writable(file)?;
     // The database's account must be able to enter what root makes.
     rustix::process::umask(Mode::WGRP | Mode::WOTH);
-    let temporary = integration_tests::lab::temp_lab_dir("grayfin-trial-")?;
-    let folder = std::path::absolute(arguments.dir.as_deref().unwrap_or_else(|| temporary.path()))?;
-    let mut guard = ReportGuard { trial: Trial::new([old, new], &folder), unwritten: Some(file) };
+    let folder = std::path::absolute(match &arguments.dir {
+        Some(dir) => dir.clone(),
+        None => integration_tests::lab::temp_lab_dir("grayfin-trial-")?.keep(),
+    })?;
+    for dir in LAB_DIRS.map(|name| folder.join(name)) {
+        ensure!(!dir.exists(), "`{}` exists already: name another `--dir`", dir.display());
+    }
+
+    let mut guard = ReportGuard {
+        trial: Trial::new([old, new], &folder),
+        unwritten: Some(file),
+        folder: &folder,
+    };
     let trial = &mut guard.trial;
     if is_stand_in {
         trial.mark_stand_in();
@@ -84,16 +123,18 @@ pub(crate) async fn run(arguments: &Arguments) -> anyhow::Result<bool> {
     } else {
         Box::pin(whole_cluster::run_on_three_hosts(trial, vendor, new, &folder)).await;
     }
+
     guard.unwritten = None;
     let written = guard.trial.write(file);
     print_line(&format!("\n{}", guard.trial.replay()));
+
+    let has_passed = guard.trial.failures.is_empty();
+    if !has_passed || written.is_err() || remove_files(&folder, arguments.dir.is_none()).is_err() {
+        print_line(&describe_kept_files(&folder));
+    }
     written?;
-    print_line(&if is_stand_in {
-        format!("The report is `{}`.", file.display())
-    } else {
-        format!("Please read `{}`, and send it to Grayfin's developers.", file.display())
-    });
-    Ok(guard.trial.failures.is_empty())
+    print_line(&format!("The report is `{}`.\n{AGREEMENT_NOTICE}", file.display()));
+    Ok(has_passed)
 }
 
 fn base_options(vendor: &Vendor) -> Options {
@@ -122,25 +163,26 @@ fn with_one_controller(trial: &mut Trial, vendor: &Vendor, hosts: u8) -> Options
 
 /// The error is a [`LicenceRefusal`] if a node has blamed the licence.
 async fn bring_up(trial: &mut Trial, folder: &Path, options: &Options) -> anyhow::Result<Lab> {
-    // A lab that is there already is somebody else's.
-    let is_taken = Lab::open(folder).is_ok();
+    trial.log_tails = log_tails::LogTails::new(folder);
     let error = match Box::pin(Lab::up_for_test(folder, options)).await {
-        Ok(lab) => {
+        Ok(mut lab) => {
+            lab.keep_files();
             probes::find_site_names(&lab, trial).await;
             return Ok(lab);
         }
         Err(error) => error,
     };
-    let Some(lab) = Lab::open(folder).ok().filter(|_| !is_taken) else { return Err(error) };
+    let Ok(lab) = Lab::open(folder) else { return Err(error) };
     // What the nodes have said is all that there is.
     probes::record_log_lines(&lab, trial, false);
+    trial.record_log_tails("the failed start");
     trial.logs.entry("the failed start".to_owned()).or_default().push(format!("{error:#}"));
     let logs = lab.cluster().nodes.iter().map(|node| probes::node_log(&lab, node));
     let root = lab.paths().root().display().to_string();
     let complaint = logs
         .chain([format!("{error:#}")])
         .find_map(|text| probes::licence_complaint(&text.replace(&root, "LAB")));
-    trial.record_error("take the lab down", lab.down());
+    trial.record_error("take the lab down", lab.down_keeping_files());
     Err(complaint.map_or(error, |line| LicenceRefusal(line).into()))
 }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use grayfin_agent::ddb::catalogue::ResponseSchema;
 use grayfin_agent::doctor;
-use grayfin_agent::host::logs::{IN_ORDER, MARKERS, SCRIPT_BEGINS, SCRIPT_ENDS};
+use grayfin_agent::host::logs::{IN_ORDER, MARKERS, SCRIPT_BEGINS, SCRIPT_ENDS, is_error};
 use grayfin_agent::probe::ApiCheckOutcome;
 use standin::config::Role;
 use standin::package::trailer;
@@ -217,9 +217,13 @@ pub(super) fn record_log_lines(lab: &Lab, trial: &mut Trial, have_run: bool) {
         };
         let is_awaited =
             |line: &str| awaited.iter().flat_map(|it| it.1).any(|words| line.contains(words));
-        let is_error =
-            |line: &str| !have_run || line.contains("<ERROR>") || line.contains("<FATAL>");
-        let lines = [last(LINES_KEPT, &is_awaited), last(ERRORS_KEPT, &is_error)].concat();
+        let is_warning = |line: &str| line.contains("<WARNING>");
+        let lines = [
+            last(LINES_KEPT, &is_awaited),
+            last(ERRORS_KEPT, &is_warning),
+            last(ERRORS_KEPT, &is_error),
+        ]
+        .concat();
         let cut = |line: &str| grayfin_types::text::truncate_foreign(line).into_owned();
         trial.logs.entry(node.alias().to_owned()).or_default().extend(lines.into_iter().map(cut));
         if have_run && assumptions::node(lab, node.role).is_ok_and(|it| it == node) {

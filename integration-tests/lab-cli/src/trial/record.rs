@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::assumptions::{self, Assumption};
+use super::log_tails::LogTails;
 use integration_tests::demo::print_line;
 use integration_tests::{ddb, vendor};
 
@@ -71,7 +72,7 @@ pub struct Trial {
     differences: Vec<String>,
     pub(super) plan: Vec<String>,
     pub(super) events: Vec<String>,
-    /// The lines of each node about its starts and stops, and its last errors.
+    /// The lines of each node about its starts and stops, and its last errors. After a failure, the end of each log.
     pub(super) logs: BTreeMap<String, Vec<String>>,
     seen: Observations,
     /// The reports of `doctor`, before and after.
@@ -79,6 +80,8 @@ pub struct Trial {
     /// What must not be in the file, and what stands there for it.
     #[serde(skip)]
     names: Vec<(String, &'static str)>,
+    #[serde(skip)]
+    pub(super) log_tails: LogTails,
 }
 
 impl Trial {
@@ -155,9 +158,16 @@ impl Trial {
         let failed = |error| {
             let line = format!("cannot {what}: {error:#}");
             self.failures.push(line.clone());
+            self.record_log_tails(&format!("failure {}", self.failures.len()));
             print_line(&format!("   {line}"));
         };
         outcome.map_err(failed).ok()
+    }
+
+    pub(super) fn record_log_tails(&mut self, occasion: &str) {
+        for (file, lines) in self.log_tails.collect() {
+            self.logs.entry(format!("{occasion}: {file}")).or_default().extend(lines);
+        }
     }
 
     pub(super) fn record_observation(&mut self, thing: &str, part: &str, found: impl ToString) {

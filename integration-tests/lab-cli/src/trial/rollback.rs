@@ -48,6 +48,7 @@ pub(super) async fn restore_old_software(
     if let Err(error) = manual_steps::start(lab, host).await {
         trial
             .record_answer(&OLDER_PATCH, Ok((false, format!("{older} does not start: {error:#}"))));
+        trial.record_log_tails("the older patch");
         return Ok(false);
     }
     manual_steps::verify_version(lab, host, &older).await.map(|()| true)

@@ -65,7 +65,7 @@ pub(super) async fn run(
     folder: &Path,
 ) -> bool {
     [CLUSTER].iter().chain(&STEPS).for_each(|part| trial.expect_part(part));
-    let folder = folder.join("lab");
+    let folder = folder.join(super::LAB_DIR);
     let mut options = super::with_one_controller(trial, vendor, 2);
     // The manual does not say where a relative path begins.
     options.cluster_cfg.extend([43, 44].map(|number| {
@@ -91,7 +91,8 @@ pub(super) async fn run(
     )
     .await;
     probes::record_log_lines(&lab, trial, true);
-    trial.record_error("take the lab down", lab.down());
+    trial.record_answer(&assumptions::ADDED_VOLUME, assumptions::check_added_volume(&lab).await);
+    trial.record_error("take the lab down", lab.down_keeping_files());
     true
 }
 
@@ -288,6 +289,7 @@ impl Scenario<'_> {
         if let (Request::Rollback, Some(reason), 0) = (request, failed_start, status.canary.lost) {
             let detail =
                 format!("{target} started on host43, but not on host44: {}", reason.evidence);
+            self.trial.record_log_tails("the older patch");
             self.trial.skip_part(part, &detail);
             self.trial.record_answer(&OLDER_PATCH, Ok((false, detail)));
             return Some(status);

@@ -4,13 +4,13 @@ use std::path::Path;
 
 use anyhow::{Context, ensure};
 use grayfin_types::Code;
-use grayfin_types::rollout::{RolloutState, RolloutStatus};
-use integration_tests::demo::{self, CANARY_RATE, Verdict, print_line};
+use grayfin_types::rollout::RolloutState;
+use integration_tests::demo::{self, Verdict, print_line};
 use integration_tests::suite::combined_output;
 use integration_tests::vendor::{self, Vendor};
-use integration_tests::{Lab, Options, wait};
+use integration_tests::{Lab, Options};
 
-use super::{ROLLOUT_LIMIT, Trial, assumptions, probes, rollback};
+use super::{Trial, assumptions, probes, rollback, rollouts};
 
 const UPGRADE: &str = "an upgrade of three hosts with their controllers";
 const REFUSAL: &str = "Grayfin's refusal to stop the only controller";
@@ -20,7 +20,7 @@ pub(super) async fn run_on_one_host(trial: &mut Trial, vendor: &Vendor, folder: 
     trial.skip_part("any rollout", "it needs two hosts");
     let options = super::with_one_controller(trial, vendor, 1);
     print_line("1. starting a cluster of one host …");
-    run(trial, &folder.join("lab"), &options).await;
+    run(trial, &folder.join(super::ONE_HOST_DIR), &options).await;
 }
 
 pub(super) async fn run_on_three_hosts(
@@ -38,7 +38,7 @@ pub(super) async fn run_on_three_hosts(
     // One page of the manual wants it here, too.
     options.cluster_cfg.push("clusterName=trade".to_owned());
     print_line("1. starting a cluster of three hosts …");
-    if !run(trial, &folder.join("lab"), &options).await {
+    if !run(trial, &folder.join(super::LAB_DIR), &options).await {
         print_line(
             "   If the licence allows too few nodes, use `--two-hosts`, or `--licence FILE`.",
         );
@@ -47,8 +47,12 @@ pub(super) async fn run_on_three_hosts(
     print_line(
         "5. starting a second cluster, of the new version, with zones, an MVCC group and Orca …",
     );
-    let lab =
-        super::bring_up(trial, &folder.join("zones"), &assumptions::with_zones(vendor, new)).await;
+    let lab = super::bring_up(
+        trial,
+        &folder.join(super::ZONES_DIR),
+        &assumptions::with_zones(vendor, new),
+    )
+    .await;
     let Some(lab) = trial.record_error("start the second cluster", lab) else { return };
     Box::pin(assumptions::check_zones(&lab, trial)).await;
     Box::pin(assumptions::check_orca(&lab, trial)).await;
@@ -56,7 +60,7 @@ pub(super) async fn run_on_three_hosts(
         &assumptions::GROUP_GRANT,
         Box::pin(assumptions::check_compute_group(&lab)).await,
     );
-    trial.record_error("take the lab down", lab.down());
+    trial.record_error("take the lab down", lab.down_keeping_files());
 }
 
 /// Returns whether the cluster has started.
@@ -72,79 +76,67 @@ async fn run(trial: &mut Trial, folder: &Path, options: &Options) -> bool {
     print_line("3. asking what only a real server can answer, with a stop and a start by hand …");
     super::ask_questions(&lab, trial).await;
     print_line("4. upgrading …");
-    let result = Box::pin(upgrade(&lab, trial, is_alone)).await;
+    let result = if is_alone {
+        Box::pin(expect_refusal(&lab, trial)).await
+    } else {
+        Box::pin(upgrade(&lab, trial)).await
+    };
     trial.record_part(if is_alone { REFUSAL } else { UPGRADE }, result);
     super::record_installation(&lab, trial).await;
     probes::record_log_lines(&lab, trial, true);
     // Last: it may leave a host down.
     let result = Box::pin(rollback::check_older_patch(&lab, trial)).await;
     trial.record_error("try the older patch", result);
-    trial.record_error("take the lab down", lab.down());
+    trial.record_answer(&assumptions::ADDED_VOLUME, assumptions::check_added_volume(&lab).await);
+    trial.record_error("take the lab down", lab.down_keeping_files());
     true
 }
 
-/// The rollout. It pauses after its first host, for the question about two versions.
-async fn upgrade(lab: &Lab, trial: &mut Trial, is_alone: bool) -> anyhow::Result<String> {
+fn target_version(lab: &Lab) -> anyhow::Result<String> {
     let [_, new] = lab.options().vendor.packages().context("no packages are named")?;
-    let to = vendor::version(new)?.to_string();
-    let terms =
-        ["--accept-compat-risk", "a trial", "--rate", CANARY_RATE, "--pause-after", "first"];
-    let ready = if is_alone { Ok(()) } else { lab.wait_ready(&to, &terms).await };
-    if is_alone {
-        // The host agent needs a moment to see the nodes that were started by hand.
-        assumptions::becomes_true(assumptions::NODE_LIMIT, async || {
-            let output = lab.cli(&["preflight", "--to", &to]).await;
-            output.is_ok_and(|it| it.out.contains(Code::QuorumAtRisk.as_str()))
-        })
-        .await;
-    }
-    let plan = lab.cli(&[&["plan", "--verbose", "--to", &to], &terms[..]].concat()).await?;
+    Ok(vendor::version(new)?.to_string())
+}
+
+async fn expect_refusal(lab: &Lab, trial: &mut Trial) -> anyhow::Result<String> {
+    print_line("   With one controller nothing can be upgraded host by host: Grayfin must refuse.");
+    let to = target_version(lab)?;
+    let code = Code::QuorumAtRisk;
+    // The host agent needs a moment to see the nodes that were started by hand.
+    assumptions::becomes_true(assumptions::NODE_LIMIT, async || {
+        let output = lab.cli(&["preflight", "--to", &to]).await;
+        output.is_ok_and(|it| it.out.contains(code.as_str()))
+    })
+    .await;
+
+    let plan =
+        lab.cli(&["plan", "--verbose", "--to", &to, "--accept-compat-risk", "a trial"]).await?;
     trial.plan = plan.out.lines().chain(plan.err.lines()).map(str::to_owned).collect();
-    if is_alone {
-        print_line(
-            "   With one controller nothing can be upgraded host by host: Grayfin must refuse.",
-        );
-        let code = Code::QuorumAtRisk;
-        ensure!(
-            plan.code == Some(1) && plan.out.contains(code.as_str()),
-            "`grayfin plan` does not refuse with {code}: {}",
-            combined_output(&plan)
-        );
-        return Ok(format!("`grayfin plan` names {code}"));
-    }
-    ready?;
+    ensure!(
+        plan.code == Some(1) && plan.out.contains(code.as_str()),
+        "`grayfin plan` does not refuse with {code}: {}",
+        combined_output(&plan)
+    );
+    Ok(format!("`grayfin plan` names {code}"))
+}
+
+/// The rollout. It pauses after its first host, for the question about two versions.
+async fn upgrade(lab: &Lab, trial: &mut Trial) -> anyhow::Result<String> {
+    let to = target_version(lab)?;
+    let start = ["start", "--to", &to, "--pause-after", "first"];
+    let mut waivers = vec![("--accept-compat-risk", "a trial".to_owned())];
+    rollouts::obtain_consents(lab, trial, &start[1..], &mut waivers).await?;
+
     let log = assumptions::logged_starts(lab);
     let observer = lab.observer()?;
-    let id = lab.start_rollout(&to, &terms).await?;
-    trial.overrides.insert("--accept-compat-risk 'a trial'".to_owned());
-    let mut events = Vec::new();
-    let watch = ["rollout", "watch", &id, "--until-halt", "--from", "1"];
-    let watching = lab.stream(&watch, ROLLOUT_LIMIT, |line| {
-        print_line(&format!("   | {line}"));
-        events.push(line.to_owned());
-    });
-    let steering = async {
-        let stands = |status: &RolloutStatus| {
-            let is_between =
-                status.hosts.iter().all(|it| it.started_ms.is_some() == it.ended_ms.is_some());
-            status.state == RolloutState::Paused && is_between
-                || status.state == RolloutState::Halted
-                || status.state.is_final()
-        };
-        let stood = wait::until("the first host", ROLLOUT_LIMIT, || async {
-            let status = lab.rollout_status(&id).await.map_err(|error| format!("{error:#}"))?;
-            if stands(&status) { Ok(status.state) } else { Err(status.state.to_string()) }
-        });
-        if stood.await? == RolloutState::Paused {
-            assumptions::check_mixed_versions(lab, trial).await;
-            lab.steer("resume", &id).await?;
-        }
-        anyhow::Ok(())
-    };
-    let both = tokio::try_join!(Box::pin(watching), Box::pin(steering));
-    trial.events = events;
-    both?;
-    let (seen, status) = (observer.stop(), lab.rollout_status(&id).await?);
+    let id = rollouts::begin(lab, trial, &start, &waivers).await?;
+    let mut status = Box::pin(rollouts::follow(lab, trial, &id, 1)).await?;
+    if status.state == RolloutState::Paused {
+        assumptions::check_mixed_versions(lab, trial).await;
+        lab.steer("resume", &id).await?;
+        status = Box::pin(rollouts::follow(lab, trial, &id, status.last_seq.0 + 1)).await?;
+    }
+
+    let seen = observer.stop();
     assumptions::check_new_log(lab, trial, status.hosts.iter().any(|it| it.backup.is_some()), &log);
     let mut verdict = Verdict::default();
     let number = to.split('_').next().unwrap_or(&to);

@@ -70,7 +70,7 @@ fn the_workflows_script_refuses_bad_input_before_it_downloads() {
         (
             "http://127.0.0.1:0/DolphinDB_Linux64_V3.00.5.1.zip",
             "false",
-            "accept the vendor's terms",
+            "the vendor allows this run and its output",
         ),
         (
             "file:///DolphinDB_Linux64_V3.00.5.1.zip",
@@ -91,4 +91,17 @@ fn the_workflows_script_refuses_bad_input_before_it_downloads() {
         assert!(output.stdout.is_empty(), "{new}");
     }
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
+}
+
+#[test]
+fn an_old_system_is_refused_at_once() {
+    let dir = tempfile::tempdir().unwrap();
+    // Its help names no `--kill-child` either.
+    std::os::unix::fs::symlink("/bin/true", dir.path().join("unshare")).unwrap();
+
+    let mut lab = Command::new(env!("CARGO_BIN_EXE_lab"));
+    lab.args(["demo", "--server", "old.zip", "--to-server", "new.zip"]).env("PATH", dir.path());
+    let output = lab.current_dir(dir.path()).output().unwrap();
+    let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    assert!(!output.status.success() && text.contains("util-linux 2.32"), "{text}");
 }

@@ -118,7 +118,16 @@ pub async fn verify_contents(lab: &Lab) -> anyhow::Result<String> {
             if thing.contains("orders") && !(has_raft_group(lab) && GROUP.contains(node.alias())) {
                 continue;
             }
-            let count = lab.ddb(node.alias())?.number(query).await?;
+            let client = lab.ddb(node.alias())?;
+            let count = match client.number(query).await {
+                Ok(count) => count,
+                // Older servers lack `getStreamTables`.
+                Err(error) => {
+                    let shared =
+                        query.replace("getStreamTables()", "objs(true)").replace(" and loaded", "");
+                    client.number(&shared).await.context(error)?
+                }
+            };
             ensure!(count == 1, "`{}` has {count} of: {thing}", node.alias());
             found += 1;
         }

@@ -23,7 +23,10 @@ pub(super) fn controller(cluster: &Cluster, host: u8, options: &Options) -> Opti
     for (zone, replicas) in ZONES.iter().filter(|_| options.zones) {
         text.push_str(&format!("{zone}.dfsReplicationFactor={replicas}\n"));
     }
-    text.push_str("dfsReplicaReliabilityLevel=1\ndataSync=1\nmaxConnections=512\nlanCluster=0\n");
+    // The vendor's example with one controller and two hosts has level 2.
+    let level = if options.controllers == 1 { 2 } else { 1 };
+    text.push_str(&format!("dfsReplicaReliabilityLevel={level}\n"));
+    text.push_str("dataSync=1\nmaxConnections=512\nlanCluster=0\n");
     text.push_str(&resources(options, 8));
     text.push_str(&format!("dfsRecoveryWaitTime={RECOVERY_WAIT_MS}\n"));
     text.push_str(&time_scale(options));
@@ -37,11 +40,16 @@ pub(super) fn agent(cluster: &Cluster, host: u8, options: &Options) -> Option<St
     let first = cluster.with_role(Role::Controller).next()?;
     let mut sites = vec![format!("{}:agent", own.site)];
     sites.extend(cluster.with_role(Role::Controller).map(|it| format!("{}:controller", it.site)));
+    // The manual describes `sites` only for several controllers.
+    let sites = if options.controllers > 1 {
+        format!("sites={}\n", sites.join(","))
+    } else {
+        String::new()
+    };
     Some(format!(
-        "mode=agent\nlocalSite={}\ncontrollerSite={}\nsites={}\n{}lanCluster=0\n{}",
+        "mode=agent\nlocalSite={}\ncontrollerSite={}\n{sites}{}lanCluster=0\n{}",
         own.site,
         first.site,
-        sites.join(","),
         resources(options, 4),
         time_scale(options)
     ))

@@ -120,6 +120,11 @@ impl Lab {
         remove_tree(self.paths.root())
     }
 
+    /// Keeps its files when it is dropped.
+    pub const fn keep_files(&mut self) {
+        self.keeps_files = true;
+    }
+
     /// Takes the lab down but keeps its files, for a look at what went wrong.
     pub fn down_keeping_files(mut self) -> anyhow::Result<PathBuf> {
         self.ours = false;

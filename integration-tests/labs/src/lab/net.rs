@@ -128,6 +128,21 @@ impl Lab {
     }
 }
 
+/// Checks that the kernel and util-linux are new enough for a lab's machines.
+pub fn check_system_versions() -> anyhow::Result<()> {
+    let help =
+        Command::new("unshare").arg("--help").output().context("run `unshare` (util-linux)")?;
+    let status = std::fs::read("/proc/self/status").context("read `/proc/self/status`")?;
+
+    let has = |bytes: &[u8], word| String::from_utf8_lossy(bytes).contains(word);
+    if !has(&help.stdout, "--kill-child") || !has(&status, "NSpid:") {
+        bail!(
+            "this system is too old for a lab: it needs Linux 4.1 and util-linux 2.32, which CentOS 7 lacks. Take another machine; Grayfin itself needs neither"
+        );
+    }
+    Ok(())
+}
+
 /// Checks that this user may create networks and has the tools for it.
 pub fn check_network_support() -> anyhow::Result<()> {
     let trial =

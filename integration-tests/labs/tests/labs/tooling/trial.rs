@@ -119,7 +119,7 @@ fn one_host_shows_whether_an_older_patch_starts() -> anyhow::Result<()> {
 /// Fails until the trial's nodes have started.
 fn accept_newer_files(folder: &Path) -> anyhow::Result<()> {
     for alias in ["node43", "HActl43"] {
-        let home = folder.join("lab/host43/ddb/server/clusterDemo/data").join(alias);
+        let home = folder.join("one/host43/ddb/server/clusterDemo/data").join(alias);
         ensure!(home.exists());
         standin::faults::Faults::for_home(home).set(standin::faults::Kind::ReadNewerPatch, "")?;
     }

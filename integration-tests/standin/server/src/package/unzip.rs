@@ -98,6 +98,7 @@ fn extract(
     fs::create_dir_all(&request.folder).map_err(|error| (DISK, error.to_string()))?;
     let mut existing = request.existing;
     let mut code = DONE;
+    let mut links = Vec::new();
     for index in 0..archive.len() {
         let mut entry =
             archive.by_index(index).map_err(|error| (DAMAGED, format!("{name}: {error}")))?;
@@ -120,6 +121,13 @@ fn extract(
         if let Some(parent) = target.parent() {
             fs::create_dir_all(parent).map_err(io_failure)?;
         }
+        if target.is_symlink() || entry.is_symlink() && target.exists() {
+            fs::remove_file(&target).map_err(io_failure)?;
+        }
+        if entry.is_symlink() {
+            links.push((io::read_to_string(&mut entry).map_err(io_failure)?, target));
+            continue;
+        }
         let mut written = File::create(&target).map_err(io_failure)?;
         io::copy(&mut entry, &mut written)
             .map_err(|error| (DAMAGED, format!("{}: {error}", target.display())))?;
@@ -127,6 +135,11 @@ fn extract(
             let permissions = fs::Permissions::from_mode(mode & 0o777);
             fs::set_permissions(&target, permissions).map_err(io_failure)?;
         }
+    }
+
+    // Last, so that no file is written through one.
+    for (original, link) in links {
+        std::os::unix::fs::symlink(original, link).map_err(io_failure)?;
     }
     Ok(code)
 }
@@ -163,4 +176,23 @@ fn may_replace(
 
 fn io_failure(error: io::Error) -> Failure {
     (DISK, error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_link_stays_a_link() {
+        let dir = tempfile::tempdir().unwrap();
+        let archive = dir.path().join("server.zip");
+        let mut zip = zip::ZipWriter::new(File::create(&archive).unwrap());
+        zip.add_symlink("lib.so", "lib.so.1", zip::write::SimpleFileOptions::default()).unwrap();
+        zip.finish().unwrap();
+
+        let arguments =
+            [archive.to_str().unwrap(), "-d", dir.path().to_str().unwrap()].map(str::to_owned);
+        assert_eq!(run(&arguments, &mut io::empty(), &mut io::sink(), &mut io::sink()), DONE);
+        assert_eq!(fs::read_link(dir.path().join("lib.so")).unwrap(), Path::new("lib.so.1"));
+    }
 }

@@ -188,6 +188,10 @@ fn a_check_changes_nothing_and_only_skipped_nodes_may_be_unknown() {
     let ((_haproxy, first, api), (_nginx, second, files)) = (site.haproxy(""), site.nginx());
     site.hook("before_stop", &format!("haproxy.sh --drain 0 {api} dbd")).unwrap_err();
     site.run(&[], &format!("haproxy.sh --check node1 {api} ddb dbd")).unwrap_err();
+    let (upstream, rest) = files.split_once(' ').unwrap();
+    fs::copy(upstream, format!("{upstream}.copy")).unwrap();
+    let check = format!("nginx.sh --check 127.0.0.1:{} {upstream}.copy {rest}", site.nodes[0]);
+    assert!(format!("{:?}", site.run(&[], &check).unwrap_err()).contains("does not include"));
     for (script, port, node, rest) in [
         ("haproxy.sh", first, "node1".to_owned(), format!("{api} ddb")),
         ("nginx.sh", second, format!("127.0.0.1:{}", site.nodes[0]), files),

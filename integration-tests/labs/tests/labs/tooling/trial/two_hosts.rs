@@ -42,8 +42,7 @@ fn older_patch_starts_on(aliases: &[&str]) -> Vec<File> {
 
 /// Makes a directory with both packages. The older one also gets `changes`.
 fn packages(changes: &[File]) -> anyhow::Result<TempDir> {
-    let (folder, builder) =
-        (lab::temp_lab_dir("grayfin-")?, Builder::new(&Binaries::ensure()?.node())?);
+    let (folder, builder) = (lab::temp_lab_dir("gf-")?, Builder::new(&Binaries::ensure()?.node())?);
     for (version, changes) in VERSIONS.into_iter().zip([changes, &[]]) {
         let release = Release::find(version).context("it is modelled")?;
         let mut files = standin::package::files(&release);
@@ -93,6 +92,7 @@ fn run(
     let mut child = command
         .current_dir(folder)
         .env("GRAYFIN_LAB_NO_BUILD", "1")
+        .env("TMPDIR", folder)
         .stdout(Stdio::piped())
         .spawn()?;
     let mut screen = String::new();
@@ -110,10 +110,18 @@ fn run(
         text.lines().take(2).any(|it| it.contains(NOTICE)),
         "the report looks like a real server's"
     );
-    ensure!(
-        screen.contains(NOTICE) && !screen.contains("send it to"),
-        "the screen looks like a real server's"
-    );
+    ensure!(screen.contains(NOTICE), "the screen looks like a real server's");
+    ensure!(screen.contains("Evaluation_License_Agreement"));
+
+    let has_failed = code != Some(0);
+    ensure!(screen.contains("are kept in") == has_failed);
+    ensure!(walk(folder)?.iter().any(|it| it == "node43.log") == has_failed);
+    for log in ["node44.log", "grayfin-agent.log", "grayfin.log"] {
+        ensure!(
+            code != Some(1) || text.contains(&format!("/{log}\": [")),
+            "the report lacks {log}"
+        );
+    }
     Ok(Outcome { code, screen, report: Trial::read(&folder.join(REPORT))? })
 }
 
@@ -162,14 +170,14 @@ fn the_workflows_script_runs_three_rollouts_and_keeps_only_the_report() -> anyho
     let folder = lab::temp_lab_dir("gf-")?;
     let mut script = Command::new(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../.ci/trial"));
     script.args(addresses).arg("true").env("GRAYFIN_LAB", Binaries::ensure()?.lab());
-    script.env("TMPDIR", folder.path()).env("no_proxy", "127.0.0.1");
+    script.env("no_proxy", "127.0.0.1");
     let outcome = run(&mut script, folder.path(), None)?;
     assert_eq!(
         (outcome.code, outcome.rollouts()),
         (Some(0), vec!["restart", "upgrade", "rollback"])
     );
     assert_eq!(outcome.report.compare(), (vec![], vec![]));
-    for question in ["older-patch", "degraded-writes", "degraded-partitions"] {
+    for question in ["older-patch", "degraded-writes", "degraded-partitions", "added-volume"] {
         assert_eq!(outcome.answer(question), Some(true), "{question}");
     }
     let overrides: Vec<&String> = outcome.report.overrides.iter().collect();
@@ -177,7 +185,7 @@ fn the_workflows_script_runs_three_rollouts_and_keeps_only_the_report() -> anyho
         overrides,
         ["--accept-rollback-risk 'a trial'", "--override 'partition-capacity=only two data nodes'"]
     );
-    let last_screen: Vec<&str> = outcome.screen.lines().rev().take(24).collect();
+    let last_screen: Vec<&str> = outcome.screen.lines().rev().take(26).collect();
     for (words, count) in [
         ("host44: 0 of ", 3),
         ("Not shown: 2", 1),
@@ -230,6 +238,21 @@ fn a_broken_script_and_a_refused_plugin_do_not_cost_the_rollouts() -> anyhow::Re
     assert!(overrides.iter().any(|it| it.contains("plugins=")));
     assert_eq!(outcome.answer("older-patch"), Some(false));
     assert!(questions["older-patch"].seen.contains("not on host44"));
+    Ok(())
+}
+
+#[test]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+fn answers_that_grayfin_cannot_read_do_not_cost_the_rollouts() -> anyhow::Result<()> {
+    let changes = [
+        fault("HActl43", Kind::StrangeAnswer, "getRecoveryTaskStatus"),
+        fault("node44", Kind::StrangeAnswer, &format!("getRecentJobs@{}", VERSIONS[1])),
+    ];
+    let Some(outcome) = trial(&changes, None)? else { return Ok(()) };
+    assert_eq!((outcome.code, outcome.rollouts()), (Some(1), vec!["restart", "upgrade"]));
+    for consent in ["recovery-idle=", "--host host44 --override 'memory-loss="] {
+        assert!(outcome.report.overrides.iter().any(|it| it.contains(consent)), "{consent}");
+    }
     Ok(())
 }
 
