@@ -9,9 +9,11 @@ use std::{
 use clap::{Args, Subcommand};
 use grayfin_proto::client::error_chain;
 use grayfin_types::{
-    ClusterId, Code, RolloutId,
+    ClusterId, Code, DdbVersion, RolloutId,
+    known_problems::Risk,
     plan::{CanaryOrder, CanarySpec},
     rollout::CanaryStatus,
+    version::BadVersion,
 };
 use serde_json::json;
 use tokio::sync::mpsc;
@@ -36,6 +38,12 @@ pub(super) struct DoctorArgs {
     /// Read the configuration and the plugins of a DolphinDB server directory; nothing needs to run
     #[arg(long, value_name = "DIR", conflicts_with_all = ["cluster", "report", "replay"])]
     files: Option<PathBuf>,
+    /// Also assess an upgrade from this version; the exit codes are then those of `grayfin assess`
+    #[arg(long, value_name = "VERSION", value_parser = parse_version, requires_all = ["files", "to"])]
+    from: Option<DdbVersion>,
+    /// The new version of that upgrade
+    #[arg(long, value_name = "VERSION", value_parser = parse_version, requires = "from")]
+    to: Option<DdbVersion>,
     /// Write everything that was found into a new file, without names, addresses and secrets
     #[arg(long, value_name = "FILE")]
     report: Option<PathBuf>,
@@ -50,7 +58,7 @@ pub(super) struct DoctorArgs {
 /// Runs the diagnosis and prints the findings.
 pub(super) fn doctor(ask: &DoctorArgs) -> Result<(), CliError> {
     match (&ask.files, &ask.replay) {
-        (Some(folder), _) => inspect_files(folder, ask.json),
+        (Some(folder), _) => inspect_files(folder, ask),
         (None, Some(file)) => {
             let record =
                 doctor::read_report(file).map_err(|e| CliError::usage(None, error_chain(&e)))?;
@@ -60,12 +68,26 @@ pub(super) fn doctor(ask: &DoctorArgs) -> Result<(), CliError> {
     }
 }
 
-fn inspect_files(folder: &Path, as_json: bool) -> Result<(), CliError> {
-    let found = files::read(folder).map_err(|e| CliError::usage(None, error_chain(&e)))?;
-    if as_json {
-        return print_json(&serde_json::json!(found));
+fn parse_version(text: &str) -> Result<DdbVersion, BadVersion> {
+    grayfin_proto::input::normalize_version(text).parse()
+}
+
+fn inspect_files(folder: &Path, args: &DoctorArgs) -> Result<(), CliError> {
+    let versions = args.from.as_ref().zip(args.to.as_ref()).map(Into::into);
+    let inspection = files::read_for_upgrade(folder, versions)
+        .map_err(|e| CliError::usage(None, error_chain(&e)))?;
+    if args.json {
+        print_json(&json!(inspection))?;
+    } else {
+        inspection.print(&mut plain_output())?;
     }
-    Ok(found.print(&mut plain_output())?)
+
+    let exit = match &inspection.assessment {
+        Some(assessment) if assessment.risks.iter().any(Risk::is_blocking) => 1,
+        Some(assessment) if !assessment.complete => 3,
+        Some(_) | None => return Ok(()),
+    };
+    Err(CliError { exit, code: None, words: String::new() })
 }
 
 fn run_doctor(ask: &DoctorArgs) -> Result<(), CliError> {
@@ -243,7 +265,15 @@ mod tests {
     fn before_a_host_has_joined_one_learns_what_can_be_looked_at() {
         let config = ConfigArg { config: "/no/such/agent.toml".into() };
         let chosen = InstallationArgs { config, cluster: None };
-        let ask = DoctorArgs { chosen, files: None, report: None, replay: None, json: false };
+        let ask = DoctorArgs {
+            chosen,
+            files: None,
+            from: None,
+            to: None,
+            report: None,
+            replay: None,
+            json: false,
+        };
         let refused = doctor(&ask).unwrap_err();
         assert!(refused.words.contains("`grayfin-agent join`"), "{}", refused.words);
         assert!(refused.words.contains("`grayfin-agent doctor --files DIR`"), "{}", refused.words);

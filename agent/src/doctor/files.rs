@@ -1,12 +1,17 @@
 //! Offline inspection of a server directory: nodes, settings, plugins, and errors in the files.
 
+mod assess;
+
 use std::{
     collections::BTreeMap,
     io::{self, Write},
     path::{Path, PathBuf},
 };
 
+use grayfin_language::translate;
 use grayfin_types::{
+    DdbVersion,
+    assessment::offline::{OfflineAssessment, SameVersion},
     host::{NodeSpec, Problem},
     ids::NodeRole,
     reason::Observed,
@@ -49,6 +54,8 @@ pub enum Error {
         .0.display()
     )]
     Nothing(PathBuf),
+    #[error(transparent)]
+    Versions(#[from] SameVersion),
 }
 
 /// A node as the configuration files name it.
@@ -82,10 +89,20 @@ pub struct DirInspection {
     unused: Vec<String>,
     /// Hints for the operator that are not errors.
     remarks: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub assessment: Option<OfflineAssessment>,
 }
 
 /// Inspects a server directory.
 pub fn read(folder: &Path) -> Result<DirInspection, Error> {
+    read_for_upgrade(folder, None)
+}
+
+/// The same, with the assessment of an upgrade between two versions.
+pub fn read_for_upgrade(
+    folder: &Path,
+    versions: Option<[&DdbVersion; 2]>,
+) -> Result<DirInspection, Error> {
     let unreadable = |why: io::Error| {
         if why.kind() == io::ErrorKind::NotFound {
             return Error::Missing(folder.to_owned());
@@ -127,10 +144,14 @@ pub fn read(folder: &Path) -> Result<DirInspection, Error> {
     if nothing && problems.is_empty() {
         return Err(Error::Nothing(folder.to_owned()));
     }
+
+    let is_single = is_single_node(&nodes, &settings);
+    let assessment =
+        versions.map(|it| assess::assess(&configured, &plugins, is_single, it)).transpose()?;
     let remarks = collect_remarks(&configured, &nodes, &settings);
     let nodes = nodes.iter().map(|spec| ConfiguredNode::from_spec(spec, is_own(spec))).collect();
     let unused = configured.unused.iter().map(|path| file_name(path)).collect();
-    Ok(DirInspection { nodes, settings, plugins, problems, unused, remarks })
+    Ok(DirInspection { nodes, settings, plugins, problems, unused, remarks, assessment })
 }
 
 /// The directory with the cluster's files; else the first one with any `.cfg`, else the given one.
@@ -238,25 +259,37 @@ impl DirInspection {
                 .collect();
             doctor::print_unwrapped_table(out, &rows)?;
         }
-        if !self.unused.is_empty() {
-            let names = self.unused.join(", ");
-            writeln!(out, "\nStill the package's examples, not used here: {names}")?;
-        }
-        if !self.remarks.is_empty() {
-            writeln!(out, "\nto know")?;
-        }
-        for remark in &self.remarks {
-            writeln!(out, "  {remark}.")?;
-        }
-        if self.problems.is_empty() {
-            return writeln!(out, "\nEvery line of these files can be read.");
-        }
-        writeln!(out, "\nto fix")?;
-        for wrong in &self.problems {
-            let line = wrong.line.map(|line| format!(":{line}")).unwrap_or_default();
-            writeln!(out, "  {}{line}: {}", wrong.file, wrong.text)?;
+        writeln!(out, "{}", translate(&self.findings().join("\n")))?;
+
+        if let Some(assessment) = &self.assessment {
+            writeln!(out)?;
+            assess::print(out, assessment)?;
         }
         Ok(())
+    }
+
+    fn findings(&self) -> Vec<String> {
+        let mut lines = Vec::new();
+        if !self.unused.is_empty() {
+            let names = self.unused.join(", ");
+            lines.push(format!("\nStill the package's examples, not used here: {names}"));
+        }
+        if !self.remarks.is_empty() {
+            lines.push("\nto know".to_owned());
+        }
+        lines.extend(self.remarks.iter().map(|remark| format!("  {remark}.")));
+
+        let heading = if self.problems.is_empty() {
+            "\nEvery line of these files can be read."
+        } else {
+            "\nto fix"
+        };
+        lines.push(heading.to_owned());
+        for problem in &self.problems {
+            let line = problem.line.map(|line| format!(":{line}")).unwrap_or_default();
+            lines.push(format!("  {}{line}: {}", problem.file, problem.text));
+        }
+        lines
     }
 }
 
@@ -271,7 +304,13 @@ fn collect_remarks(
     let joined = all.into_iter().flat_map(volume_separator_remarks);
     // Without the node list, the files do not name all nodes.
     let is_listed = matches!(configured.nodes, Observed::Known(Some(_)));
-    copied.into_iter().chain(joined).chain(topology_remark(nodes, files, is_listed)).collect()
+    let topology = topology_remark(nodes, files, is_listed);
+
+    // Beside a single controller, the rest of the layout does not matter.
+    let risks = assess::layout(configured, nodes).risks().into_iter();
+    let risks = risks.filter(|_| single_controller_warning(nodes).is_none());
+    let layout = risks.map(|it| [it.what, it.effect, it.remedy].join("; "));
+    copied.into_iter().chain(joined).chain(topology).chain(layout).collect()
 }
 
 /// Remarks on `volumes` that seem to separate directories with colons, as in `PATH`, or with other marks.
@@ -289,6 +328,10 @@ fn volume_separator_remarks(cfg: &Properties) -> Vec<String> {
     folders.filter(is_joined).map(remark).collect()
 }
 
+fn is_single_node(nodes: &[NodeSpec], files: &BTreeMap<String, BTreeMap<String, String>>) -> bool {
+    nodes.is_empty() && files.values().filter_map(|it| it.get("mode")).any(|mode| mode == "single")
+}
+
 /// A remark if the topology prevents a rolling upgrade, whatever the other settings are.
 fn topology_remark(
     nodes: &[NodeSpec],
@@ -296,12 +339,10 @@ fn topology_remark(
     is_listed: bool,
 ) -> Option<String> {
     let count = |role| nodes.iter().filter(|node| node.role == role).count();
-    let mut modes = files.values().flat_map(|it| it.iter()).filter(|(key, _)| *key == "mode");
-    if nodes.is_empty() {
-        let is_single = modes.any(|(_, mode)| mode == "single");
-        return is_single.then(|| {
-            "this is a single node, not a cluster: Grayfin does not upgrade it".to_owned()
-        });
+    if is_single_node(nodes, files) {
+        return Some(
+            "this is a single node, not a cluster: Grayfin does not upgrade it".to_owned(),
+        );
     }
     if let Some(why) = single_controller_warning(nodes) {
         return Some(why.to_owned());

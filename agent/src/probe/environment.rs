@@ -364,13 +364,22 @@ pub(super) fn local_settings(nodes: &[NodeSettings], configured: &DdbConfig) -> 
 
 /// What the live `cluster.cfg` says for each data and compute node.
 pub(super) fn cluster_settings(cfg: &Properties, nodes: &[NodeSpec]) -> SettingsFacts {
-    let lines = cfg.pairs();
     let worker = |node: &&NodeSpec| matches!(node.role, NodeRole::DataNode | NodeRole::ComputeNode);
+    file_settings("cluster.cfg", cfg, nodes.iter().filter(worker))
+}
+
+/// What one file says for each of these nodes.
+pub(crate) fn file_settings<'a>(
+    file: &str,
+    cfg: &Properties,
+    nodes: impl IntoIterator<Item = &'a NodeSpec>,
+) -> SettingsFacts {
+    let lines = cfg.pairs();
     let mut values = Vec::new();
-    for spec in nodes.iter().filter(worker) {
+    for spec in nodes {
         let config = effective_settings(&lines, spec.alias.as_str());
-        let found = |name: &str| Some(setting_value(spec, name, config.get(name)?, "cluster.cfg"));
-        values.extend(setting_names().filter_map(found));
+        let value_of = |name: &str| Some(setting_value(spec, name, config.get(name)?, file));
+        values.extend(setting_names().filter_map(value_of));
     }
     SettingsFacts::from_values(values)
 }

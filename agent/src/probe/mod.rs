@@ -14,7 +14,7 @@ mod chunks;
 pub mod cluster;
 mod commands;
 mod edited_files;
-mod environment;
+pub(crate) mod environment;
 mod features;
 mod host;
 pub(crate) mod init_script;

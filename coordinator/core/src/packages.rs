@@ -2,13 +2,14 @@
 
 use grayfin_types::{
     ClusterId, Code, DdbVersion, HostId,
+    assessment::compatibility::is_same_release,
     events::EventBody,
     packages::{HostCopy, PackageLine, TransferState, parse_added_name, parse_name},
     plan::Package,
 };
 
 use crate::{
-    apply::{Applier, rollback::is_same_release},
+    apply::Applier,
     gates::{
         GateInput,
         software::{added_packages, is_needed, transfer_state},

@@ -1,5 +1,6 @@
 //! `help CODE` and `help PAGE`: the manual is embedded in the binary, because servers have no `docs`.
 
+mod checks;
 mod error_pages;
 pub(super) mod groups;
 mod markdown;
@@ -168,7 +169,7 @@ fn terms(row: &str, language: Language) -> impl Iterator<Item = String> {
     words.unwrap_or_default().split(',').map(|term| term.trim().replace(' ', "-"))
 }
 
-/// A code's page, a page of the manual, or a term's row of the glossary.
+/// A code's page, a page of the manual, a check, or a term's row of the glossary.
 fn find_text(topic: &str, language: Language) -> Option<String> {
     let (code, name) = (Code::from_text(&topic.to_ascii_uppercase()), page_name(topic));
     let english_page = || find_page(PAGES, name).or_else(|| find_page(DEVELOPER_PAGES, name));
@@ -181,6 +182,17 @@ fn find_text(topic: &str, language: Language) -> Option<String> {
     if page.is_some() || english_page().is_some() {
         return page.map(str::to_owned);
     }
+
+    let texts =
+        checks::page(topic, language).into_iter().chain(glossary_entry(pages, topic, language));
+    texts.reduce(|check, term| [check, term].join("\n"))
+}
+
+fn glossary_entry(
+    pages: &[(&str, &'static str)],
+    topic: &str,
+    language: Language,
+) -> Option<String> {
     let rows = glossary_rows(pages);
     let (head, entries) = rows.split_at_checked(2)?;
     let row =
@@ -277,6 +289,20 @@ mod tests {
         assert!(find_text("host-agent", Language::Chinese).unwrap().contains("| 主机代理 |"));
         let text = find_text("left-down", Language::English).unwrap();
         assert!(text.lines().count() == 3 && text.contains("| left down |"), "{text}");
+    }
+
+    #[test]
+    fn every_check_is_found_by_its_name() {
+        for name in grayfin_coordinator_core::gates::Gate::ALL
+            .map(grayfin_coordinator_core::gates::Gate::name)
+        {
+            assert!(has_page(name), "{name}");
+            let page = find_text(&format!("check-{name}"), Language::Chinese).unwrap();
+            assert!(page.contains(name) && !page.contains(" check"), "{page}");
+        }
+        for (name, code) in [("compat", "GF0302"), ("plugins", "GF03"), ("memory-loss", "GF0411")] {
+            assert!(find_text(name, Language::English).unwrap().contains(code), "{name}");
+        }
     }
 
     #[test]

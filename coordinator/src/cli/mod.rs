@@ -240,6 +240,9 @@ fn run(cli: &Cli, output: Output) -> Result<Exit, Error> {
                 .map(|()| Exit::Done)
                 .map_err(|e| serve_error(&e))
         }
+        Command::Assess(args @ AssessArgs { from: Some(from), .. }) => {
+            args.run_offline(from, output)
+        }
         Command::Assess(_)
         | Command::Preflight { .. }
         | Command::Plan { .. }
@@ -258,7 +261,13 @@ fn run(cli: &Cli, output: Output) -> Result<Exit, Error> {
         | Command::Coordinator(_)
         | Command::Coordinators
         | Command::Token(_) => {
-            let client = Client::new(&cli.common)?;
+            let client = Client::new(&cli.common).map_err(|error| {
+                if matches!(cli.command, Command::Assess(_)) {
+                    error.hint("with `--from VERSION`, it needs no set-up")
+                } else {
+                    error
+                }
+            })?;
             if let Some(ending) = client.expiry_warning() {
                 output.print_note(&ending);
             }

@@ -13,17 +13,17 @@ use grayfin_proto::{
 };
 use grayfin_types::{
     ClusterId, NodeAlias, RolloutKind,
+    assessment::compatibility::describe_compatibility,
     host::{BackupClass, BackupPart},
     memory::describe_objects,
     plan::{
         CanarySpec, HostPlan, Plan, PlanRequest, PlanResponse, RecoveryPolicy, RemainingCapacity,
         UpgradeMode,
     },
-    proofs::{Compatibility, Evidence, EvidenceKind},
     reason::{Decision, Finding, Observed},
     rollback::RISK,
     status_view::{CheckResult, Preflight, PreflightOutcome},
-    text::{format_bytes, format_duration, format_estimate, pluralize, quoted, with_quoted_reason},
+    text::{format_bytes, format_duration, format_estimate, pluralize, quoted},
 };
 use serde_json::json;
 
@@ -625,26 +625,6 @@ fn format_part_size(part: &BackupPart) -> String {
         Observed::Known(Some(count)) => format_bytes(*count),
         Observed::Known(None) => "absent".to_owned(),
         Observed::Unknown(why) => format!("unknown ({why})"),
-    }
-}
-
-fn describe_compatibility(found: &Compatibility) -> String {
-    let known = match (found.patch, found.level) {
-        (true, _) => "a patch upgrade: DolphinDB generally supports that".to_owned(),
-        (false, Some(level)) => format!("level {level} of 5 ({})", found.why),
-        (false, None) => format!("not published ({})", found.why),
-    };
-    match &found.evidence {
-        Some(Evidence { kind: EvidenceKind::Tutorial, source, .. }) => {
-            format!("the vendor's own tutorial does this upgrade host by host: {source}; {known}")
-        }
-        Some(Evidence { kind: EvidenceKind::Site, source, .. }) => {
-            format!("proven on {source}, a cluster of yours; {known}")
-        }
-        Some(Evidence { kind: EvidenceKind::Operator, source, .. }) => {
-            format!("{known}; accepted by {}", with_quoted_reason(source))
-        }
-        Some(Evidence { kind: EvidenceKind::Patch | EvidenceKind::Level, .. }) | None => known,
     }
 }
 

@@ -1,9 +1,12 @@
 //! `grayfin assess` as a process.
 
-use grayfin_types::known_problems::{Assessment, SettingValue, Severity};
+use grayfin_types::{
+    assessment::offline::OfflineAssessment,
+    known_problems::{Assessment, SettingValue, Severity},
+};
 
 use crate::{
-    cli::grayfin,
+    cli::{Ran, grayfin, ran},
     common,
     rollout::Lab,
     world::{NEW, host},
@@ -62,4 +65,61 @@ fn what_keeps_a_node_from_starting_is_shown_first_and_refuses_the_rollout() {
         assert!(row.split_whitespace().skip(1).take(2).eq(["BLOCK", "db2:"]), "{preflight}");
         running.stop().await.unwrap();
     });
+}
+
+fn offline(from: &str, to: &str, flag: &str) -> Ran {
+    let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_grayfin"));
+    command.env_clear().env("LC_ALL", "C.UTF-8").args(["assess", "--from", from, "--to", to, flag]);
+    ran(command)
+}
+
+#[test]
+fn two_versions_are_assessed_without_any_set_up() {
+    // Whether it can roll, needs a waiver, and has a rollback.
+    const PATCH: [bool; 3] = [true, false, true];
+    const RELEASE: [bool; 3] = [true, true, false];
+    const IMPOSSIBLE: [bool; 3] = [false; 3];
+    for (from, to, answers, code) in [
+        ("2.00.14.4", "2.00.16.5", RELEASE, 3),
+        ("2.00.16.2", "2.00.16.11", PATCH, 3),
+        ("2.00.12.3", "2.00.18", RELEASE, 3),
+        ("3.00.2.4", "3.00.4.3", RELEASE, 0),
+        ("3.00.4.1", "3.00.5", RELEASE, 3),
+        ("3.00.5", "3.00.6", RELEASE, 3),
+        ("3.00.5", "3.00.4.3", IMPOSSIBLE, 1),
+        ("2.00.16", "3.00.5", IMPOSSIBLE, 1),
+        ("3.00.4.3 2025.12.01 LINUX x86_64", "V3.00.4.4", PATCH, 0),
+        ("'3.00.4.3 2025.12.01 LINUX_JIT x86_64'", "3.00.4.4", IMPOSSIBLE, 1),
+    ] {
+        let result: OfflineAssessment = offline(from, to, "--json").expect(code).document();
+        assert_eq!(
+            [result.can_roll, !result.waivers.is_empty(), result.has_rollback],
+            answers,
+            "{to}"
+        );
+
+        let chinese = offline(from, to, "--lang=zh").expect(code).out;
+        assert!(![" the ", " is ", " of "].iter().any(|it| chinese.contains(it)), "{chinese}");
+    }
+    offline("3.00.5", "v3.00.5", "--json").expect(2);
+    offline("3.00.4 3.00.5", "3.00.6", "--json").expect(1);
+}
+
+#[test]
+fn an_assessment_says_what_it_has_not_read_or_judged() {
+    let patch = offline("3.00.4.3", "3.00.4.99", "--lang=en").expect(0).out;
+    assert!(
+        patch.contains("only up to 3.00.4.3") && !patch.contains("no known problem"),
+        "{patch}"
+    );
+
+    let release = offline("3.00.4.3", "3.00.5", "--lang=en").out;
+    assert!(release.contains("only if `OLAPCacheEngineSize` exceeds half"), "{release}");
+    assert!(release.contains("doctor --files DIR --from 3.00.4.3 --to 3.00.5"), "{release}");
+
+    let stubborn = offline("3.00.4.1", "3.00.4.3", "--lang=en").out;
+    assert!(stubborn.contains("settings, it needs `--override controllers-end"), "{stubborn}");
+
+    let twin = offline("2.00.14.4", "2.00.16.5", "--lang=en").out;
+    assert!(twin.contains("unconfirmed") && !twin.contains("published"), "{twin}");
 }

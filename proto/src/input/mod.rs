@@ -7,7 +7,7 @@
 mod labels;
 mod time;
 
-use grayfin_types::text::replace_lookalikes;
+use grayfin_types::{DdbVersion, text::replace_lookalikes};
 
 pub use self::{
     labels::{fold, parse_label, parse_selector, respell},
@@ -19,6 +19,18 @@ pub use self::{
 /// Replaces full-width and other lookalike characters, and trims.
 pub fn normalize(text: &str) -> String {
     replace_lookalikes(text).trim().to_owned()
+}
+
+/// Also takes `V3.00.5`, and a pasted answer of `version()`. What is no version is left for its parser to refuse.
+pub fn normalize_version(text: &str) -> String {
+    let text = normalize(text);
+    let text = text.trim_matches(['"', '\'']);
+    let number = text.strip_prefix(['V', 'v']).filter(|rest| rest.starts_with(char::is_numeric));
+    let text = number.unwrap_or(text);
+
+    let has_date = text.split_whitespace().nth(1).is_some_and(|word| word.starts_with("20"));
+    let pasted = DdbVersion::from_server_reply(text).ok().filter(|_| has_date);
+    pasted.map_or_else(|| text.to_owned(), String::from)
 }
 
 /// Asked when an answer is neither yes nor no.

@@ -604,18 +604,26 @@ impl Outage<'_> {
         (factor, level): (u32, u32),
         place: impl Fn(&ClusterNode) -> String,
     ) -> Vec<DataNodeShortage> {
-        let data: Vec<&ClusterNode> =
-            nodes.iter().filter(|node| node.spec.role == NodeRole::DataNode).collect();
-        let all: BTreeSet<&NodeAlias> = data.iter().map(|node| &node.spec.alias).collect();
-        let needed_for_partitions = facts.replica_requirements(factor, &all);
-        let zones = needed_for_partitions.len();
+        let data_nodes = nodes.iter().filter(|node| node.spec.role == NodeRole::DataNode);
+        let hosts = BTreeMap::from_iter(data_nodes.map(|node| (&node.spec.alias, place(node))));
+        let requirements = facts.replica_requirements(factor, &hosts.keys().copied().collect());
+        self.shortages(requirements, level, &hosts)
+    }
+
+    /// The same from [`ClusterFacts::replica_requirements`], and the host of each data node.
+    pub(crate) fn shortages(
+        &self,
+        requirements: Vec<(String, usize, BTreeSet<&NodeAlias>)>,
+        level: u32,
+        hosts: &BTreeMap<&NodeAlias, String>,
+    ) -> Vec<DataNodeShortage> {
+        let zones = requirements.len();
         let (mut scarce, mut others) = (Vec::new(), 0_usize);
-        for (zone, needed, members) in needed_for_partitions {
-            let staying = data.iter().filter(|node| {
-                members.contains(&node.spec.alias) && self.stays_up(&node.spec.alias)
-            });
+        for (zone, needed, members) in requirements {
+            let staying =
+                hosts.iter().filter(|(node, _)| members.contains(*node) && self.stays_up(node));
             let (stay, what) = if level == 1 {
-                let hosts: BTreeSet<String> = staying.map(|node| place(node)).collect();
+                let hosts = BTreeSet::from_iter(staying.map(|(_, host)| host));
                 (hosts.len(), "hosts with live data nodes")
             } else {
                 (staying.count(), "live data nodes")

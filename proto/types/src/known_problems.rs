@@ -1,8 +1,7 @@
 //! The vendor's release notes about upgrades, as data: `releases.toml` next to this file.
 //!
 //! Coordinators assess an upgrade path with it, host agents report exactly the settings that it names, and both learn
-//! from it how the running version behaves when it is stopped. Nothing here decides: see `assess` in the coordinator's
-//! core.
+//! from it how the running version behaves when it is stopped. Nothing here decides: see the module `assessment`.
 
 use std::{collections::BTreeMap, sync::LazyLock};
 
@@ -154,6 +153,8 @@ fn line(version: &DdbVersion) -> [u16; 2] {
 pub struct ReleaseNotes {
     /// The newest release of each line whose notes were read, with all before it.
     pub covers: Vec<DdbVersion>,
+    /// The last patch that the notes of a release mention, if they mention any.
+    pub last_patches: Vec<DdbVersion>,
     /// The settings that entries may name.
     pub setting: BTreeMap<String, Setting>,
     /// The entries.
@@ -255,6 +256,29 @@ impl Condition {
     pub fn names(&self) -> impl Iterator<Item = &str> {
         let aliases = release_notes().setting.get(&self.key).into_iter().flat_map(|it| &it.aliases);
         std::iter::once(&self.key).chain(aliases).map(String::as_str)
+    }
+
+    /// For a reader who has to check it.
+    pub fn describe(&self) -> String {
+        let key = &self.key;
+        let holds_by_default = self.evaluate(&|_| None) == ConditionResult::Yes;
+        match self.is {
+            SettingPredicate::Set => format!("`{key}` is set on a node"),
+            SettingPredicate::Unset => format!("`{key}` is missing on a node"),
+            SettingPredicate::UnsetEverywhere => format!("`{key}` is set on no node"),
+            SettingPredicate::On if holds_by_default => format!("`{key}` is on, as by default"),
+            SettingPredicate::On => format!("`{key}` is on, or above 0"),
+            SettingPredicate::Off if holds_by_default => format!("`{key}` is off, as by default"),
+            SettingPredicate::Off => format!("`{key}` is off, or 0"),
+            SettingPredicate::Master => format!("`{key}=master`"),
+            SettingPredicate::Slave => format!("`{key}=slave`"),
+            SettingPredicate::AboveHalfOfMemory => {
+                format!("`{key}` exceeds half of a node's `maxMemSize`")
+            }
+            SettingPredicate::WithoutMemoryLimit => {
+                format!("`{key}` is set on a node without `maxMemSize`")
+            }
+        }
     }
 
     /// Reads the setting under its name or an older one.
@@ -397,6 +421,9 @@ pub struct Assessment {
     pub risks: Vec<Risk>,
     /// All facts that the assessment needed were known.
     pub complete: bool,
+    /// How far the release notes of the target were read.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_read: Option<DdbVersion>,
 }
 
 /// One thing that can go wrong.
@@ -416,6 +443,44 @@ pub struct Risk {
     pub remedy: String,
     /// The vendor's page; empty if the finding is Grayfin's own.
     pub source: String,
+    /// No page that was read says that these versions have it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unconfirmed: bool,
+    /// Without the settings: it applies only if all of these are true.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub only_if: Vec<String>,
+}
+
+impl Risk {
+    /// Without evidence and source.
+    pub fn new(id: &str, severity: Severity, what: &str, effect: &str, remedy: &str) -> Self {
+        Self {
+            id: id.to_owned(),
+            severity,
+            what: what.to_owned(),
+            effect: effect.to_owned(),
+            evidence: Vec::new(),
+            remedy: remedy.to_owned(),
+            source: String::new(),
+            unconfirmed: false,
+            only_if: Vec::new(),
+        }
+    }
+
+    #[must_use]
+    pub fn with_source(self, source: &str) -> Self {
+        Self { source: source.to_owned(), ..self }
+    }
+
+    /// `None` if there is none.
+    pub fn with_evidence(self, evidence: Vec<Evidence>) -> Option<Self> {
+        (!evidence.is_empty()).then_some(Self { evidence, ..self })
+    }
+
+    /// Whether it blocks a rollout, and no open condition could excuse it.
+    pub fn is_blocking(&self) -> bool {
+        self.severity == Severity::Blocks && self.only_if.is_empty()
+    }
 }
 
 /// Something that was seen in this cluster.

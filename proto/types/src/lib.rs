@@ -5,6 +5,7 @@
 //! [`rollout::RolloutStatus`]) travel inside the gRPC envelope as JSON, are stored verbatim as evidence, and are what
 //! `--json` prints. [`SCHEMA`] is their schema version.
 
+pub mod assessment;
 pub mod calendar;
 pub mod cluster;
 pub mod edited_files;

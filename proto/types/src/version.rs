@@ -67,6 +67,13 @@ impl DdbVersion {
         [self.numbers[0], self.numbers[1], self.numbers[2]]
     }
 
+    /// The plain build of its release, without a fourth number.
+    #[must_use]
+    pub const fn without_patch(&self) -> Self {
+        let [major, minor, release] = self.release();
+        Self { numbers: [major, minor, release, 0], has_fourth: false, variant: String::new() }
+    }
+
     /// Returns the fourth number, 0 where there is none.
     pub const fn patch(&self) -> u16 {
         self.numbers[3]

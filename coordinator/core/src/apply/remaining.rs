@@ -32,8 +32,9 @@ fn requested_restarts<'a>(state: &'a State, cluster: &ClusterId) -> Vec<&'a Roll
     let mut newest_first = Vec::from_iter(requests(state, cluster));
     newest_first.sort_by_key(|it| Reverse(it.started_ms));
 
-    let restarts = newest_first.into_iter().take_while(|it| it.plan.kind().is_restart());
-    restarts.enumerate().filter(|(age, it)| *age == 0 || it.has_begun()).map(|(_, it)| it).collect()
+    let standing =
+        newest_first.into_iter().enumerate().filter(|(age, it)| *age == 0 || it.has_begun());
+    standing.map(|(_, it)| it).take_while(|it| it.plan.kind().is_restart()).collect()
 }
 
 /// Whether a restart was to take a host, and no rollout has started it since.
@@ -51,8 +52,16 @@ pub(crate) fn unrestarted_hosts(state: &State, cluster: &ClusterId) -> Vec<HostI
     hosts.filter(|host| restarts.iter().any(|it| is_due(state, it, host))).cloned().collect()
 }
 
+/// The newest restart of which hosts remain. They get its precautions.
+pub(crate) fn restart_to_finish<'a>(state: &'a State, cluster: &ClusterId) -> Option<&'a Rollout> {
+    requested_restarts(state, cluster).into_iter().find(|it| has_hosts_left(state, it))
+}
+
+fn has_hosts_left(state: &State, restart: &Rollout) -> bool {
+    state.hosts_of(&restart.cluster).any(|it| is_due(state, restart, &it.host))
+}
+
 /// Whether a restart has begun, and hosts of it remain.
 pub(crate) fn is_restart_unfinished(state: &State, cluster: &ClusterId) -> bool {
-    let mut begun = requested_restarts(state, cluster).into_iter().filter(|it| it.has_begun());
-    begun.any(|restart| state.hosts_of(cluster).any(|it| is_due(state, restart, &it.host)))
+    requested_restarts(state, cluster).iter().any(|it| it.has_begun() && has_hosts_left(state, it))
 }

@@ -2,6 +2,7 @@
 
 use grayfin_types::{
     ClusterId, Code, DdbVersion, HostId, RolloutId,
+    assessment::compatibility::is_same_release,
     events::EventBody,
     host_sequence::SequenceState,
     plan::{Plan, PlanRequest},
@@ -10,17 +11,12 @@ use grayfin_types::{
 use crate::{
     apply::{Applier, data_loss},
     state::{
-        Failure, Rollout, State, UpgradeRecord, commands::Response, rollout::RolloutStart,
-        upgrades::controller_addresses,
+        FailedHost, Failure, HostRun, Rollout, State, UpgradeRecord, commands::Response,
+        rollout::RolloutStart, upgrades::controller_addresses,
     },
 };
 
 const ROLLBACKS_KEPT: usize = 50;
-
-/// Whether two versions differ in nothing but the fourth number.
-pub(crate) fn is_same_release(one: &DdbVersion, other: &DdbVersion) -> bool {
-    one.release() == other.release() && one.has_same_variant(other)
-}
 
 /// A rollback that the versions allow. Its plan checks the cluster.
 pub(crate) struct RollbackOffer {
@@ -66,18 +62,28 @@ pub(crate) fn offer(state: &State, rollout: &Rollout) -> Option<RollbackOffer> {
 
 /// Whether it is a rollback in which the older version has failed on a host.
 pub(crate) fn has_failed(state: &State, rollout: &Rollout) -> bool {
-    let is_own =
-        |failure: &Failure| failure.rollout == rollout.id || failure.is_of(&rollout.plan.target);
+    let is_own = |failure: &Failure| {
+        failure.code != Code::StartObstructed
+            && (failure.rollout == rollout.id || failure.is_of(&rollout.plan.target))
+    };
     rollout.plan.kind().is_rollback()
-        && (state.failed_hosts(&rollout.cluster).any(|it| is_own(&it.failure))
-            || rollout.hosts.iter().any(|run| run.is_left_down()))
+        && (state.failed_hosts(&rollout.cluster).flat_map(FailedHost::entries).any(is_own)
+            || rollout.hosts.iter().any(is_left_down_by_version))
+}
+
+fn is_left_down_by_version(run: &HostRun) -> bool {
+    run.is_left_down()
+        && !matches!(
+            run.sequence(),
+            Some(SequenceState::Failed { code: Code::StartObstructed, .. })
+        )
 }
 
 /// Whether a rollback to this version has failed a host. Its start may have been undone since.
 pub(crate) fn has_ever_failed(state: &State, cluster: &ClusterId, previous: &DdbVersion) -> bool {
     let has_failed = |it: &Rollout| {
         it.hosts.iter().any(|run| {
-            run.is_left_down()
+            is_left_down_by_version(run)
                 || run.exits > 0
                 || run.rollback_start_failed
                 || data_loss::has_failed_check(it, run)

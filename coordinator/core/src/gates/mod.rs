@@ -487,7 +487,7 @@ macro_rules! gates {
             pub const ALL: [Self; [$(stringify!($gate)),+].len()] = [$(Self::$gate),+];
 
             /// Describes what is true when the check passes.
-            pub(crate) const fn pass_text(self) -> &'static str {
+            pub const fn pass_text(self) -> &'static str {
                 match self {
                     $(Self::$gate => $pass_text,)+
                 }

@@ -4,6 +4,11 @@ use std::collections::BTreeMap;
 
 use grayfin_types::{
     Code, DdbVersion, HostId,
+    assessment::{
+        compatibility::is_major_change,
+        notes::{HostsByVersion, last_read, running_version_evidence},
+        risks,
+    },
     known_problems::{Assessment, Evidence, Risk, Severity},
     reason::Observed,
 };
@@ -11,42 +16,10 @@ use grayfin_types::{
 use crate::gates::{
     Gate, GateInput, mismatched_plugins, package_of,
     software::{
-        known_problems::{
-            self, WHOLE_CLUSTER, assess_release_notes, hosts_by_version, is_major_change,
-            running_version_evidence,
-        },
+        known_problems::{assess_release_notes, hosts_by_version},
         proofs::{self, PathEvidence},
     },
 };
-
-type HostsByVersion = BTreeMap<DdbVersion, Vec<HostId>>;
-
-/// Servers of different major lines refuse each other's connections.
-fn major_line_risk(versions: &HostsByVersion, to: &DdbVersion) -> Option<Risk> {
-    let evidence = version_evidence(versions, |from| is_major_change(from, to));
-    (!evidence.is_empty()).then(|| Risk {
-        id: "other-major-line".to_owned(),
-        severity: Severity::Blocks,
-        what: "servers of these versions do not talk to each other".to_owned(),
-        effect: format!(
-            "while hosts differ, old and new nodes would refuse each other's connections (S00014): an upgrade to {to} host by host is not possible"
-        ),
-        evidence,
-        remedy: WHOLE_CLUSTER.to_owned(),
-        source: "https://docs.dolphindb.cn/en/Maintenance/ErrorCodeReference/S00014.html".to_owned(),
-    })
-}
-
-/// The vendor's conditions for going back to the old version. A level that is not published gets the strictest.
-fn rollback_conditions(level: Option<u8>) -> Option<&'static str> {
-    match level {
-        None | Some(..=2) => Some(
-            "going back needs a graceful shutdown before the upgrade, a backup of the metadata, and no writes since",
-        ),
-        Some(3 | 4) => Some("going back needs a backup of the metadata, and no writes since"),
-        Some(5..) => None,
-    }
-}
 
 /// Below level 4 the vendor does not promise that old and new nodes work together. Below level 5 going back has
 /// conditions, which only an outage can meet.
@@ -66,23 +39,8 @@ fn compatibility_risks(input: &GateInput<'_>, versions: &HostsByVersion) -> Vec<
             way_back.extend(running_version_evidence(from, hosts));
         }
     }
-    let Some(conditions) = levels.into_iter().min().and_then(rollback_conditions) else {
-        return Vec::new();
-    };
-    let conditions = format!(
-        "{conditions}; restore metadata only after an outage, on all hosts, and never after a rolling upgrade"
-    );
-    let risk = |id: &str, what: &str, effect: &str, evidence: Vec<Evidence>, remedy: &str| {
-        (!evidence.is_empty()).then(|| Risk {
-            id: id.to_owned(),
-            severity: Severity::Risk,
-            what: what.to_owned(),
-            effect: effect.to_owned(),
-            evidence,
-            remedy: remedy.to_owned(),
-            source: "https://docs.dolphindb.cn/zh/rn/compat_def.html".to_owned(),
-        })
-    };
+
+    let Some(level) = levels.into_iter().min() else { return Vec::new() };
     if !unproven.is_empty() {
         unproven.extend(others.into_iter().map(|(cluster, value)| Evidence {
             host: None,
@@ -90,47 +48,10 @@ fn compatibility_risks(input: &GateInput<'_>, versions: &HostsByVersion) -> Vec<
             value,
         }));
     }
-    let remedy = if proven {
-        "`--accept-proof` relies on the cluster that has proven it. Do not use --allow-kill"
-    } else {
-        "try it on a test cluster, ask the vendor's support, and do not use --allow-kill; then `--accept-compat-risk REASON` continues. Your first cluster can prove it for the others: run both versions side by side for an hour, with `--pause-after first`"
-    };
-    let all = [
-        risk(
-            "no-rolling-promised",
-            "the vendor does not promise rolling upgrade for these versions",
-            &format!("old and new nodes may not work together while hosts differ; {conditions}"),
-            unproven,
-            remedy,
-        ),
-        risk(
-            "way-back-after-good-stop",
-            "only an upgrade in an outage has a way back",
-            &conditions,
-            way_back,
-            "if you need a way back, follow `grayfin help outage.md`. Do not use --allow-kill",
-        ),
-    ];
-    all.into_iter().flatten().collect()
-}
-
-/// Nothing is known of releases that are newer than the notes that were read.
-fn unread_notes_risk(versions: &HostsByVersion, to: &DdbVersion) -> Option<Risk> {
-    if known_problems::has_release_notes(to) {
-        return None;
-    }
-    let read = known_problems::latest_covered_release(to);
-    let evidence = version_evidence(versions, |from| from.release() <= to.release() && from != to);
-    let read = read.map_or_else(|| "none of this line".to_owned(), |read| format!("up to {read}"));
-    (!evidence.is_empty()).then(|| Risk {
-        id: "notes-not-read".to_owned(),
-        severity: Severity::Unknown,
-        what: format!("Grayfin does not know the release notes of {to}"),
-        effect: format!("it knows those {read}; what came later may have faults or need other settings"),
-        evidence,
-        remedy: "read the vendor's notes for each release from yours to the target: compatibility first, then repairs that speak of a start".to_owned(),
-        source: "https://docs.dolphindb.cn/zh/rn/compat_def.html".to_owned(),
-    })
+    let unproven =
+        risks::no_rolling_promised(level, proven).and_then(|it| it.with_evidence(unproven));
+    let way_back = risks::way_back_needs_outage(level).and_then(|it| it.with_evidence(way_back));
+    unproven.into_iter().chain(way_back).collect()
 }
 
 fn version_evidence(
@@ -159,15 +80,15 @@ fn gate_risks(input: &GateInput<'_>) -> Vec<Risk> {
                 risk.evidence.push(seen);
                 continue;
             }
-            risks.push(Risk {
-                id: gate.name().to_owned(),
-                severity: if unknown { Severity::Unknown } else { Severity::Blocks },
-                what: why.code.title().to_owned(),
-                effect: "no rollout starts".to_owned(),
-                evidence: vec![seen],
-                remedy: why.remedy.clone(),
-                source: String::new(),
-            });
+            let severity = if unknown { Severity::Unknown } else { Severity::Blocks };
+            let risk = Risk::new(
+                gate.name(),
+                severity,
+                why.code.title(),
+                "no rollout starts",
+                &why.remedy,
+            );
+            risks.extend(risk.with_evidence(vec![seen]));
         }
     }
     risks
@@ -219,15 +140,8 @@ fn restart_risks(input: &GateInput<'_>) -> Vec<Risk> {
                 continue;
             }
             let (effect, remedy) = effect_and_remedy(note.code);
-            risks.push(Risk {
-                id: id.to_owned(),
-                severity: Severity::Risk,
-                what: note.code.title().to_owned(),
-                effect: effect.to_owned(),
-                evidence: vec![seen],
-                remedy: remedy.to_owned(),
-                source: String::new(),
-            });
+            let risk = Risk::new(id, Severity::Risk, note.code.title(), effect, remedy);
+            risks.extend(risk.with_evidence(vec![seen]));
         }
     }
     risks
@@ -249,41 +163,31 @@ fn plugin_risks(input: &GateInput<'_>) -> Vec<Risk> {
             list.push(plugin_evidence(host, name, version));
         }
     }
-    let [a, b, c] = input.target.release();
-    let release = format!("{a}.{b:02}.{c}");
-    let risk = |id: &str, severity, what: &str, evidence: Vec<Evidence>, remedy: String| {
-        (!evidence.is_empty()).then(|| Risk {
-            id: id.to_owned(),
-            severity,
-            what: what.to_owned(),
-            effect: "a function view or scheduled job that uses a missing plugin keeps a node from starting".to_owned(),
-            evidence,
-            remedy,
-            source: "https://docs.dolphindb.cn/zh/tutorials/scheduledJob.html".to_owned(),
-        })
-    };
+
+    let release = input.target.without_patch();
+    let add_archives = format!(
+        "`grayfin package add` the archives of these plugins for {release}; or remove them"
+    );
+    let add_package = format!(
+        "`grayfin package add` the vendor's package of {} and assess again: it says whether it brings the plugins for {release}",
+        input.target
+    );
     [
-        risk(
+        risks::plugins(
             "plugins-differ",
             Severity::Blocks,
             "plugins do not match the new version, and the package does not bring them",
-            wrong,
-            format!("`grayfin package add` the archives of these plugins for {release}; or remove them"),
-        ),
-        risk(
-            "plugins-not-seen",
-            Severity::Unknown,
-            "plugins must be replaced too",
-            open,
-            format!("put the vendor's package of {} into each host's package directory and assess again: it says whether it brings the plugins for {release}", input.target),
-        ),
-        risk(
+            &add_archives,
+        )
+        .with_evidence(wrong),
+        risks::plugins_to_replace(&add_package).with_evidence(open),
+        risks::plugins(
             "plugins-unknown",
             Severity::Unknown,
             "not every host's plugins are known",
-            unknown,
-            "fix what the evidence names, then assess again".to_owned(),
-        ),
+            "fix what the evidence names, then assess again",
+        )
+        .with_evidence(unknown),
     ]
     .into_iter()
     .flatten()
@@ -299,17 +203,22 @@ pub fn assess(input: &GateInput<'_>) -> Assessment {
     let (versions, unknown) = hosts_by_version(input);
     let from: Vec<DdbVersion> = versions.keys().cloned().collect();
     let compatibility = proofs::worst_compatibility(input);
+    let to = input.target;
+    let other_line = version_evidence(&versions, |from| is_major_change(from, to));
+    let older = version_evidence(&versions, |from| from.release() <= to.release() && from != to);
+
     let mut risks: Vec<Risk> =
         assess_release_notes(input, &versions).into_iter().map(|found| found.risk).collect();
     risks.extend(unknown);
-    risks.extend(major_line_risk(&versions, input.target));
+    risks.extend(risks::major_line(to).with_evidence(other_line));
     risks.extend(compatibility_risks(input, &versions));
-    risks.extend(unread_notes_risk(&versions, input.target));
+    risks.extend(risks::unread_notes(to).and_then(|it| it.with_evidence(older)));
     risks.extend(plugin_risks(input));
     risks.extend(gate_risks(input));
     risks.extend(restart_risks(input));
     // A stable sort retains the file's order within a severity.
     risks.sort_by_key(|risk| risk.severity);
+
     let complete = risks.iter().all(|risk| risk.severity != Severity::Unknown);
     Assessment {
         cluster: input.cluster.clone(),
@@ -318,5 +227,6 @@ pub fn assess(input: &GateInput<'_>) -> Assessment {
         compatibility,
         risks,
         complete,
+        last_read: last_read(to),
     }
 }

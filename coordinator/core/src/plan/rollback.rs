@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 
 use grayfin_types::{
+    assessment::compatibility::is_same_release,
     plan::{PauseAfter, Plan, UpgradeMode},
     rollback::RISK,
 };
 
 use crate::{
-    apply::rollback::is_same_release,
     gates::{
         GateInput, package_of,
         software::{added_packages, plugins, rollback::newer_hosts_note},

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use grayfin_types::{
     Code, DdbVersion, HostId, SCHEMA_SITE_STATE,
+    assessment::compatibility::is_same_release,
     host::{MemoryObject, ProcessState},
     host_sequence::SequenceState,
     memory::describe_objects,
@@ -20,8 +21,8 @@ use crate::{
     apply::{
         failures::{halt_causes::add_cause, is_failed_start, owes_soak},
         operator_actions::{RolloutAction, can_leave_down, possible_actions, start_now_remedy},
-        remaining::unrestarted_hosts,
-        rollback::{has_ever_failed, is_same_release, rollbacks_from},
+        remaining::{restart_to_finish, unrestarted_hosts},
+        rollback::{has_ever_failed, rollbacks_from},
     },
     gates::{
         self, Gate, GateInput, GatePhase,
@@ -346,7 +347,13 @@ impl Situation<'_> {
                 hosts.retain(|host| !self.failed_hosts.contains(host));
                 hosts.splice(..0, self.failed_hosts.clone());
                 let title = format!("restart the remaining hosts, `{}`", join_names(&hosts));
-                (title, PlanRequest { restart: Some(hosts), ..self.repeat(self.requested?) })
+                (
+                    title,
+                    PlanRequest {
+                        restart: Some(hosts),
+                        ..self.repeat(restart_to_finish(self.state, self.cluster)?)
+                    },
+                )
             }
         };
         if !failing.is_empty() {

@@ -6,9 +6,7 @@ use grayfin_types::{ClusterId, HostId};
 
 /// Parses a version, with or without the leading V of the vendor's package names.
 pub(crate) fn parse_version(text: &str) -> Result<String, String> {
-    let text = &grayfin_proto::input::normalize(text);
-    let number = text.strip_prefix(['V', 'v']).filter(|rest| rest.starts_with(char::is_numeric));
-    Ok(number.unwrap_or(text).to_owned())
+    Ok(grayfin_proto::input::normalize_version(text))
 }
 
 /// `CHECK=REASON`.

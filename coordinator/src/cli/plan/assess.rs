@@ -1,14 +1,18 @@
-//! `assess`: known problems of a version that concern this cluster.
+//! `assess`: known problems of an upgrade, for a cluster or for two versions alone.
 
 use clap::Args;
 use grayfin_types::{
     ClusterId, Code, DdbVersion,
-    known_problems::{self, Assessment, Risk, Severity},
+    assessment::{
+        offline,
+        screen::{self, INDENT, Line, upgrade_path},
+    },
+    known_problems::{Assessment, Risk, Severity},
     plan::PlanRequest,
     text::pluralize,
 };
 
-use super::{describe_compatibility, fetch_plan};
+use super::fetch_plan;
 use crate::cli::{
     client::Client,
     output::{Error, Exit, Output, parse_version},
@@ -22,17 +26,36 @@ pub(crate) struct AssessArgs {
     /// The cluster; not needed if there is only one
     #[arg(env = "GRAYFIN_CLUSTER")]
     pub(crate) cluster: Option<ClusterId>,
+    /// The running version, or the answer of `version()`. Then no cluster is asked, and nothing has to be set up
+    #[arg(long, value_name = "VERSION", value_parser = parse_version)]
+    pub(crate) from: Option<String>,
     /// The new version, e.g. `3.00.5`
     #[arg(long, value_name = "VERSION", value_parser = parse_version)]
     pub(crate) to: String,
 }
 
+fn require_version(text: &str) -> Result<DdbVersion, Error> {
+    text.parse::<DdbVersion>().map_err(|bad| Error::refused(Code::UnknownVersion, bad.to_string()))
+}
+
+impl AssessArgs {
+    pub(crate) fn run_offline(&self, from: &str, output: Output) -> Result<Exit, Error> {
+        let assessment =
+            offline::assess(&require_version(from)?, &require_version(&self.to)?, None)
+                .map_err(|error| Error::usage(error.to_string()))?;
+        if let Some(cluster) = &self.cluster {
+            output.print_warning(&format!("with `--from`, the cluster {cluster} is not asked"));
+        }
+
+        output.print_view(&assessment, |width| draw_lines(assessment.lines(), width))?;
+        Ok(exit_code(&assessment.risks, assessment.complete))
+    }
+}
+
 /// Assesses the upgrade path to a version.
 pub(crate) async fn run(client: &Client, args: &AssessArgs, output: Output) -> Result<Exit, Error> {
     // Reject an invalid version before the cluster is inspected.
-    args.to
-        .parse::<DdbVersion>()
-        .map_err(|bad| Error::refused(Code::UnknownVersion, bad.to_string()))?;
+    require_version(&args.to)?;
     let again = |cluster: &ClusterId| format!("grayfin assess {cluster} --to {}", args.to);
     let cluster = show::resolve_cluster(client, args.cluster.as_ref(), again).await?;
     let answer = fetch_plan(client, &PlanRequest::new(cluster, args.to.clone()), output).await?;
@@ -49,56 +72,37 @@ pub(crate) async fn run(client: &Client, args: &AssessArgs, output: Output) -> R
         return Err(Error::from_reasons("cannot assess this upgrade", &reasons));
     };
     output.print_view(&assessment, |width| draw_assessment(&assessment, width))?;
-    Ok(assessment_exit_code(&assessment))
+    Ok(exit_code(&assessment.risks, assessment.complete))
 }
 
 /// 1 if something must be fixed first, 3 if some facts are unknown, otherwise 0.
-fn assessment_exit_code(assessment: &Assessment) -> Exit {
-    if assessment.risks.iter().any(|risk| risk.severity == Severity::Blocks) {
+fn exit_code(risks: &[Risk], is_complete: bool) -> Exit {
+    if risks.iter().any(Risk::is_blocking) {
         Exit::Refused
-    } else if assessment.complete {
+    } else if is_complete {
         Exit::Done
     } else {
         Exit::Waiting
     }
 }
 
-/// The maximum number of locations, and of distinct values, shown for one risk; `--json` has all.
-const SHOWN: usize = 5;
-
-/// The column in which the text begins.
-const INDENT: usize = 10;
-
 /// Draws an assessment in full.
 pub(super) fn draw_assessment(assessment: &Assessment, width: usize) -> Text {
-    let mut out = Text::default();
-    out.paragraph(
-        Tone::Plain,
-        "",
-        &format!("{}: {}", assessment.cluster, upgrade_path(assessment)),
-        width,
-    );
-    let level = format!("compatibility: {}", describe_compatibility(&assessment.compatibility));
-    draw_labelled(&mut out, "", &level, width);
-    for risk in &assessment.risks {
-        out.blank_line();
-        draw_risk(&mut out, risk, width);
-    }
-    out.blank_line();
-    out.paragraph(Tone::Plain, "", &conclusion(assessment), width);
-    out
+    let Assessment { cluster, from, to, compatibility, risks, last_read, .. } = assessment;
+    let mut lines = vec![Line::Plain(format!("{cluster}: {}", upgrade_path(from, to)))];
+    lines.extend(screen::details(compatibility, last_read.as_ref(), risks));
+    lines.push(Line::Plain(conclusion(assessment)));
+    draw_lines(lines, width)
 }
 
 /// Draws the summary of an assessment, shown below a plan or preflight.
 pub(super) fn draw_assessment_summary(assessment: &Assessment, width: usize) -> Text {
-    let mut out = Text::default();
     let notes = assessment.risks.iter().filter(|risk| risk.severity == Severity::Note).count();
     let grave = assessment.risks.iter().filter(|risk| risk.severity != Severity::Note);
-    let sum = format!("{}: {}", upgrade_path(assessment), conclusion(assessment));
-    out.paragraph(Tone::Plain, "", &sum, width);
-    for risk in grave {
-        draw_labelled(&mut out, severity_label(risk.severity), &risk.what, width);
-    }
+    let path = upgrade_path(&assessment.from, &assessment.to);
+    let heading = Line::Plain(format!("{path}: {}", conclusion(assessment)));
+    let mut out = draw_lines([heading].into_iter().chain(grave.map(screen::headline)), width);
+
     if !assessment.risks.is_empty() {
         let more = if notes > 0 {
             format!(", and has {}", pluralize(notes, "note"))
@@ -112,82 +116,24 @@ pub(super) fn draw_assessment_summary(assessment: &Assessment, width: usize) -> 
     out
 }
 
-fn upgrade_path(assessment: &Assessment) -> String {
-    let from: Vec<String> = assessment.from.iter().map(ToString::to_string).collect();
-    let from = if from.is_empty() { "no other version".to_owned() } else { from.join(" and ") };
-    format!("{from} to {}", assessment.to)
-}
-
-/// Summarizes an assessment. Reports "no known problem" only if all facts were known.
-fn conclusion(assessment: &Assessment) -> String {
-    let count = |severity| assessment.risks.iter().filter(|risk| risk.severity == severity).count();
-    let (blocks, unknown, risks) =
-        (count(Severity::Blocks), count(Severity::Unknown), count(Severity::Risk));
-    let mut words = Vec::new();
-    if blocks > 0 {
-        words.push(format!("{} to fix first", pluralize(blocks, "problem")));
-    }
-    if unknown > 0 {
-        words.push(format!("{unknown} unknown"));
-    } else if !assessment.complete {
-        words.push("not every fact is known".to_owned());
-    }
-    if risks > 0 {
-        words.push(format!("{} to prepare for", pluralize(risks, "risk")));
-    }
-    if words.is_empty() { "no known problem".to_owned() } else { words.join(", ") }
-}
-
-fn draw_risk(out: &mut Text, risk: &Risk, width: usize) {
-    draw_labelled(out, severity_label(risk.severity), &risk.what, width);
-    draw_labelled(out, "  effect", &risk.effect, width);
-    for (at, seen) in evidence_lines(&risk.evidence).iter().enumerate() {
-        draw_labelled(out, if at == 0 { "  here" } else { "" }, seen, width);
-    }
-    draw_labelled(out, "  do", &risk.remedy, width);
-    if !risk.source.is_empty() {
-        draw_labelled(out, "  page", &risk.source, width);
-    }
-}
-
-/// Formats the evidence, grouping locations with the same value.
-fn evidence_lines(evidence: &[known_problems::Evidence]) -> Vec<String> {
-    let mut groups: Vec<(&str, Vec<String>)> = Vec::new();
-    for seen in evidence {
-        let host = seen.host.as_ref().map(ToString::to_string).unwrap_or_default();
-        let place = format!("{host} {}", seen.subject).trim().to_owned();
-        match groups.iter_mut().find(|(value, _)| *value == seen.value) {
-            Some((_, places)) => places.push(place),
-            None => groups.push((&seen.value, vec![place])),
+fn draw_lines(lines: impl IntoIterator<Item = Line>, width: usize) -> Text {
+    let mut out = Text::default();
+    for line in lines {
+        match line {
+            Line::Blank => out.blank_line(),
+            Line::Plain(text) => out.paragraph(Tone::Plain, "", &text, width),
+            Line::Labelled(label, text) => {
+                out.paragraph(Tone::Plain, &format!("{label:<INDENT$}"), &text, width);
+            }
         }
     }
-    let more = groups.len().saturating_sub(SHOWN);
-    let mut lines: Vec<String> = groups
-        .iter()
-        .take(SHOWN)
-        .map(|(value, places)| format!("{}: {value}", join_truncated(places)))
-        .collect();
-    if more > 0 {
-        lines.push(format!("and {more} more"));
+    out
+}
+
+fn conclusion(assessment: &Assessment) -> String {
+    let Assessment { risks, to, last_read, complete, .. } = assessment;
+    if !complete && risks.iter().all(|it| it.severity == Severity::Note) {
+        return "not every fact is known".to_owned();
     }
-    lines
-}
-
-fn join_truncated(places: &[String]) -> String {
-    let more = places.len().saturating_sub(SHOWN);
-    let first = places.get(..SHOWN).unwrap_or(places).join(", ");
-    if more == 0 { first } else { format!("{first} and {more} more") }
-}
-
-const fn severity_label(severity: Severity) -> &'static str {
-    match severity {
-        Severity::Blocks => "BLOCKS",
-        Severity::Unknown => "UNKNOWN",
-        Severity::Risk => "RISK",
-        Severity::Note => "NOTE",
-    }
-}
-
-fn draw_labelled(out: &mut Text, label: &str, text: &str, width: usize) {
-    out.paragraph(Tone::Plain, &format!("{label:<INDENT$}"), text, width);
+    screen::conclusion(risks, to, last_read.as_ref())
 }

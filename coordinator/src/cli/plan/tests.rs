@@ -3,6 +3,7 @@
 use grayfin_types::{
     Code,
     known_problems::{Assessment, Evidence, Risk, Severity},
+    proofs::Compatibility,
     reason::Reason,
 };
 
@@ -85,6 +86,7 @@ fn assessment(risks: Vec<Risk>) -> Assessment {
             why: "3.00.05: level 1".to_owned(),
             evidence: None,
         },
+        last_read: None,
         complete: risks.iter().all(|risk| risk.severity != Severity::Unknown),
         risks,
     }
@@ -103,6 +105,8 @@ fn risk(severity: Severity) -> Risk {
         }],
         remedy: "lower it to half of the memory or less".to_owned(),
         source: "https://vendor/page".to_owned(),
+        unconfirmed: false,
+        only_if: Vec::new(),
     }
 }
 
@@ -323,5 +327,15 @@ mod pasting {
         plan.policy.soak_ms = 600_000;
         let expected = "grayfin rollout restart trade --pause-after each --soak 10m";
         assert_eq!(plan.to_request().start_command(), expected);
+    }
+}
+
+#[test]
+fn the_summary_of_an_assessment_keeps_its_doubts() {
+    let risks = vec![Risk { unconfirmed: true, ..risk(Severity::Risk) }];
+    let doubtful = Assessment { last_read: "3.00.4.3".parse().ok(), ..assessment(risks) };
+    let summary = draw_assessment_summary(&doubtful, 200).render(false);
+    for words in ["1 of them unconfirmed", "too large (unconfirmed", "only up to 3.00.4.3"] {
+        assert!(summary.contains(words), "{summary}");
     }
 }

@@ -19,8 +19,10 @@ use crate::{every_source, is_for_tests, root};
 const FOR_PEOPLE: [&str; 4] = ["agent", "coordinator", "proto", "integration-tests/labs/src/demo"];
 
 /// What these say is read by programs, or by Grayfin's developers.
-const IN_ENGLISH: [&str; 6] = [
-    "agent/src/doctor",
+const IN_ENGLISH: [&str; 8] = [
+    "agent/src/doctor/mask.rs",
+    "agent/src/doctor/mod.rs",
+    "agent/src/doctor/rows.rs",
     "coordinator/src/metrics.rs",
     "coordinator/src/metrics",
     "proto/language",

@@ -11,6 +11,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
     ClusterId, Code, DdbVersion, HostId,
+    assessment::{
+        compatibility::{ROLLING_LEVEL, WHOLE_CLUSTER, is_major_change, is_same_release},
+        risks::{CHOOSE_NEWER, NAME_VARIANT, variant_mismatch},
+    },
     host::{BackupClass, HostFacts, PackageFacts, VolumeFacts},
     packages::{Platform, TransferState, parse_added_name, parse_name},
     plan::UPGRADE_FALLBACK,
@@ -20,10 +24,9 @@ use grayfin_types::{
 };
 
 use crate::{
-    apply::rollback::is_same_release,
     gates::{
         Gate, GateInput, GateResult, GateVerdict, check_each_host, host_version, is_target,
-        software::{known_problems::is_major_change, proofs::PathEvidence},
+        software::proofs::PathEvidence,
     },
     state::{PackageRecord, State},
     view::View,
@@ -110,7 +113,7 @@ fn compat_reason(input: &GateInput<'_>, facts: &HostFacts, from: &DdbVersion) ->
                 "{from} and {} do not talk to each other (S00014), so a cluster cannot run both",
                 input.target
             ),
-            known_problems::WHOLE_CLUSTER,
+            WHOLE_CLUSTER,
         ));
     }
     let PathEvidence { compatibility, ask: proven_on, lacking } =
@@ -138,9 +141,9 @@ fn compat_reason(input: &GateInput<'_>, facts: &HostFacts, from: &DdbVersion) ->
     }
     let target = input.target;
     let published = compatibility.level.map_or_else(
-        || format!("nothing is published for {from} to {target}"),
+        || format!("Grayfin knows no level for {from} to {target}"),
         |level| {
-            let needed = known_problems::ROLLING_LEVEL;
+            let needed = ROLLING_LEVEL;
             format!("{from} to {target} is level {level}, and it takes level {needed}")
         },
     );
@@ -189,7 +192,7 @@ fn downgrade_reason(
             |it| format!("did you mean {it}? Its package is on {host}"),
         )
     } else {
-        "an older version cannot read the newer one's metadata: choose a newer target".to_owned()
+        CHOOSE_NEWER.to_owned()
     };
     let remedy = format!("{remedy}. {UPGRADE_FALLBACK}");
     Some(Reason::new(Code::Downgrade, host.to_string(), evidence, remedy))
@@ -213,19 +216,12 @@ pub(super) fn variant(input: &GateInput<'_>) -> GateResult {
         // The architecture is in the package's name. Without a package, check `package` blocks.
         let on_arm64 = package_of(facts, input.target)
             .is_none_or(|package| matches!(parse_name(&package.file), Some((Platform::Arm64, _))));
-        if !input.target.is_successor_variant(&from, on_arm64) {
-            let variant_name = |v: &DdbVersion| {
-                if v.variant().is_empty() { "plain".to_owned() } else { v.variant().to_owned() }
-            };
+        if let Some(evidence) = variant_mismatch(&from, input.target, on_arm64) {
             verdict.block(Reason::new(
                 Code::VariantMismatch,
                 host.to_string(),
-                format!(
-                    "installed is the {} build, the target is {}",
-                    variant_name(&from),
-                    variant_name(input.target)
-                ),
-                "name the target with its build, e.g. `2.00.12.3_JIT`; from 3.00.6 on `_ABI` continues `_JIT`, and on ARM64 every build",
+                evidence,
+                NAME_VARIANT,
             ));
         }
         Ok(())
@@ -518,12 +514,6 @@ pub(super) fn licence(input: &GateInput<'_>) -> GateResult {
         }
         Ok(())
     }))
-}
-
-/// Reads the leading numbers of a dotted version.
-pub(super) fn version_numbers(text: &str) -> Vec<u16> {
-    let first = text.split(|c: char| c.is_whitespace() || c == '_').next().unwrap_or_default();
-    first.split('.').map_while(|part| part.parse().ok()).collect()
 }
 
 /// For display; packages are a few hundred MiB.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use grayfin_types::{
     Code, HostId,
+    assessment::compatibility::{is_of_release, version_numbers},
     host::{HostFacts, MemoryObject},
     packages::{Platform, PluginArchiveName, TransferState, is_plugin_dir, parse_name},
     plan::Package,
@@ -12,7 +13,7 @@ use grayfin_types::{
 
 use crate::gates::{
     GateInput, GateResult, GateVerdict, check_each_host, host_version,
-    software::{added_packages, check_package, package_of, transfer_state, version_numbers},
+    software::{added_packages, check_package, package_of, transfer_state},
 };
 use crate::legacy::text::plugin_dir_name;
 
@@ -95,11 +96,6 @@ fn check_arrival(input: &GateInput<'_>, verdict: &mut GateVerdict) {
 
 /// From this release on, nodes report which plugins they have loaded.
 const LISTS_LOADED_PLUGINS: [u16; 3] = [3, 0, 2];
-
-/// Tells whether a plugin's version is of a release.
-fn is_of_release(version: &str, release: [u16; 3]) -> bool {
-    version_numbers(version).get(..3) == Some(&release[..])
-}
 
 /// Tells whether it is known that no node of a host has loaded a plugin.
 fn is_unused(

@@ -16,6 +16,7 @@ use std::collections::BTreeSet;
 
 use grayfin_types::{
     ClusterId, DdbVersion, HostId,
+    assessment::compatibility::{compatibility_between, is_major_change},
     host::HostFacts,
     plan::Plan,
     proofs::{Compatibility, Evidence, EvidenceKind, FeaturesInUse},
@@ -25,10 +26,7 @@ use grayfin_types::{
 };
 
 use crate::{
-    gates::{
-        GateInput, host_version, is_target,
-        software::known_problems::{self, is_major_change},
-    },
+    gates::{GateInput, host_version, is_target},
     state::{ProofRecord, Rollout, State, Trial, TrialStage, VersionPair},
     view::View,
 };
@@ -54,7 +52,7 @@ pub(crate) struct PathEvidence<'a> {
 
 /// The evidence for the path from a version to the target on the input's cluster.
 pub(crate) fn path_evidence<'a>(input: &GateInput<'a>, from: &DdbVersion) -> PathEvidence<'a> {
-    let compatibility = known_problems::compatibility_between(from, input.target);
+    let compatibility = compatibility_between(from, input.target);
     let mut path = PathEvidence { compatibility, ask: None, lacking: Vec::new() };
     let has_evidence = path.compatibility.evidence.is_some();
     if has_evidence || is_target(from, input.target) || is_major_change(from, input.target) {
@@ -122,7 +120,7 @@ pub(crate) fn worst_compatibility(input: &GateInput<'_>) -> Compatibility {
         .into_iter()
         .map(|(_, from)| path_evidence(input, &from).compatibility)
         .min_by_key(|it| (it.evidence.is_some(), it.level.is_some(), it.level))
-        .unwrap_or_else(|| known_problems::compatibility_between(input.target, input.target))
+        .unwrap_or_else(|| compatibility_between(input.target, input.target))
 }
 
 /// Finds a proof that a fleet rollout over these clusters would rely on, and that no operator has accepted yet. The

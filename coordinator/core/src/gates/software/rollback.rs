@@ -1,11 +1,11 @@
 //! When a rollback may be attempted (S12).
 
 use grayfin_types::{
-    ClusterId, Code, DdbVersion, HostId, SCHEMA_ROLLBACK, reason::Reason, text::join_names,
+    ClusterId, Code, DdbVersion, HostId, SCHEMA_ROLLBACK,
+    assessment::compatibility::is_same_release, reason::Reason, text::join_names,
 };
 
 use crate::{
-    apply::rollback::is_same_release,
     gates::{Gate, GateInput, GateResult, check_each_host, host_version},
     legacy,
     state::{FleetRollout, State, UpgradeRecord},

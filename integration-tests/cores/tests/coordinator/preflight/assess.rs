@@ -58,9 +58,11 @@ fn places(risk: &Risk) -> Vec<String> {
 }
 
 #[test]
-fn nothing_is_said_against_a_healthy_patch() {
+fn an_unread_patch_gets_only_a_note() {
     let assessment = assessed(&path("3.00.4.3", "3.00.4.4"));
-    assert_eq!((assessment.risks, assessment.complete), (Vec::new(), true));
+    let risks = Vec::from_iter(assessment.risks.iter().map(|it| (it.id.as_str(), it.severity)));
+    assert_eq!((risks, assessment.complete), (vec![("patch-not-read", Severity::Note)], true));
+    assert_eq!(find(&assessed(&path("3.00.4.2", "3.00.4.3")), "patch-not-read"), None);
 }
 
 #[test]
@@ -319,7 +321,10 @@ fn a_change_that_only_the_twin_release_documents_is_a_risk_and_blocks_nothing() 
         let risk = find(&assessment, "internal-licence-server-gone");
         assert_eq!(risk.map(|it| it.severity), severity, "{from} to {to}");
         if severity != Some(Severity::Blocks) {
-            assert!(risk.is_none_or(|it| it.effect.contains("leave open")), "{risk:?}");
+            assert!(
+                risk.is_none_or(|it| it.unconfirmed && it.effect.contains("has not read")),
+                "{risk:?}"
+            );
             bench.goes(Gate::StartBlockers);
         }
     }

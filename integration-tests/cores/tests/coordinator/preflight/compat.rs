@@ -1,6 +1,6 @@
 //! What DolphinDB publishes about rolling upgrade between two versions.
 
-use grayfin_coordinator_core::gates::software::known_problems::{LEVELS, compatibility_between};
+use grayfin_types::assessment::compatibility::{LEVELS, compatibility_between};
 use grayfin_types::proofs::{Compatibility, EvidenceKind};
 
 fn of(from: &str, to: &str) -> Compatibility {

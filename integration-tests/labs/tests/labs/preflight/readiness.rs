@@ -289,3 +289,34 @@ async fn a_start_script_that_writes_into_a_missing_directory_is_named() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn files_and_the_running_cluster_get_the_same_assessment() {
+    let cluster_cfg =
+        ["node44.OLAPCacheEngineSize=3", "maxPubConnections=64"].map(str::to_owned).into();
+    let from = "3.00.2.4";
+    suite::in_lab(&Options { version: from.to_owned(), cluster_cfg, ..options() }, async |lab| {
+        let server = lab.paths().server(&lab.host(1)?.name, lab.cluster()).display().to_string();
+        // Only the cluster sees the new package, and its machines.
+        let verdicts = |assessment: &serde_json::Value| {
+            let risks = assessment["risks"].as_array().into_iter().flatten();
+            let lines = risks.map(|it| format!("{} {} {}", it["id"], it["severity"], it["effect"]));
+            Vec::from_iter(
+                lines.filter(|it| !it.starts_with("\"plugins") && !it.starts_with("\"GF")),
+            )
+        };
+
+        for to in ["3.00.2.7", "3.00.4.3", "3.00.5", "3.00.6"] {
+            let live = lab.cli(&["assess", "--json", "--to", to]).await?.out;
+            let doctor = ["doctor", "--json", "--files", &server, "--from", from, "--to", to];
+            let files: serde_json::Value =
+                serde_json::from_str(&lab.agent_cli(1, &doctor).await?.output)?;
+            let expected = verdicts(&serde_json::from_str(&live)?);
+            assert_eq!(verdicts(&files["assessment"]), expected, "{to}");
+            assert_eq!(live.contains("OLAPCacheEngineSize=3"), to >= "3.00.5");
+        }
+        Ok(())
+    })
+    .await;
+}

@@ -1,0 +1,202 @@
+//! What DolphinDB publishes about rolling upgrade between two versions, as data.
+//!
+//! DolphinDB gives each release a compatibility level with the one before: 4 and 5 support rolling upgrade, 1 to 3 may
+//! not. The level of a path is the minimum over its steps. Where a document gives two levels for a release, the lower
+//! one counts. A change of the fourth number alone has no published level; it is class `patch`: allowed, and shown as
+//! not published.
+//!
+//! The level is not the vendor's only statement: it says "may not", and a vendor tutorial upgrades one such pair host by
+//! host.
+
+use crate::{
+    DdbVersion,
+    proofs::{Compatibility, Evidence, EvidenceKind},
+    text::with_quoted_reason,
+};
+
+/// What to do where a cluster cannot be upgraded host by host.
+pub const WHOLE_CLUSTER: &str = "upgrade all hosts at once, as `grayfin help outage.md` describes; or build a new cluster beside this one and copy the data. Ask the vendor's support first";
+
+/// Whether servers of the two versions refuse each other's connections, as they do if the first number differs (error
+/// S00014).
+pub fn is_major_change(from: &DdbVersion, to: &DdbVersion) -> bool {
+    from.release()[0] != to.release()[0]
+}
+
+/// Whether two versions differ in nothing but the fourth number.
+pub fn is_same_release(one: &DdbVersion, other: &DdbVersion) -> bool {
+    one.release() == other.release() && one.has_same_variant(other)
+}
+
+/// The level from which on rolling upgrade is supported.
+pub const ROLLING_LEVEL: u8 = 4;
+
+/// A release, and its published level with the release before it. The pages of 2.00.13 and 2.00.15 were not obtainable.
+pub const LEVELS: &[([u16; 3], u8)] = &[
+    ([1, 30, 17], 3),
+    ([1, 30, 18], 2),
+    ([1, 30, 19], 1),
+    ([1, 30, 20], 2),
+    ([1, 30, 21], 2),
+    ([1, 30, 22], 1),
+    ([2, 0, 5], 2),
+    ([2, 0, 6], 2),
+    ([2, 0, 7], 1),
+    ([2, 0, 8], 2),
+    ([2, 0, 9], 2),
+    // Two documents differ: one says 2, the other 1.
+    ([2, 0, 10], 1),
+    ([2, 0, 11], 2),
+    ([2, 0, 12], 2),
+    ([2, 0, 14], 2),
+    ([2, 0, 16], 2),
+    ([2, 0, 17], 2),
+    ([2, 0, 18], 1),
+    ([2, 0, 19], 2),
+    ([3, 0, 0], 2),
+    ([3, 0, 1], 2),
+    ([3, 0, 2], 2),
+    ([3, 0, 3], 2),
+    ([3, 0, 4], 2),
+    ([3, 0, 5], 1),
+    ([3, 0, 6], 2),
+];
+
+/// Where the levels are explained; each release's own notes give its level.
+pub(super) const LEVELS_PAGE: &str = "https://docs.dolphindb.cn/zh/rn/compat_def.html";
+
+/// The page that states that releases with the same third number mostly reach level 4 or 5.
+const PATCH_PAGE: &str = "https://docs.dolphindb.cn/zh/rn/compat_lv.html";
+
+/// Releases that a tutorial of the vendor upgrades host by host while clients write, and that tutorial. It
+/// holds for all their fourth numbers.
+const TUTORIALS: &[([u16; 3], [u16; 3], &str)] = &[(
+    [2, 0, 7],
+    [2, 0, 8],
+    "https://github.com/dolphindb/Tutorials_CN/blob/master/gray_scale_upgrade_ha.md",
+)];
+
+/// The level of a step from 1.30 to 2.00: "1, sometimes 2".
+const MAJOR_LEVEL: u8 = 1;
+
+/// The longest path that is considered: beyond it nothing is published anyway.
+const STEPS_MAX: u16 = 64;
+
+/// What is published about the path from one version to another, and whether that is sufficient evidence for a rolling
+/// upgrade.
+pub fn compatibility_between(from: &DdbVersion, to: &DdbVersion) -> Compatibility {
+    let published = published_compatibility(from, to);
+    let evidence =
+        |kind, source: &str| Some(Evidence { kind, source: source.to_owned(), first: false });
+    let tutorial =
+        TUTORIALS.iter().find(|(old, new, _)| *old == from.release() && *new == to.release());
+    let evidence = if published.patch {
+        evidence(EvidenceKind::Patch, PATCH_PAGE)
+    } else if published.level.is_some_and(|level| level >= ROLLING_LEVEL) {
+        evidence(EvidenceKind::Level, LEVELS_PAGE)
+    } else {
+        tutorial.and_then(|(_, _, page)| evidence(EvidenceKind::Tutorial, page))
+    };
+    Compatibility { evidence, ..published }
+}
+
+fn published_compatibility(from: &DdbVersion, to: &DdbVersion) -> Compatibility {
+    if from.release() == to.release() {
+        let patch = from.patch() != to.patch();
+        let why = if patch {
+            format!(
+                "{from} to {to} changes the fourth number alone: class `patch`; no level is published for this pair"
+            )
+        } else {
+            format!("{from} and {to} are the same release")
+        };
+        return Compatibility { level: None, patch, why, evidence: None };
+    }
+    if to.release() < from.release() {
+        let why = format!("{to} is older than {from}: no level is published for rolling back");
+        return Compatibility { level: None, patch: false, why, evidence: None };
+    }
+    let steps = release_steps(from.release(), to.release());
+    let mut step_texts = Vec::new();
+    let mut level = Some(5);
+    let mut lowest = None;
+    for (name, step) in &steps {
+        match step {
+            Some(published) => {
+                step_texts.push(format!("{name}: level {published}"));
+                lowest = Some(lowest.map_or(*published, |low: u8| low.min(*published)));
+                level = level.map(|so_far: u8| so_far.min(*published));
+            }
+            None => {
+                step_texts.push(format!("{name}: no level was read"));
+                level = None;
+            }
+        }
+    }
+    // Level 1 is the lowest: one such step settles the path, whatever the others are.
+    if lowest == Some(1) {
+        level = Some(1);
+    }
+    if steps.is_empty() {
+        level = None;
+        step_texts.push("no path of published releases".to_owned());
+    }
+    Compatibility { level, patch: false, why: step_texts.join(", "), evidence: None }
+}
+
+/// Returns the steps of a path with their levels, oldest first.
+fn release_steps(from: [u16; 3], to: [u16; 3]) -> Vec<(String, Option<u8>)> {
+    let mut steps = Vec::new();
+    let line = |release: [u16; 3]| [release[0], release[1]];
+    if line(from) == line(to) {
+        for last in (from[2]..to[2]).take(usize::from(STEPS_MAX)) {
+            push_release_step(&mut steps, [from[0], from[1], last.saturating_add(1)]);
+        }
+        return steps;
+    }
+    let name = format!("{}.{:02} to {}.{:02}", from[0], from[1], to[0], to[1]);
+    let major = (line(from) == [1, 30] && line(to) == [2, 0]).then_some(MAJOR_LEVEL);
+    steps.push((name, major));
+    // What lies between the last release of the old line and the first of the new one is not
+    // published; the steps within the new line are.
+    for last in (0..=to[2]).take(usize::from(STEPS_MAX)) {
+        push_release_step(&mut steps, [to[0], to[1], last]);
+    }
+    steps
+}
+
+fn push_release_step(steps: &mut Vec<(String, Option<u8>)>, release: [u16; 3]) {
+    let level = LEVELS.iter().find(|(listed, _)| *listed == release).map(|(_, level)| *level);
+    steps.push((format!("{}.{:02}.{}", release[0], release[1], release[2]), level));
+}
+
+/// Reads the leading numbers of a dotted version.
+pub fn version_numbers(text: &str) -> Vec<u16> {
+    let first = text.split(|c: char| c.is_whitespace() || c == '_').next().unwrap_or_default();
+    first.split('.').map_while(|part| part.parse().ok()).collect()
+}
+
+/// Tells whether a plugin's version is of a release.
+pub fn is_of_release(version: &str, release: [u16; 3]) -> bool {
+    version_numbers(version).get(..3) == Some(&release[..])
+}
+
+pub fn describe_compatibility(compatibility: &Compatibility) -> String {
+    let known = match (compatibility.patch, compatibility.level) {
+        (true, _) => "a patch upgrade: DolphinDB generally supports that".to_owned(),
+        (false, Some(level)) => format!("level {level} of 5 ({})", compatibility.why),
+        (false, None) => format!("its level is not known to Grayfin ({})", compatibility.why),
+    };
+    match &compatibility.evidence {
+        Some(Evidence { kind: EvidenceKind::Tutorial, source, .. }) => {
+            format!("the vendor's own tutorial does this upgrade host by host: {source}; {known}")
+        }
+        Some(Evidence { kind: EvidenceKind::Site, source, .. }) => {
+            format!("proven on {source}, a cluster of yours; {known}")
+        }
+        Some(Evidence { kind: EvidenceKind::Operator, source, .. }) => {
+            format!("{known}; accepted by {}", with_quoted_reason(source))
+        }
+        Some(Evidence { kind: EvidenceKind::Patch | EvidenceKind::Level, .. }) | None => known,
+    }
+}
