@@ -263,17 +263,14 @@ impl Error {
     /// Whether the server lacks the function. The set of functions differs between versions.
     pub fn is_unknown_function(&self) -> bool {
         /// In function requests, in scripts, and for functions that come from another node.
-        const UNKNOWN_FUNCTION: [&str; 4] = [
-            "can't recognize function",
-            "cannot recognize function",
-            "cannot recognize the join token",
-            "can't find the function",
-        ];
+        const UNKNOWN_FUNCTION: [&str; 3] =
+            ["can't recognize function", "cannot recognize function", "can't find the function"];
         self.is_server()
             && self.server_text().is_some_and(|text| {
                 let text = text.to_ascii_lowercase();
                 UNKNOWN_FUNCTION.iter().any(|part| text.contains(part))
                     || (text.contains("function") && text.contains("is not defined"))
+                    || is_unknown_function_token(&text)
             })
     }
 
@@ -349,6 +346,14 @@ impl Error {
                 PARTS.iter().any(|part| text.contains(part))
             })
     }
+}
+
+/// A script gets the same error for an unknown column, which must not pass for a missing function.
+fn is_unknown_function_token(error: &str) -> bool {
+    let Some((_, rest)) = error.split_once("cannot recognize the token") else { return false };
+    let token =
+        rest.trim_start().split(|it: char| !it.is_alphanumeric()).next().unwrap_or_default();
+    catalogue::functions().any(|it| it.name.eq_ignore_ascii_case(token))
 }
 
 /// Whether an error message comes from a node that is shutting down. Newer versions use the code S00005.

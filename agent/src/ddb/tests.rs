@@ -286,10 +286,10 @@ async fn messages_in_front_are_skipped() {
 #[tokio::test]
 async fn server_errors_keep_the_connection_and_carry_their_tag() {
     let error =
-        answered(b"606069726 0 1\nSyntax Error: [line #1] Cannot recognize the join token foo\n")
+        answered(b"606069726 0 1\nSyntax Error: [line #1] Cannot recognize the token foo\n")
             .await
             .unwrap_err();
-    assert!(error.is_server() && error.is_unknown_function() && error.tag().is_none());
+    assert!(error.is_server() && !error.is_unknown_function() && error.tag().is_none());
     let error = answered(b"1 0 1\n<NotLeader>10.10.11.2:8920:HActl44\n").await.unwrap_err();
     assert_eq!(error.tag(), Some(RedirectTag::NotLeader));
     let error = answered(b"1 0 1\nrpc(`a, f) => <DataNodeNotAvail>node44\n").await.unwrap_err();
@@ -478,7 +478,7 @@ fn refused_with(text: &str) -> Error {
 fn versions_have_their_own_words_for_an_unknown_function() {
     for text in [
         "Can't recognize function name getLoadedPlugins",
-        "Syntax Error: [line #1] Cannot recognize the join token getLoadedPlugins",
+        "Syntax Error: [line #1] Cannot recognize the token getLoadedPlugins",
         "Cannot recognize function: getLoadedPlugins. RefId: S00015",
         "The function or procedure 'getLoadedPlugins' is not defined. RefId: S06004",
     ] {

@@ -62,7 +62,7 @@ impl Session {
             _ if value::type_code(name).is_some() || self.node.lookup(name).is_ok() => {
                 scalar(STRING, name)
             }
-            _ => bail!("Syntax Error: [line #1] Cannot recognize the join token {name}"),
+            _ => bail!("Syntax Error: [line #1] Cannot recognize the token {name}"),
         })
     }
 

@@ -156,7 +156,7 @@ impl<'a> Parser<'a> {
                 None => scalar(INT, token),
             }),
             (_, first) if !first.is_alphabetic() && first != '*' => {
-                bail!("Syntax Error: [line #1] Cannot recognize the join token {}", token.trim())
+                bail!("Syntax Error: [line #1] Cannot recognize the token {}", token.trim())
             }
             _ if self.eat("(") => Expression::Call(token.to_owned(), self.list_until(")")?),
             _ => Expression::Name(token.to_owned()),
