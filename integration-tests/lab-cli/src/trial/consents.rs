@@ -14,11 +14,14 @@ const REASON: &str = "recorded as a failure of the trial";
 /// An override or a consent: the flag, and its value.
 pub(super) type Waiver = (&'static str, String);
 
-/// What would let a refused rollout start. The vendor's confirmation is not the trial's to give.
+/// What a rollout needs to get under way. The vendor's confirmation is not the trial's to give.
 pub(super) fn for_start(response: &PlanResponse) -> BTreeSet<Waiver> {
     let refusals = response.findings.iter().filter(|it| !is_passing(it));
     refusals
-        .flat_map(|it| it.decision.reasons().iter().filter_map(|why| waiver(&it.gate, why)))
+        .flat_map(|it| it.decision.reasons().iter().map(move |why| (&it.gate, why)))
+        // A rollout may start while a check waits, but would wait forever for an unreadable fact.
+        .filter(|(_, why)| !response.ready || why.code == Code::FactUnknown)
+        .filter_map(|(check, why)| waiver(check, why))
         .collect()
 }
 

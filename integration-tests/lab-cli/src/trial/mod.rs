@@ -14,6 +14,7 @@ mod rollouts;
 mod two_hosts;
 mod whole_cluster;
 
+use std::io::Write as _;
 use std::path::Path;
 use std::time::Duration;
 
@@ -21,7 +22,7 @@ use anyhow::{Context, anyhow, ensure};
 use integration_tests::demo::{Arguments, print_line};
 use integration_tests::lab::net;
 use integration_tests::vendor::Vendor;
-use integration_tests::{Lab, Options, suite};
+use integration_tests::{Lab, Options};
 use rustix::fs::Mode;
 
 pub use record::Trial;
@@ -57,13 +58,13 @@ impl Drop for ReportGuard<'_> {
     fn drop(&mut self) {
         let Some(file) = self.unwritten else { return };
         self.trial.failures.push("the trial was interrupted".to_owned());
-        // This way of printing survives a closed terminal.
-        suite::print_line(&match self.trial.write(file) {
+        let outcome = match self.trial.write(file) {
             Ok(()) => format!("`{}` has what was seen so far.", file.display()),
             Err(error) => format!("error: {error:#}"),
-        });
-        suite::print_line(&describe_kept_files(self.folder));
-        suite::print_line(AGREEMENT_NOTICE);
+        };
+        let kept_files = describe_kept_files(self.folder);
+        // The terminal may be closed.
+        drop(writeln!(std::io::stdout(), "{outcome}\n{kept_files}\n{AGREEMENT_NOTICE}"));
     }
 }
 

@@ -80,7 +80,7 @@ pub(super) async fn obtain_consents(
     for _ in 0..CONSENT_ROUNDS {
         let mut offered = consents::for_start(&response);
         offered.retain(|it| !waivers.contains(it));
-        if response.ready || offered.is_empty() {
+        if offered.is_empty() {
             break;
         }
 
@@ -202,12 +202,12 @@ async fn preflight(
             .iter()
             .any(|it| it.overridden.is_none() && matches!(it.decision, Decision::Block { .. }));
         // Time does not make an answer readable.
-        let is_unreadable =
-            failures(&response.findings).iter().all(|why| why.code == Code::FactUnknown);
+        let is_unreadable = response.ready
+            || failures(&response.findings).iter().all(|why| why.code == Code::FactUnknown);
         let has_consent = !consents::for_start(&response).is_empty();
         let limit =
             if is_blocked || is_unreadable && has_consent { STALE_LIMIT } else { WAIT_LIMIT };
-        if response.ready || started.elapsed() > limit {
+        if response.ready && !has_consent || started.elapsed() > limit {
             Ok(response)
         } else {
             Err(refusal(&response).to_string())
