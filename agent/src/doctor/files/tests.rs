@@ -170,7 +170,8 @@ fn files_that_can_be_read_may_still_describe_no_cluster_for_grayfin() {
     let pods: &[u8] = b"localSite,mode\nc0:8900:c0,controller\nc1:8900:c1,controller\n\
         c2:8900:c2,controller\nn0:8901:n0,datanode\n";
     let pods = remarks(&[("cluster.nodes", pods)]);
-    assert!(pods.len() == 1 && pods[0].contains("no DolphinDB agents"), "{pods:?}");
+    let [agents, replicas] = &pods[..] else { panic!("{pods:?}") };
+    assert!(agents.contains("no DolphinDB agents") && replicas.contains("has all data nodes"));
 }
 
 #[test]
