@@ -48,6 +48,18 @@ fn syntax_error(program: &str, words: &[String]) -> Option<String> {
     (error.use_stderr() && !is_mention && !is_filled_in).then(|| error.to_string())
 }
 
+/// A placeholder reads `7`, which `doctor` does not accept as a version.
+fn fill_in_versions(words: &mut [String]) {
+    let is_doctor = words.first().is_some_and(|verb| verb == "doctor");
+    let mut expects_version = false;
+    for word in words {
+        if expects_version && word == "7" {
+            "3.00.5".clone_into(word);
+        }
+        expects_version = is_doctor && matches!(word.as_str(), "--from" | "--to");
+    }
+}
+
 /// Also those that the coordinator's tests do not run.
 #[test]
 fn every_command_of_both_programs_that_a_text_names_is_parsed() {
@@ -65,7 +77,8 @@ fn every_command_of_both_programs_that_a_text_names_is_parsed() {
     for (program, at_least) in [("grayfin", 150), ("grayfin-agent", 20)] {
         let commands = all_named(program);
         assert!(commands.len() >= at_least, "{commands:?}");
-        for (words, file) in commands {
+        for (mut words, file) in commands {
+            fill_in_versions(&mut words);
             let line = format!("{}: {program} {}", file.display(), words.join(" "));
             refused.extend(syntax_error(program, &words).map(|why| format!("{line}: {why}")));
         }
