@@ -1,7 +1,7 @@
 //! The ledger's entry types.
 //!
-//! Stored as JSON behind a version byte ([`VERSION`]). A field never changes its meaning; new fields have defaults, new
-//! variants raise the version.
+//! Stored as JSON behind a version byte ([`VERSION`]). A field never changes its meaning; new
+//! fields have defaults, new variants raise the version.
 
 use grayfin_types::{
     ClusterId, Code, HostId, Incarnation, LedgerId, NodeAlias, OrderNumber, RolloutId, SCHEMA,
@@ -18,24 +18,27 @@ use grayfin_types::{
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// The journal key under which the step `backup` records a verified backup: a [`VerifiedBackup`] with extra fields.
+/// The journal key under which the step `backup` records a verified backup: a [`VerifiedBackup`]
+/// with extra fields.
 pub const BACKUP_TAKEN: &str = "taken";
 
-/// The journal key under which a step records the units that went down with a node and are not running again.
+/// The journal key under which a step records the units that went down with a node and are not
+/// running again.
 pub const UNITS_DOWN: &str = "units-down";
 
-/// The journal key under which the step `join` records the process of each node, as a `ProcessIdentity` by alias.
+/// The journal key under which the step `join` records the process of each node, as a
+/// `ProcessIdentity` by alias.
 pub const JOINED_PROCESSES: &str = "joined-processes";
 
 /// The journal key under which `quiesce` and `join` record the memory-only objects that are absent.
 pub const MISSING_OBJECTS: &str = "missing-objects";
 
-/// The newest entry format version; this build reads it and older ones. Each entry is written in the oldest version
-/// that can represent it ([`EntryBody::version`]).
+/// The newest entry format version; this build reads it and older ones. Each entry is written in
+/// the oldest version that can represent it ([`EntryBody::version`]).
 ///
-/// 6: undo of a start that changed nothing. 7: another tool takes the host's turn. 8: an operator vouches for a fact.
-/// 9: a rolling restart, or plugin archives. 10: a host is left down, or a rollback. 11: objects are expected back,
-/// or edited files are kept.
+/// 6: undo of a start that changed nothing. 7: another tool takes the host's turn. 8: an operator
+/// vouches for a fact. 9: a rolling restart, or plugin archives. 10: a host is left down, or a
+/// rollback. 11: objects are expected back, or edited files are kept.
 pub const VERSION: u8 = 11;
 
 /// An entry of the write-ahead ledger. Positions count from 1.
@@ -81,7 +84,8 @@ pub enum EntryBody {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         held: Option<HostId>,
     },
-    /// An operator readmitted the host after verifying its state (S8): closes the open lock and adopts the token floor.
+    /// An operator readmitted the host after verifying its state (S8): closes the open lock and
+    /// adopts the token floor.
     Readmitted {
         /// The operator's act, with the token floor and the lock that it closes.
         readmit: Readmit,
@@ -100,15 +104,17 @@ pub enum EntryBody {
     Staging { cluster: ClusterId, number: OrderNumber, event: StagingEvent },
     /// A canary order was executed and its report was handed off.
     CanaryAnswered { cluster: ClusterId, number: OrderNumber },
-    /// Intent: these temporary settings are about to be applied to this host's controller (S10). Without changes, the
-    /// controller is about to be restored.
+    /// Intent: these temporary settings are about to be applied to this host's controller (S10).
+    /// Without changes, the controller is about to be restored.
     Temporary {
         cluster: ClusterId,
         asked: TemporarySettings,
-        /// The settings that may be changed on the controller from here on, with their original values.
+        /// The settings that may be changed on the controller from here on, with their original
+        /// values.
         changed: Vec<TemporarySetting>,
     },
-    /// Legacy, no longer written: an older host agent's intent to change or restore a setting on every controller.
+    /// Legacy, no longer written: an older host agent's intent to change or restore a setting on
+    /// every controller.
     Effect {
         cluster: ClusterId,
         /// The setting and its original value.
@@ -172,7 +178,8 @@ impl EntryBody {
     }
 }
 
-/// A coordinator's authority. Terms compare only within one incarnation, incarnations only within one group.
+/// A coordinator's authority. Terms compare only within one incarnation, incarnations only within
+/// one group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Authority {
     /// Random id of the coordinator group.
@@ -213,7 +220,8 @@ pub enum Task {
     Undo,
     /// Roll back if the upgrade has not begun, else continue until the host is up.
     Abort,
-    /// An operator vouches for a fact that this host's nodes do not report. Valid until the lock is closed.
+    /// An operator vouches for a fact that this host's nodes do not report. Valid until the lock is
+    /// closed.
     Vouch {
         /// The fact, and who vouches for it.
         vouch: Vouch,
@@ -336,19 +344,20 @@ pub enum Event {
     },
     /// The step refused or failed.
     Failed { step: Step, code: Code, message: String },
-    /// Intent: the step is about to be undone. For the step `start` this checks whether it changed anything: the
-    /// executable is held again, and the metadata are compared with the backup.
+    /// Intent: the step is about to be undone. For the step `start` this checks whether it changed
+    /// anything: the executable is held again, and the metadata are compared with the backup.
     UndoStarted {
         step: Step,
         /// Which attempt, from 1.
         attempt: u32,
-        /// The step was undone earlier under this lock and not started since. Nodes that have gone down again meanwhile
-        /// are brought back up.
+        /// The step was undone earlier under this lock and not started since. Nodes that have gone
+        /// down again meanwhile are brought back up.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         again: bool,
     },
-    /// The step is undone and its journal cleared. For the step `start`: the new version cannot have done anything that
-    /// the old one could not follow, so rollback is possible again (S12).
+    /// The step is undone and its journal cleared. For the step `start`: the new version cannot
+    /// have done anything that the old one could not follow, so rollback is possible again
+    /// (S12).
     Undone { step: Step, seen: String, took_ms: u64 },
     /// The step could not be undone.
     UndoFailed { step: Step, code: Code, message: String },
@@ -365,7 +374,8 @@ pub enum Event {
     GoingDown {
         /// The nodes that are stopped next.
         nodes: Vec<NodeAlias>,
-        /// Keys captured as `true` in the same entry: no other entry may come between the last check and the signal.
+        /// Keys captured as `true` in the same entry: no other entry may come between the last
+        /// check and the signal.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         marks: Vec<String>,
     },
@@ -383,14 +393,14 @@ pub enum Event {
     },
 }
 
-// Maps entries to reports for the coordinator. A pure function of the entry, so that the same reports are resent after
-// a reconnect.
+// Maps entries to reports for the coordinator. A pure function of the entry, so that the same
+// reports are resent after a reconnect.
 
 /// Token, step, whether it is an undo, kind of report, and its summary.
 type ReportContent = (Token, Step, bool, ReportKind, String);
 
-/// Returns the report for the entry at `position`, if it has one. `chain` is the ledger's running hash at that
-/// position.
+/// Returns the report for the entry at `position`, if it has one. `chain` is the ledger's running
+/// hash at that position.
 pub fn entry_report(
     host: &HostId,
     position: u64,
@@ -414,9 +424,12 @@ pub fn entry_report(
         | EntryBody::Temporary { .. }
         | EntryBody::Effect { .. } => return None,
     };
+
     let staged_for =
         if let EntryBody::Staging { cluster, .. } = &entry.body { Some(cluster) } else { None };
-    let (host, cluster, at_ms) = (host.clone(), staged_for.cloned(), entry.at_ms);
+    let host = host.clone();
+    let cluster = staged_for.cloned();
+    let at_ms = entry.at_ms;
     let chain = chain.to_owned();
     Some(Report {
         host,

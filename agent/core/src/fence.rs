@@ -70,78 +70,83 @@ fn coordinator_refused(why: String) -> Refusal {
     Refusal { code: Code::CoordinatorRefused, why }
 }
 
-/// Checks a coordinator that claims to be the leader. The signature of `recovery_act` must already be verified. Returns
-/// the entry to record before the coordinator is obeyed.
+/// Checks a coordinator that claims to be the leader. The signature of `recovery_act` must already
+/// be verified. Returns the entry to record before the coordinator is obeyed.
 pub fn check_welcome(
     state: &State,
     claimed: &Authority,
     membership: u64,
     recovery_act: Option<&RecoveryAct>,
 ) -> Result<Option<EntryBody>, Refusal> {
-    let known = state.authority.as_ref();
+    let current = state.authority.as_ref();
     let superseded =
-        known.filter(|k| k.group == claimed.group && k.incarnation < claimed.incarnation);
-    if let Some(known) = superseded {
-        let proven = recovery_act.is_some_and(|recovery_act| {
+        current.filter(|it| it.group == claimed.group && it.incarnation < claimed.incarnation);
+    if let Some(current) = superseded {
+        let is_proven = recovery_act.is_some_and(|recovery_act| {
             recovery_act.group == claimed.group
                 && recovery_act.to == claimed.incarnation
-                && recovery_act.from >= known.incarnation
+                && recovery_act.from >= current.incarnation
         });
-        if !check_rule("raise-proven", proven) {
+        if !check_rule("raise-proven", is_proven) {
             return Err(coordinator_refused(format!(
-                "it has incarnation {}, this host agent knows {}, and no operator's signed act raises it",
-                claimed.incarnation, known.incarnation
+                "it has incarnation {}, this host agent knows {}, and no operator's signed act \
+                 raises it",
+                claimed.incarnation, current.incarnation
             )));
         }
     } else {
         check_authority(state, claimed)?;
         if !check_rule("membership-not-older", membership >= state.membership) {
             return Err(coordinator_refused(format!(
-                "it knows the group's membership of log entry {membership}, this host agent has seen that of {}: it was removed, or is a copy from before the group changed",
+                "it knows the group's membership of log entry {membership}, this host agent has \
+                 seen that of {}: it was removed, or is a copy from before the group changed",
                 state.membership
             )));
         }
     }
-    let has_changed = known != Some(claimed) || membership > state.membership;
+
+    let has_changed = current != Some(claimed) || membership > state.membership;
     Ok(has_changed.then(|| EntryBody::Welcomed { authority: claimed.clone(), membership }))
 }
 
-/// Checks a coordinator's authority. A higher incarnation is never accepted here: it needs the proof that [`check_welcome`]
-/// checks.
+/// Checks a coordinator's authority. A higher incarnation is never accepted here: it needs the
+/// proof that [`check_welcome`] checks.
 pub fn check_authority(state: &State, claimed: &Authority) -> Result<AuthorityRank, Refusal> {
     if claimed.group.is_empty() {
         return Err(stale_token("it names no coordinator group".to_owned()));
     }
-    let Some(known) = &state.authority else { return Ok(AuthorityRank::Higher) };
-    if known.group != claimed.group {
+
+    let Some(current) = &state.authority else { return Ok(AuthorityRank::Higher) };
+    if current.group != claimed.group {
         return Err(stale_token(format!(
             "it comes from coordinator group `{}`, this host agent belongs to `{}`",
-            claimed.group, known.group
+            claimed.group, current.group
         )));
     }
-    if claimed.incarnation > known.incarnation {
+    if claimed.incarnation > current.incarnation {
         return Err(coordinator_refused(format!(
             "incarnation {} is higher than {} and was not proven by an operator's act",
-            claimed.incarnation, known.incarnation
+            claimed.incarnation, current.incarnation
         )));
     }
-    let (claimed_epoch, known_epoch) =
-        ((claimed.incarnation, claimed.term), (known.incarnation, known.term));
-    match claimed_epoch.cmp(&known_epoch) {
+
+    let claimed_epoch = (claimed.incarnation, claimed.term);
+    let current_epoch = (current.incarnation, current.term);
+    match claimed_epoch.cmp(&current_epoch) {
         std::cmp::Ordering::Less if mutant_active("authority-not-older") => {
             Ok(AuthorityRank::Known)
         }
         std::cmp::Ordering::Less => Err(stale_token(format!(
             "it comes from incarnation {} term {}, this host agent has seen incarnation {} term {}",
-            claimed.incarnation, claimed.term, known.incarnation, known.term
+            claimed.incarnation, claimed.term, current.incarnation, current.term
         ))),
         std::cmp::Ordering::Equal => Ok(AuthorityRank::Known),
         std::cmp::Ordering::Greater => Ok(AuthorityRank::Higher),
     }
 }
 
-/// Checks a request to promise that every token up to `token` will be refused here. `locked_host` is the host to be locked
-/// under it, if the coordinator sends it.
+/// Checks a request to promise that every token up to `token` will be refused here. `locked_host`
+/// is the host to be locked under it, if the coordinator sends it.
 pub fn check_promise(
     state: &State,
     claimed: &Authority,
@@ -157,6 +162,7 @@ pub fn check_promise(
         let why = "0 is not a fencing token".to_owned();
         return PromiseVerdict::Refuse(Refusal { code: Code::BadRequest, why });
     }
+
     if let Some(lock) = &state.lock
         && !mutant_active("no-promise-while-held")
     {
@@ -174,19 +180,23 @@ pub fn check_promise(
         let why = format!("rollout {} has left this host down", mark.rollout);
         return PromiseVerdict::Refuse(Refusal { code: Code::HostLeftDown, why });
     }
+
     let is_recorded = locked_host
         .is_none_or(|host| state.promised_for.get(host).is_some_and(|promised| *promised >= token));
     if token <= state.floor && rank == AuthorityRank::Known && is_recorded {
         return PromiseVerdict::Already;
     }
-    let (cluster, authority, locked_host) =
-        (cluster.clone(), claimed.clone(), locked_host.cloned());
+
+    let cluster = cluster.clone();
+    let authority = claimed.clone();
+    let locked_host = locked_host.cloned();
     PromiseVerdict::Record(EntryBody::Promised { cluster, token, authority, held: locked_host })
 }
 
-/// Checks an operator's readmission that came with the welcome of `claimed` (S8). `stale_ledger` is set if the coordinators
-/// consider this ledger stale. Otherwise an open lock must finish first: its sequence ends, and after a reboot the host
-/// is up again. The caller ensures that no process of an earlier step still runs.
+/// Checks an operator's readmission that came with the welcome of `claimed` (S8). `stale_ledger` is
+/// set if the coordinators consider this ledger stale. Otherwise an open lock must finish first:
+/// its sequence ends, and after a reboot the host is up again. The caller ensures that no process
+/// of an earlier step still runs.
 pub fn check_readmission(
     state: &State,
     claimed: &Authority,
@@ -200,6 +210,7 @@ pub fn check_readmission(
     if let Err(refusal) = check_authority(state, claimed) {
         return ReadmissionVerdict::Refuse(refusal);
     }
+
     if let Some(lock) = &state.lock {
         if readmit.closes != Some(lock.token) {
             let why = format!(
@@ -216,7 +227,9 @@ pub fn check_readmission(
             return ReadmissionVerdict::Refuse(Refusal { code: Code::WrongState, why });
         }
     }
-    let (readmit, authority) = (readmit.clone(), claimed.clone());
+
+    let readmit = readmit.clone();
+    let authority = claimed.clone();
     ReadmissionVerdict::Record(Box::new(EntryBody::Readmitted { readmit, authority }))
 }
 
@@ -225,6 +238,7 @@ pub fn check_order(state: &State, order: &Order, boot_id: &str) -> OrderVerdict 
     if let Err(refusal) = check_authority(state, &order.authority) {
         return OrderVerdict::Refuse(refusal);
     }
+
     let last = state.cluster(&order.cluster).and_then(|c| c.last_order.as_ref());
     if let Some(last) = last
         && !check_rule("each-order-once", order.number > last.number)
@@ -237,6 +251,7 @@ pub fn check_order(state: &State, order: &Order, boot_id: &str) -> OrderVerdict 
     if order.number.0 == 0 {
         return OrderVerdict::Refuse(stale_token("an order needs a number".to_owned()));
     }
+
     let response = evaluate(state, order, boot_id);
     let body = EntryBody::Ordered {
         order: Box::new(order.clone()),
@@ -252,7 +267,8 @@ fn describe_out_of_order(order: &Order, last: &LastOrder) -> String {
         return format!("order {} comes after order {} was taken", order.number, last.number);
     }
     format!(
-        "order {} was taken before with another content, token or incarnation: it is not the same order",
+        "order {} was taken before with another content, token or incarnation: it is not the same \
+         order",
         order.number
     )
 }
@@ -320,6 +336,7 @@ fn evaluate_run(state: &State, order: &Order, plan: &grayfin_types::plan::Plan) 
         );
         return OrderResponse::reject(Code::TokenStale, why);
     }
+
     match validate_plan(state, order, plan) {
         Ok(()) if plan.kind().is_turn() => {
             OrderResponse::accept(Some(SequenceState::Running { step: Step::Guard }))
@@ -372,7 +389,9 @@ fn evaluate_retry(lock: &HostLock) -> OrderResponse {
 
 fn evaluate_undo(lock: &HostLock) -> OrderResponse {
     if !check_rule("no-undo-after-first-start", !lock.first_start) {
-        let why = "processes of the new version may have run on this host, and the first start rewrites metadata that the old version cannot read; the only option is to roll forward";
+        let why = "processes of the new version may have run on this host, and the first start \
+                   rewrites metadata that the old version cannot read; the only option is to roll \
+                   forward";
         return OrderResponse::reject(Code::UndoImpossible, why);
     }
     accept_with(lock, HostLock::undo)

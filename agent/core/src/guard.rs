@@ -1,5 +1,5 @@
-//! The local S4 check: may this host's nodes go down, given facts just probed from this host? It uses the rules in
-//! [`grayfin_types::cluster`], as the coordinators do.
+//! The local S4 check: may this host's nodes go down, given facts just probed from this host? It
+//! uses the rules in [`grayfin_types::cluster`], as the coordinators do.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,16 +30,19 @@ pub struct GuardInput<'a> {
     pub facts: &'a ClusterFacts,
     /// Every node of this host; all count as gone.
     pub gone: &'a BTreeSet<NodeAlias>,
-    /// Whether any of these nodes has a process. If not, stopping them loses no replica: a missing one may be on this
-    /// host, and only the upgrade may bring it back.
+    /// Whether any of these nodes has a process. If not, stopping them loses no replica: a missing
+    /// one may be on this host, and only the upgrade may bring it back.
     pub runs: bool,
-    /// The older version may damage this host's replicas, so none may be the last, even if nothing runs.
+    /// The older version may damage this host's replicas, so none may be the last, even if nothing
+    /// runs.
     pub is_rollback: bool,
     /// Which host each node is on, as the plan has it.
     pub hosts: &'a BTreeMap<NodeAlias, HostId>,
-    /// Older facts cause a refusal. The chunk scan may be older by as much as its rate limit requires.
+    /// Older facts cause a refusal. The chunk scan may be older by as much as its rate limit
+    /// requires.
     pub fact_age_max_ms: u64,
-    /// An operator overrode the capacity check for new partitions, the only part of S4 that can be overridden.
+    /// An operator overrode the capacity check for new partitions, the only part of S4 that can be
+    /// overridden.
     pub capacity_overridden: bool,
 }
 
@@ -49,7 +52,8 @@ impl GuardInput<'_> {
     }
 }
 
-/// Runs the safety check. Returns a description of what stays up, or the first reason not to stop the nodes.
+/// Runs the safety check. Returns a description of what stays up, or the first reason not to stop
+/// the nodes.
 pub fn check_safety(input: &GuardInput<'_>) -> Result<String, Refusal> {
     match evaluate(input) {
         Err(why) if why.code == Code::FactUnknown && mutant_active("guard-knows") => {
@@ -63,28 +67,32 @@ fn evaluate(input: &GuardInput<'_>) -> Result<String, Refusal> {
     let GuardInput { facts, gone, .. } = input;
     require_known("the leading DolphinDB controller", &facts.leader)?;
     let nodes = require_known("the list of nodes", &facts.nodes)?;
-    if let Some(stranger) = gone.iter().find(|a| !nodes.iter().any(|n| n.spec.alias == **a)) {
-        let message = format!("`{stranger}` of this host is not in the live configuration");
+    if let Some(unlisted) =
+        gone.iter().find(|alias| !nodes.iter().any(|node| node.spec.alias == **alias))
+    {
+        let message = format!("`{unlisted}` of this host is not in the live configuration");
         return Err(refuse(Code::NodesDiffer, message));
     }
-    let up = cluster::up_nodes(nodes);
-    let outage = Outage { up: &up, gone };
+
+    let up_nodes = cluster::up_nodes(nodes);
+    let outage = Outage { up: &up_nodes, gone };
     let controllers = check_controllers(nodes, &outage)?;
     check_raft_groups(facts, &outage)?;
     let chunks = check_chunks(input, &outage)?;
     let data_nodes = check_capacity(input, nodes, &outage)?;
+
     if !input.risks_replicas() {
-        let words = "nothing runs on this host, so no replica goes with it";
-        return Ok(format!("{controllers} and {data_nodes} stay; {words}"));
+        let note = "nothing runs on this host, so no replica goes with it";
+        return Ok(format!("{controllers} and {data_nodes} stay; {note}"));
     }
     Ok(format!("{controllers}, {data_nodes} and a current replica of each of {chunks} chunks stay"))
 }
 
-fn require_known<'a, T>(what: &str, probe: &'a Observed<T>) -> Result<&'a T, Refusal> {
+fn require_known<'a, T>(fact_name: &str, probe: &'a Observed<T>) -> Result<&'a T, Refusal> {
     match probe {
         Observed::Known(value) => Ok(value),
         Observed::Unknown(why) => {
-            Err(refuse(Code::FactUnknown, format!("{what} is unknown: {why}")))
+            Err(refuse(Code::FactUnknown, format!("{fact_name} is unknown: {why}")))
         }
     }
 }
@@ -101,7 +109,8 @@ fn check_controllers(nodes: &[ClusterNode], outage: &Outage<'_>) -> Result<Strin
         let silent =
             if silent.is_empty() { "none is silent".to_owned() } else { silent.join(", ") };
         let why = format!(
-            "{stay} of {of} configured DolphinDB controllers would stay, a majority must; silent besides this host's: {silent}"
+            "{stay} of {of} configured DolphinDB controllers would stay, a majority must; silent \
+             besides this host's: {silent}"
         );
         return Err(refuse(Code::QuorumAtRisk, why));
     }
@@ -133,6 +142,7 @@ fn check_chunks(input: &GuardInput<'_>, outage: &Outage<'_>) -> Result<u64, Refu
         let why = format!("{} chunks were counted and {placed} placed", chunks.total);
         return Err(refuse(Code::FactUnknown, why));
     }
+
     if mutant_active("replica-elsewhere") || !input.risks_replicas() {
         return Ok(chunks.total);
     }
@@ -141,14 +151,16 @@ fn check_chunks(input: &GuardInput<'_>, outage: &Outage<'_>) -> Result<u64, Refu
     {
         if let Some(placement) = loss.lost.first() {
             let why = format!(
-                "chunk `{}` ({} like it) would have no current replica on a live node of another host",
+                "chunk `{}` ({} like it) would have no current replica on a live node of another \
+                 host",
                 placement.example, placement.chunks
             );
             return Err(refuse(Code::ReplicaAtRisk, why));
         }
         if let Some(group) = loss.unsure {
             let why = format!(
-                "{} chunk(s) like `{}` had current replicas at {} address(es), and nodes have gone down since: the next scan tells",
+                "{} chunk(s) like `{}` had current replicas at {} address(es), and nodes have \
+                 gone down since: the next scan tells",
                 group.chunks, group.example, group.addresses
             );
             return Err(refuse(Code::FactUnknown, why));
@@ -162,13 +174,15 @@ fn check_capacity(
     nodes: &[ClusterNode],
     outage: &Outage<'_>,
 ) -> Result<String, Refusal> {
-    let (facts, data_nodes) = (input.facts, aliases_with_role(nodes, NodeRole::DataNode));
-    let stay = data_nodes.iter().filter(|alias| outage.up.contains(*alias));
-    let stay = stay.filter(|alias| !outage.gone.contains(*alias)).count();
-    let summary = format!("{stay} of {} data nodes", data_nodes.len());
+    let facts = input.facts;
+    let data_nodes = aliases_with_role(nodes, NodeRole::DataNode);
+    let live_nodes = data_nodes.iter().filter(|alias| outage.up.contains(*alias));
+    let remaining = live_nodes.filter(|alias| !outage.gone.contains(*alias)).count();
+    let summary = format!("{remaining} of {} data nodes", data_nodes.len());
     if input.capacity_overridden || data_nodes.is_disjoint(outage.gone) {
         return Ok(summary);
     }
+
     let factor = *require_known("dfsReplicationFactor", &facts.replication_factor)?;
     let level = *require_known("dfsReplicaReliabilityLevel", &facts.reliability_level)?;
     // A node that is not in the plan is placed by its address.

@@ -1,7 +1,7 @@
 //! The host sequence's state machine: the lock, the next step, undo, and crash recovery.
 //!
-//! Another tool's turn has three of the steps: `guard`; `stop`, which the tool performs while the host is lent to it;
-//! and `join`, which waits for the nodes. A turn is never undone.
+//! Another tool's turn has three of the steps: `guard`; `stop`, which the tool performs while the
+//! host is lent to it; and `join`, which waits for the nodes. A turn is never undone.
 
 mod leave_down;
 
@@ -31,8 +31,8 @@ pub struct HostLock {
     pub nodes: Vec<NodeAlias>,
     /// The last boot id that the sequence saw.
     pub boot_id: String,
-    /// The machine rebooted, either at a point from which the sequence cannot resume, or after the host was rolled back
-    /// to the old version.
+    /// The machine rebooted, either at a point from which the sequence cannot resume, or after the
+    /// host was rolled back to the old version.
     pub restarted: bool,
     /// Every step that was begun since the last retry.
     pub steps: BTreeMap<Step, StepProgress>,
@@ -49,8 +49,8 @@ pub struct HostLock {
     pub start_failures: u32,
     /// Nodes for which a down action was begun; not empty means disturbed.
     pub down: Vec<NodeAlias>,
-    /// An operator retried after a failed undo. Somebody may have started the old version by hand meanwhile, so the
-    /// backup may lack its nodes' writes.
+    /// An operator retried after a failed undo. Somebody may have started the old version by hand
+    /// meanwhile, so the backup may lack its nodes' writes.
     pub backup_may_be_old: bool,
     pub captured: BTreeMap<String, Value>,
     pub journal: Vec<(Step, String, Value)>,
@@ -122,9 +122,10 @@ impl HostLock {
         self.steps.get(&step) == Some(&StepProgress::Done)
     }
 
-    /// Returns the step whose undo must be repeated to bring the host up. An earlier undo does not count after a retry,
-    /// because a reboot or a person may have stopped nodes since. So a disturbed host is verified to be up before the
-    /// sequence ends as undone, and again after a reboot.
+    /// Returns the step whose undo must be repeated to bring the host up. An earlier undo does not
+    /// count after a retry, because a reboot or a person may have stopped nodes since. So a
+    /// disturbed host is verified to be up before the sequence ends as undone, and again after
+    /// a reboot.
     pub fn undo_to_repeat(&self) -> Option<Step> {
         let must_repeat = match &self.phase {
             Phase::Undoing => !self.steps.contains_key(&Step::Quiesce),
@@ -136,17 +137,20 @@ impl HostLock {
         (must_repeat && self.is_disturbed() && !self.first_start).then_some(Step::Quiesce)
     }
 
-    /// Returns the nodes that this lock left down after a failed undo, from an operator's retry until the guard has
-    /// passed. `None` if nothing was stopped, or if everything was rolled back. Empty for a host that was down from the
-    /// beginning: it had no nodes to stop, but its interlock is on.
+    /// Returns the nodes that this lock left down after a failed undo, from an operator's retry
+    /// until the guard has passed. `None` if nothing was stopped, or if everything was rolled
+    /// back. Empty for a host that was down from the beginning: it had no nodes to stop, but
+    /// its interlock is on.
     pub fn nodes_left_down(&self) -> Option<&[NodeAlias]> {
-        let kept_down = self.is_disturbed() || self.has_begun(Step::Backup);
-        let is_left_down = kept_down && self.has_begun(Step::Quiesce) && !self.is_done(Step::Guard);
+        let is_kept_down = self.is_disturbed() || self.has_begun(Step::Backup);
+        let is_left_down =
+            is_kept_down && self.has_begun(Step::Quiesce) && !self.is_done(Step::Guard);
         is_left_down.then_some(self.down.as_slice())
     }
 
-    /// Whether a start has failed for good and it is not yet checked whether the new version changed anything. If it
-    /// did not, rollback is possible (S12). A restart has nothing to roll back to: the same start would fail again.
+    /// Whether a start has failed for good and it is not yet checked whether the new version
+    /// changed anything. If it did not, rollback is possible (S12). A restart has nothing to
+    /// roll back to: the same start would fail again.
     pub fn needs_start_proof(&self) -> bool {
         let is_checked = matches!(
             self.steps.get(&Step::Start),
@@ -207,8 +211,8 @@ impl HostLock {
                 SequenceState::Running { step: self.current_step().unwrap_or(Step::Join) }
             }
             Phase::Undoing | Phase::Stuck | Phase::LeavingDown | Phase::Ended(_) => {
-                let failed = self.failure.as_ref().map(|failure| failure.step);
-                SequenceState::Running { step: failed.unwrap_or(Step::Guard) }
+                let failed_step = self.failure.as_ref().map(|failure| failure.step);
+                SequenceState::Running { step: failed_step.unwrap_or(Step::Guard) }
             }
         }
     }
@@ -223,14 +227,15 @@ impl HostLock {
         let owned_key = key.to_owned();
         self.journal
             .iter()
-            .filter(move |(s, k, _)| *s == step && *k == owned_key)
+            .filter(move |(line_step, line_key, _)| *line_step == step && *line_key == owned_key)
             .map(|(_, _, value)| value)
     }
 }
 
 impl HostLock {
-    /// Whether the lock may be closed: the host is up with the new version, was never disturbed, or is up again with
-    /// the old version (S3). A later reboot is handled by [`Self::for_boot`] and [`Self::undo_to_repeat`].
+    /// Whether the lock may be closed: the host is up with the new version, was never disturbed, or
+    /// is up again with the old version (S3). A later reboot is handled by [`Self::for_boot`]
+    /// and [`Self::undo_to_repeat`].
     pub(crate) fn can_close(&self) -> bool {
         match &self.phase {
             Phase::Ended(
@@ -259,13 +264,13 @@ impl HostLock {
             self.reset_start_steps();
             self.start_failures = 0;
         } else {
-            // An undone step starts over. A half-done step stays begun, so that it is undone if the guard, which always
-            // runs again (S4), refuses.
+            // An undone step starts over. A half-done step stays begun, so that it is undone if the
+            // guard, which always runs again (S4), refuses.
             self.steps
                 .retain(|step, progress| *step != Step::Guard && *progress != StepProgress::Undone);
             self.backup_may_be_old = self.has_begun(Step::Backup);
-            // The package was moved into the installation and back, and anybody may have changed it there.
-            // It is verified again before anything is stopped (S5).
+            // The package was moved into the installation and back, and anybody may have changed it
+            // there. It is verified again before anything is stopped (S5).
             if !self.has_begun(Step::Upgrade) {
                 self.steps.remove(&Step::Stage);
             }
@@ -273,6 +278,7 @@ impl HostLock {
                 *progress = StepProgress::Failed;
             }
         }
+
         self.failure = None;
         self.undone_for = None;
         self.wanted = OperatorRequest::Nothing;
@@ -326,9 +332,9 @@ impl HostLock {
         self.phase = Phase::Undoing;
     }
 
-    /// Marks the steps that a ledger omits before this event as done. Only for replay: the build that wrote the ledger
-    /// ran every step that it knew, because [`Self::apply`] enforces their order. A step that stops, replaces or starts
-    /// something is never assumed done.
+    /// Marks the steps that a ledger omits before this event as done. Only for replay: the build
+    /// that wrote the ledger ran every step that it knew, because [`Self::apply`] enforces
+    /// their order. A step that stops, replaces or starts something is never assumed done.
     pub(crate) fn skip_unknown_steps(&mut self, event: &Event) {
         let (Event::Started { step, .. } | Event::Failed { step, .. }) = event else { return };
         while let Some(missing) = self.current_step()
@@ -344,15 +350,15 @@ impl HostLock {
         match event {
             Event::Started { step, attempt } => self.apply_started(*step, *attempt)?,
             Event::FirstStart => {
-                self.require_progress(Step::Start, Phase::Forward, |p| {
-                    matches!(p, StepProgress::Begun(_))
+                self.require_progress(Step::Start, Phase::Forward, |progress| {
+                    matches!(progress, StepProgress::Begun(_))
                 })?;
                 self.check_can_continue()?;
                 self.first_start = true;
             }
             Event::Finished { step, .. } => {
-                self.require_progress(*step, Phase::Forward, |p| {
-                    matches!(p, StepProgress::Begun(_))
+                self.require_progress(*step, Phase::Forward, |progress| {
+                    matches!(progress, StepProgress::Begun(_))
                 })?;
                 if !check_rule("first-start-written", *step != Step::Start || self.first_start) {
                     return Err("a start without the first-start intent".to_owned());
@@ -367,23 +373,25 @@ impl HostLock {
                 self.steps.insert(Step::Start, StepProgress::UndoBegun(*attempt));
             }
             Event::Undone { step: Step::Start, .. } => {
-                self.require_progress(Step::Start, Phase::Stuck, |p| {
-                    matches!(p, StepProgress::UndoBegun(_))
+                self.require_progress(Step::Start, Phase::Stuck, |progress| {
+                    matches!(progress, StepProgress::UndoBegun(_))
                 })?;
                 self.steps.insert(Step::Start, StepProgress::Undone);
                 (self.first_start, self.start_failures) = (false, 0);
                 self.append_to_failure("the metadata are as they were, so an abort can undo it");
             }
             Event::UndoFailed { step: Step::Start, message, .. } => {
-                self.require_progress(Step::Start, Phase::Stuck, |p| {
-                    matches!(p, StepProgress::UndoBegun(_))
+                self.require_progress(Step::Start, Phase::Stuck, |progress| {
+                    matches!(progress, StepProgress::UndoBegun(_))
                 })?;
                 self.steps.insert(Step::Start, StepProgress::UndoFailed);
                 self.append_to_failure(&format!("the start cannot be undone: {message}"));
             }
             Event::UndoStarted { step, attempt, again } => {
                 if !*again {
-                    self.require_progress(*step, Phase::Undoing, |p| p != StepProgress::Undone)?;
+                    self.require_progress(*step, Phase::Undoing, |progress| {
+                        progress != StepProgress::Undone
+                    })?;
                 } else if self.undo_to_repeat() != Some(*step) {
                     return Err(format!("step `{step}` is not one to be undone again"));
                 }
@@ -395,15 +403,15 @@ impl HostLock {
                 self.steps.insert(*step, StepProgress::UndoBegun(*attempt));
             }
             Event::Undone { step, .. } => {
-                self.require_progress(*step, Phase::Undoing, |p| {
-                    matches!(p, StepProgress::UndoBegun(_))
+                self.require_progress(*step, Phase::Undoing, |progress| {
+                    matches!(progress, StepProgress::UndoBegun(_))
                 })?;
                 self.steps.insert(*step, StepProgress::Undone);
                 self.journal.retain(|(line_step, _, _)| line_step != step);
             }
             Event::UndoFailed { step, code, message } => {
-                self.require_progress(*step, Phase::Undoing, |p| {
-                    matches!(p, StepProgress::UndoBegun(_))
+                self.require_progress(*step, Phase::Undoing, |progress| {
+                    matches!(progress, StepProgress::UndoBegun(_))
                 })?;
                 self.steps.insert(*step, StepProgress::UndoFailed);
                 self.phase = Phase::Stuck;
@@ -466,6 +474,7 @@ impl HostLock {
         if self.phase != Phase::Forward || self.current_step() != Some(step) {
             return Err(format!("step `{step}` failed while it was not its turn"));
         }
+
         if self.steps.contains_key(&step) {
             self.steps.insert(step, StepProgress::Failed);
         }
@@ -477,6 +486,7 @@ impl HostLock {
                 return Ok(());
             }
         }
+
         self.failure = Some(StepFailure { step, code, message: message.to_owned() });
         let can_undo =
             check_rule("no-undo-after-first-start", !self.first_start) && !self.is_returned();
@@ -493,30 +503,32 @@ impl HostLock {
 
     fn apply_undo_failed(&mut self, step: Step, code: Code, message: &str) {
         self.undone_for = self.failure.take();
-        let because = self.undone_for.as_ref().map_or_else(String::new, |f| {
+        let cause = self.undone_for.as_ref().map_or_else(String::new, |failure| {
             format!(
                 "; it was to be undone because step `{}` failed: {} {}",
-                f.step, f.code, f.message
+                failure.step, failure.code, failure.message
             )
         });
+
         // These two are preserved: as the host is, rolling forward is the only option.
         let is_refusal = matches!(code, Code::UndoImpossible | Code::ExecutableReplaced);
         let reported_code = if is_refusal { code } else { Code::UndoFailed };
         self.failure = Some(StepFailure {
             step,
             code: reported_code,
-            message: format!("undoing step `{step}` failed: {code} {message}{because}"),
+            message: format!("undoing step `{step}` failed: {code} {message}{cause}"),
         });
     }
 
     fn apply_going_down(&mut self, nodes: &[NodeAlias], marks: &[String]) -> Result<(), String> {
-        let stopping = self.phase == Phase::Forward
+        let is_stopping = self.phase == Phase::Forward
             && self.is_done(Step::Guard)
             && self.current_step().is_some_and(Step::takes_nodes_down);
-        if !stopping {
+        if !is_stopping {
             return Err("nodes go down outside `quiesce` and `stop`".to_owned());
         }
         self.check_can_continue()?;
+
         for node in nodes {
             if !self.down.contains(node) {
                 self.down.push(node.clone());
@@ -531,14 +543,16 @@ impl HostLock {
     fn apply_host_restarted(&mut self, boot_id: &str) {
         boot_id.clone_into(&mut self.boot_id);
         match &self.phase {
-            // The observed nodes are gone. The tool may still run elsewhere: the coordinators keep the host lent.
+            // The observed nodes are gone. The tool may still run elsewhere: the coordinators keep
+            // the host lent.
             _ if self.is_lent() || self.is_returned() => self.retry(),
             // Processes of the new version are gone: they are started again.
             Phase::Forward | Phase::Ended(SequenceState::Up) if self.first_start => {
                 self.reset_start_steps();
                 self.phase = Phase::Forward;
             }
-            // The interlock is on and the backup complete: nothing can have run, so the upgrade may continue.
+            // The interlock is on and the backup complete: nothing can have run, so the upgrade may
+            // continue.
             Phase::Forward if self.is_done(Step::Backup) => {}
             // It is unknown which nodes have started: roll back.
             Phase::Forward if self.has_begun(Step::Quiesce) => self.restarted = true,
@@ -573,6 +587,7 @@ impl HostLock {
         if !is_valid {
             return Err(format!("end {state:?} while the sequence is {:?}", self.phase));
         }
+
         self.wanted = OperatorRequest::Nothing;
         self.phase = Phase::Ended(state.clone());
         Ok(())
@@ -581,14 +596,15 @@ impl HostLock {
 
 // Computes the next action from the ledger's state and the last outcome.
 //
-// The runner calls `next` in a loop, also after a crash. It needs no state but the `HostLock`: if the last outcome was
-// lost, the step is checked again.
+// The runner calls `next` in a loop, also after a crash. It needs no state but the `HostLock`: if
+// the last outcome was lost, the step is checked again.
 
 /// The steps of a turn that another tool takes.
 const TURN_STEPS: [Step; 3] = [Step::Guard, Step::Stop, Step::Join];
 
-/// How often a step, or its undo, is attempted before it counts as failed. Each crash of the host agent during the step
-/// costs one attempt, so a step that kills the host agent, for example by exhausting memory, is not repeated forever.
+/// How often a step, or its undo, is attempted before it counts as failed. Each crash of the host
+/// agent during the step costs one attempt, so a step that kills the host agent, for example by
+/// exhausting memory, is not repeated forever.
 pub const ATTEMPTS_MAX: u32 = 8;
 
 /// The state machine's inputs besides the ledger.
@@ -613,7 +629,8 @@ pub enum ActionOutcome {
     Released(Result<(), String>),
 }
 
-/// The result of a step's precheck. A step that is already done is skipped, which makes steps idempotent.
+/// The result of a step's precheck. A step that is already done is skipped, which makes steps
+/// idempotent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PrecheckResult {
     /// The step's effect is already in place.
@@ -638,7 +655,8 @@ pub enum NextAction {
     Idle,
     /// Record this event, then call again without an outcome.
     Write(Event),
-    /// Settle, check that the installation can be started, and undo what keeps its nodes from starting.
+    /// Settle, check that the installation can be started, and undo what keeps its nodes from
+    /// starting.
     Release,
     /// Settle, then run the step's precheck.
     Check(Step),
@@ -690,13 +708,15 @@ fn next_forward(lock: &HostLock, outcome: Option<&ActionOutcome>) -> NextAction 
             format!("the machine was restarted at step `{step}`, before the backup was complete");
         return fail(step, Code::HostRestarted, message);
     }
+
     match outcome {
         // A step's result is recorded even if an operator's request is pending.
-        Some(ActionOutcome::Ran(ran, result)) if *ran == step => {
+        Some(ActionOutcome::Ran(ran_step, result)) if *ran_step == step => {
             return record_result(lock, step, result);
         }
-        Some(ActionOutcome::Checked(checked, _)) if *checked == step && lock.must_roll_back() => {}
-        Some(ActionOutcome::Checked(checked, precheck)) if *checked == step => {
+        Some(ActionOutcome::Checked(checked_step, _))
+            if *checked_step == step && lock.must_roll_back() => {}
+        Some(ActionOutcome::Checked(checked_step, precheck)) if *checked_step == step => {
             return next_after_precheck(lock, step, precheck);
         }
         // An outcome for another step or action is ignored.
@@ -708,6 +728,7 @@ fn next_forward(lock: &HostLock, outcome: Option<&ActionOutcome>) -> NextAction 
         )
         | None => {}
     }
+
     if lock.must_roll_back() {
         return fail(step, Code::Aborted, format!("an operator asked for it before step `{step}`"));
     }
@@ -718,9 +739,9 @@ fn next_forward(lock: &HostLock, outcome: Option<&ActionOutcome>) -> NextAction 
 }
 
 fn joined_processes(lock: &HostLock, step: Step) -> Option<Processes> {
-    let joined = lock.journal(step, JOINED_PROCESSES).last()?;
-    let joined = BTreeMap::<NodeAlias, ProcessIdentity>::deserialize(joined).ok()?;
-    let nodes = joined.into_iter().map(|(alias, id)| (alias, id.key(&lock.boot_id))).collect();
+    let line = lock.journal(step, JOINED_PROCESSES).last()?;
+    let identities = BTreeMap::<NodeAlias, ProcessIdentity>::deserialize(line).ok()?;
+    let nodes = identities.into_iter().map(|(alias, id)| (alias, id.key(&lock.boot_id))).collect();
     Some(Processes { boot_id: lock.boot_id.clone(), nodes })
 }
 
@@ -733,12 +754,12 @@ fn record_result(
         Ok(success) => {
             let backup_line = lock.journal(step, BACKUP_TAKEN).last();
             let backup = backup_line.and_then(|it| VerifiedBackup::deserialize(it).ok());
-            let names = |key| {
+            let journaled_names = |key| {
                 let line = lock.journal(step, key).last();
                 line.and_then(|it| Vec::deserialize(it).ok()).unwrap_or_default()
             };
-            let units_down = names(UNITS_DOWN);
-            let missing_objects = names(MISSING_OBJECTS);
+            let units_down = journaled_names(UNITS_DOWN);
+            let missing_objects = journaled_names(MISSING_OBJECTS);
             let StepSuccess { seen, took_ms } = success.clone();
             let processes = joined_processes(lock, step);
             Event::Finished { step, seen, took_ms, backup, units_down, processes, missing_objects }
@@ -750,22 +771,25 @@ fn record_result(
 }
 
 fn next_after_precheck(lock: &HostLock, step: Step, precheck: &PrecheckResult) -> NextAction {
-    let already = match precheck {
+    let is_done = match precheck {
         PrecheckResult::Refused(failure) => {
             return fail(step, failure.code, failure.message.clone());
         }
         PrecheckResult::AlreadyDone => true,
         PrecheckResult::Ready => false,
     };
+
     let attempts =
         if let Some(StepProgress::Begun(count)) = lock.steps.get(&step) { *count } else { 0 };
     let attempt = attempts.saturating_add(1);
     if attempt > ATTEMPTS_MAX {
         let message = format!(
-            "step `{step}` was begun {ATTEMPTS_MAX} times and never ended: something ends the host agent in the middle of it"
+            "step `{step}` was begun {ATTEMPTS_MAX} times and never ended: something ends the \
+             host agent in the middle of it"
         );
         return fail(step, Code::Internal, message);
     }
+
     // Write the intent also for a step that is done already, so that it is undone if need be.
     let mut intents = vec![Event::Started { step, attempt }];
     if step == Step::Upgrade && mutant_active("written-before-done") {
@@ -774,7 +798,7 @@ fn next_after_precheck(lock: &HostLock, step: Step, precheck: &PrecheckResult) -
     if step == Step::Start && !lock.first_start && !mutant_active("first-start-written") {
         intents.push(Event::FirstStart);
     }
-    NextAction::Run { intents, step, already, attempt }
+    NextAction::Run { intents, step, already: is_done, attempt }
 }
 
 fn fail(step: Step, code: Code, message: String) -> NextAction {
@@ -792,13 +816,13 @@ fn next_rollback(lock: &HostLock, outcome: Option<&ActionOutcome>) -> NextAction
 fn undo_step(
     lock: &HostLock,
     step: Step,
-    again: bool,
+    is_repeat: bool,
     outcome: Option<&ActionOutcome>,
 ) -> NextAction {
     let attempts =
         if let Some(StepProgress::UndoBegun(count)) = lock.steps.get(&step) { *count } else { 0 };
-    if let Some(ActionOutcome::Undid(undid, result)) = outcome
-        && *undid == step
+    if let Some(ActionOutcome::Undid(undone_step, result)) = outcome
+        && *undone_step == step
         && attempts > 0
     {
         return NextAction::Write(match result {
@@ -810,14 +834,16 @@ fn undo_step(
             }
         });
     }
+
     let attempt = attempts.saturating_add(1);
     if attempt > ATTEMPTS_MAX {
         let message = format!(
-            "undoing step `{step}` was begun {ATTEMPTS_MAX} times and never ended: something ends the host agent in the middle of it"
+            "undoing step `{step}` was begun {ATTEMPTS_MAX} times and never ended: something ends \
+             the host agent in the middle of it"
         );
         return NextAction::Write(Event::UndoFailed { step, code: Code::Internal, message });
     }
-    let intent = Event::UndoStarted { step, attempt, again };
+    let intent = Event::UndoStarted { step, attempt, again: is_repeat };
     NextAction::Undo { intent, step, attempt }
 }
 
@@ -838,6 +864,6 @@ fn failed_state(lock: &HostLock) -> SequenceState {
 fn failure_reason(lock: &HostLock) -> (Step, Code, String) {
     lock.failure.as_ref().map_or_else(
         || (Step::Guard, Code::Internal, "the reason was not recorded".to_owned()),
-        |f| (f.step, f.code, f.message.clone()),
+        |failure| (failure.step, failure.code, failure.message.clone()),
     )
 }

@@ -1,17 +1,21 @@
 //! The host agent's decisions, pure: no IO, no clock, no randomness, no logging.
 //!
-//! A host agent persists all its state in its ledger, a list of [`LedgerEntry`]. Folding the entries gives the
-//! [`State`]; nothing else is trusted after a crash. These modules decide from the state:
+//! A host agent persists all its state in its ledger, a list of [`LedgerEntry`]. Folding the
+//! entries gives the [`State`]; nothing else is trusted after a crash. These modules decide from
+//! the state:
 //!
 //! - [`fence`]: whether a promise may be given and an order accepted (S2, S3, S8);
-//! - [`host_sequence`]: the next action of the host sequence, its undo and its recovery (S6, S8, S12);
+//! - [`host_sequence`]: the next action of the host sequence, its undo and its recovery (S6, S8,
+//!   S12);
 //! - [`staging`]: the same for staging, which needs no lock;
 //! - [`entries`]: the report to the coordinator for each entry;
 //! - [`guard`]: whether this host may go down, given facts that it has just probed (S4);
-//! - [`temporary_settings`]: the settings of this host's DolphinDB controller while a host is down (S10).
+//! - [`temporary_settings`]: the settings of this host's DolphinDB controller while a host is down
+//!   (S10).
 //!
-//! Only [`State::apply`] changes a state. It rejects entries that would break a rule, so that a bug elsewhere causes an
-//! error and never reaches the disk. [`fold`] also reads ledgers of builds that knew fewer steps.
+//! Only [`State::apply`] changes a state. It rejects entries that would break a rule, so that a bug
+//! elsewhere causes an error and never reaches the disk. [`fold`] also reads ledgers of builds that
+//! knew fewer steps.
 
 #![cfg_attr(
     not(test),

@@ -43,7 +43,8 @@ pub fn next_action(
             StagingAction::Write(StagingEvent::Failed {
                 code: Code::Internal,
                 message: format!(
-                    "staging was begun {ATTEMPTS_MAX} times and never ended: something ends the host agent in the middle of it"
+                    "staging was begun {ATTEMPTS_MAX} times and never ended: something ends the \
+                     host agent in the middle of it"
                 ),
             })
         }

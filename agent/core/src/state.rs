@@ -28,7 +28,8 @@ pub struct RecordedSettings {
 
 /// Everything that a host agent knows durably.
 ///
-/// A compacted ledger stores it as it is. So a new field here, or in one of its parts, needs `#[serde(default)]`.
+/// A compacted ledger stores it as it is. So a new field here, or in one of its parts, needs
+/// `#[serde(default)]`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct State {
     /// Number of entries folded; the last entry's position.
@@ -39,8 +40,8 @@ pub struct State {
     pub host: Option<HostId>,
     /// The highest authority ever seen.
     pub authority: Option<Authority>,
-    /// The newest membership of its group within that incarnation. A coordinator that knows an older
-    /// one was removed, or is a copy from before the group grew.
+    /// The newest membership of its group within that incarnation. A coordinator that knows an
+    /// older one was removed, or is a copy from before the group grew.
     pub membership: u64,
     /// Tokens up to this one are refused. One floor for the machine: tokens are unique in a group,
     /// and a machine that serves two clusters has one lock over both (S1).
@@ -50,11 +51,11 @@ pub struct State {
     pub lock: Option<HostLock>,
     /// The last readmission (S8).
     pub readmitted: Option<String>,
-    /// The largest token that this ledger accounts for: opened or closed here, or below the floor of a readmission. A
-    /// host that was locked under a larger one has lost its ledger (S8).
+    /// The largest token that this ledger accounts for: opened or closed here, or below the floor
+    /// of a readmission. A host that was locked under a larger one has lost its ledger (S8).
     pub own: Token,
-    /// For each host, the largest token promised for locking it. Coordinators restored from an older state learn from
-    /// it which host may be disturbed (S2, S8).
+    /// For each host, the largest token promised for locking it. Coordinators restored from an
+    /// older state learn from it which host may be disturbed (S2, S8).
     pub promised_for: BTreeMap<HostId, Token>,
     /// Per cluster.
     pub clusters: BTreeMap<ClusterId, Cluster>,
@@ -78,7 +79,8 @@ pub struct Cluster {
     pub left_down: Option<LeftDown>,
 }
 
-/// A cluster's last order, with enough detail to distinguish a duplicate from another order with the same number.
+/// A cluster's last order, with enough detail to distinguish a duplicate from another order with
+/// the same number.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LastOrder {
     pub number: OrderNumber,
@@ -87,7 +89,8 @@ pub struct LastOrder {
     pub answer: OrderResponse,
 }
 
-/// Identifies an order, to detect duplicates. The Raft term is left out: a resent order may have a newer one.
+/// Identifies an order, to detect duplicates. The Raft term is left out: a resent order may have a
+/// newer one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OrderFingerprint {
     /// The incarnation of the coordinators that sent it.
@@ -219,6 +222,7 @@ impl State {
         if self.ledger.is_none() != matches!(body, EntryBody::Made { .. }) {
             return Err("the first entry, and no other, says whose ledger it is".to_owned());
         }
+
         match body {
             EntryBody::Made { ledger, host } => {
                 self.ledger = Some(ledger.clone());
@@ -239,8 +243,8 @@ impl State {
                 self.raise_authority(authority)?;
                 self.membership = *membership;
             }
-            EntryBody::Promised { token, authority, held, .. } => {
-                self.apply_promised(*token, authority, held.as_ref())?;
+            EntryBody::Promised { token, authority, held: locked_host, .. } => {
+                self.apply_promised(*token, authority, locked_host.as_ref())?;
             }
             EntryBody::Readmitted { readmit, authority } => {
                 self.apply_readmitted(readmit, authority)?;
@@ -257,8 +261,8 @@ impl State {
                     return Err(format!("no canary report is owed for order {number}"));
                 }
             }
-            EntryBody::Temporary { cluster, asked, changed } => {
-                self.set_temporary(cluster, asked, changed)?;
+            EntryBody::Temporary { cluster, asked: requested, changed } => {
+                self.set_temporary(cluster, requested, changed)?;
             }
             EntryBody::Effect { cluster, debt } => self.replay_setting_intent(cluster, debt),
             EntryBody::Sequence { token, event } => self.apply_sequence(*token, event)?,
@@ -274,12 +278,9 @@ impl State {
     ) -> Result<(), String> {
         let recorded_version = self.recorded_settings(cluster).asked.version;
         if requested.version < recorded_version {
-            return Err(format!(
-                "settings {} after {known}",
-                requested.version,
-                known = recorded_version
-            ));
+            return Err(format!("settings {} after {recorded_version}", requested.version));
         }
+
         self.clusters.entry(cluster.clone()).or_default().temporary =
             RecordedSettings { asked: requested.clone(), changed: changed.to_vec() };
         Ok(())
@@ -299,6 +300,7 @@ impl State {
         ) {
             return Err("an older authority after a newer one".to_owned());
         }
+
         if authority.incarnation > current.incarnation {
             self.membership = 0;
         }
@@ -320,6 +322,7 @@ impl State {
         {
             return Err(format!("a promise while lock {} is open", lock.token));
         }
+
         self.raise_authority(authority)?;
         if !mutant_active("promise-kept") {
             self.floor = self.floor.max(token);
@@ -337,6 +340,7 @@ impl State {
         {
             return Err(format!("a readmission that does not name lock {}", lock.token));
         }
+
         self.raise_authority(authority)?;
         if !mutant_active("readmitted-takes-floor") {
             self.floor = self.floor.max(readmit.floor).max(readmit.closes.unwrap_or_default());
@@ -346,6 +350,7 @@ impl State {
             self.own = self.own.max(self.floor);
         }
         self.lock = None;
+
         for (cluster, number) in &readmit.orders {
             let cluster = self.clusters.entry(cluster.clone()).or_default();
             if cluster.last_order.as_ref().is_none_or(|last| last.number < *number) {
@@ -355,10 +360,12 @@ impl State {
                     Some(LastOrder { number: *number, taken: None, answer: response });
             }
         }
+
         if readmit.forget {
             for cluster in self.clusters.values_mut() {
                 let Cluster { last_order, temporary, .. } = std::mem::take(cluster);
-                // A stale copy of the ledger does not know what was changed after the copy was made.
+                // A stale copy of the ledger does not know what was changed after the copy was
+                // made.
                 let temporary =
                     RecordedSettings { changed: temporary.changed, ..RecordedSettings::default() };
                 *cluster = Cluster { last_order, temporary, ..Cluster::default() };
@@ -381,10 +388,12 @@ impl State {
             // Checks first, so that an illegal entry changes nothing.
             self.check_accepted(order)?;
         }
+
         self.raise_authority(&order.authority)?;
         if response.accepted {
             self.apply_accepted(order, boot_id);
         }
+
         let cluster = self.clusters.entry(order.cluster.clone()).or_default();
         cluster.last_order = Some(LastOrder {
             number: order.number,
@@ -478,10 +487,10 @@ impl State {
             Task::Close => {
                 self.floor = self.floor.max(order.token);
                 self.own = self.own.max(order.token);
-                let closed = self.lock.take_if(|lock| lock.token == order.token);
+                let closed_lock = self.lock.take_if(|lock| lock.token == order.token);
                 // A turn compares no identities, and judges no node.
                 if let Some(lock) =
-                    closed.filter(|it| !it.is_turn() && it.state() == SequenceState::Up)
+                    closed_lock.filter(|it| !it.is_turn() && it.state() == SequenceState::Up)
                 {
                     self.clear_left_down(&lock.cluster, lock.token);
                 }
@@ -528,6 +537,7 @@ impl State {
         let staging = staging
             .filter(|s| s.number == number)
             .ok_or_else(|| format!("staging for order {number}, which is not the newest"))?;
+
         staging.stage = match (event, staging.stage) {
             (StagingEvent::Started { attempt }, StagingState::Pending(_)) => {
                 StagingState::Pending(*attempt)

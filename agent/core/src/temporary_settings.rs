@@ -8,8 +8,9 @@ use grayfin_types::{
 
 use crate::state::State;
 
-/// Returns the settings that are changed on the controller once `requested` is applied, with their original values. Record
-/// them first. `interval_s` is the controller's restart interval, if it reports one.
+/// Returns the settings that are changed on the controller once `requested` is applied, with their
+/// original values. Record them first. `interval_s` is the controller's restart interval, if it
+/// reports one.
 pub fn planned_changes(
     state: &State,
     cluster: &ClusterId,
@@ -17,15 +18,16 @@ pub fn planned_changes(
     interval_s: Option<u64>,
 ) -> Vec<TemporarySetting> {
     let recorded = state.recorded_settings(cluster);
-    // A replacement ledger does not know what its predecessor changed. Nor does the ledger of an older host agent,
-    // because any such agent could change every controller.
+    // A replacement ledger does not know what its predecessor changed. Nor does the ledger of an
+    // older host agent, because any such agent could change every controller.
     let has_history = requested.version > 1 || state.readmitted.is_some();
     let is_history_lost =
         recorded.asked.version == 0 && has_history && !mutant_active("original-is-the-sites-own");
-    // Nor can it know later whether an interval of 0 is the site's own: the coordinators send the other controllers'
-    // value.
+    // Nor can it know later whether an interval of 0 is the site's own: the coordinators send the
+    // other controllers' value.
     let is_zero_ambiguous = is_history_lost
         || state.readmitted.is_some() && !mutant_active("original-is-the-sites-own");
+
     let mut changes = recorded.changed;
     if mutant_active("original-captured-once") {
         changes.clear();
@@ -46,12 +48,13 @@ pub fn planned_changes(
     changes
 }
 
-/// Whether to wait for calls that an earlier host agent process sent to the controller without a response, and that may
-/// still take effect.
+/// Whether to wait for calls that an earlier host agent process sent to the controller without a
+/// response, and that may still take effect.
 ///
-/// Only re-applying settings needs no wait. A restore does, even if an earlier process began the same one: a ledger
-/// without changes must also guarantee that no late call is in flight. The next lock relies on that, in whichever
-/// process it runs. A replacement ledger knows of no calls and cannot give the guarantee.
+/// Only re-applying settings needs no wait. A restore does, even if an earlier process began the
+/// same one: a ledger without changes must also guarantee that no late call is in flight. The next
+/// lock relies on that, in whichever process it runs. A replacement ledger knows of no calls and
+/// cannot give the guarantee.
 pub fn may_have_pending_calls(
     state: &State,
     cluster: &ClusterId,

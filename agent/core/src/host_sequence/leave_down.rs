@@ -1,4 +1,5 @@
-//! Closes a failed lock without bringing its host up, so that another rollout can repair the host (S3).
+//! Closes a failed lock without bringing its host up, so that another rollout can repair the host
+//! (S3).
 
 use grayfin_types::{
     host_sequence::{LeftDown, SequenceState},
@@ -22,7 +23,8 @@ impl HostLock {
             Some("the host agent is still at work, or the host has not failed")
         } else if !matches!(upgrade, None | Some(StepProgress::Done | StepProgress::Undone)) {
             Some(
-                "its software may be half replaced: a retry finishes that, and a plain abort undoes it",
+                "its software may be half replaced: a retry finishes that, and a plain abort \
+                 undoes it",
             )
         } else {
             None
@@ -46,6 +48,7 @@ impl HostLock {
 
 pub(super) fn next_action(lock: &HostLock, outcome: Option<&ActionOutcome>) -> NextAction {
     let Some(ActionOutcome::Released(result)) = outcome else { return NextAction::Release };
+
     let mut failure = failed_state(lock);
     if let Some(message) = failure.message_mut() {
         *message = match result {
@@ -56,6 +59,7 @@ pub(super) fn next_action(lock: &HostLock, outcome: Option<&ActionOutcome>) -> N
     if result.is_err() {
         return NextAction::Write(Event::Ended { state: failure });
     }
+
     let mark = Box::new(LeftDown {
         cluster: lock.cluster.clone(),
         token: lock.token,
