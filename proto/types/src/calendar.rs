@@ -7,7 +7,8 @@ use jiff::{
     civil::{Date, Weekday},
 };
 
-/// No market closes for more weekdays at once. A short calendar may consist of little else than such a break.
+/// No market closes for more weekdays at once. A short calendar may consist of little else than
+/// such a break.
 const BREAK_WEEKDAYS_MAX: usize = 10;
 
 /// A calendar with its days parsed.
@@ -46,14 +47,14 @@ impl TradingDays {
 
     /// Whether most weekdays are closed, as in a list of holidays that was taken for trading days.
     pub fn looks_inverted(&self) -> bool {
-        let open = self.days.iter().filter(|day| is_weekday(**day)).count();
-        let covered: usize = if self.years.is_empty() {
+        let open_weekdays = self.days.iter().filter(|day| is_weekday(**day)).count();
+        let all_weekdays: usize = if self.years.is_empty() {
             let span = self.days.first().zip(self.days.last());
             span.map_or(0, |(first, last)| count_weekdays(*first, *last))
         } else {
             self.years.iter().map(|year| weekdays_of(*year).count()).sum()
         };
-        covered.saturating_sub(open) > open.max(BREAK_WEEKDAYS_MAX)
+        all_weekdays.saturating_sub(open_weekdays) > open_weekdays.max(BREAK_WEEKDAYS_MAX)
     }
 }
 

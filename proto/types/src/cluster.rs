@@ -71,21 +71,22 @@ pub struct ClusterFacts {
     pub recovery_wait_ms: Observed<u64>,
     /// Seconds of `datanodeRestartInterval` as in force at the leader, 0 for off.
     pub restart_interval_s: Observed<u64>,
-    /// `raftElectionTick` of the controllers, in their own unit of 10 ms. Host agents that predate this field do not
-    /// report it.
+    /// `raftElectionTick` of the controllers, in their own unit of 10 ms. Host agents that predate
+    /// this field do not report it.
     #[serde(default = "default_election_tick")]
     pub election_tick: Observed<u64>,
     /// Chunks. Unknown when no scan was allowed or it failed.
     pub chunks: Observed<ChunkFacts>,
     /// Recovery tasks that are queued or running.
     pub recovery_tasks: Observed<u64>,
-    /// The number of recovery tasks per destination node; host agents that predate this field do not report it.
+    /// The number of recovery tasks per destination node; host agents that predate this field do
+    /// not report it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub copies_to: Vec<(NodeAlias, u64)>,
     /// Raft groups of data nodes.
     pub raft_groups: Observed<Vec<RaftGroup>>,
-    /// The replication progress of those groups' members. `None` if it was not queried, as by host agents that predate
-    /// this field.
+    /// The replication progress of those groups' members. `None` if it was not queried, as by host
+    /// agents that predate this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub group_progress: Option<Vec<GroupProgress>>,
     /// What the live `cluster.cfg` says for data and compute nodes: they start with it next time.
@@ -94,8 +95,8 @@ pub struct ClusterFacts {
     /// The DolphinDB features that the cluster uses.
     #[serde(default = "FeaturesInUse::not_reported")]
     pub uses: Observed<FeaturesInUse>,
-    /// Whether data and compute nodes answer queries. Unknown if that was not asked; `None` from host agents that predate
-    /// this field.
+    /// Whether data and compute nodes answer queries. Unknown if that was not asked; `None` from
+    /// host agents that predate this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reads: Option<Observed<ReadFacts>>,
     /// Only the observer's probe has them.
@@ -104,8 +105,8 @@ pub struct ClusterFacts {
 }
 
 impl ClusterFacts {
-    /// How many replicas a new partition needs, and among which data nodes: among all of them, or per zone. The first
-    /// element describes the zone, for messages.
+    /// How many replicas a new partition needs, and among which data nodes: among all of them, or
+    /// per zone. The first element describes the zone, for messages.
     pub fn replica_requirements<'a>(
         &'a self,
         factor: u32,
@@ -116,18 +117,20 @@ impl ClusterFacts {
             return vec![(String::new(), count(factor), data_nodes.clone())];
         }
         let zone = |zone: &'a ZoneFacts| {
-            let words = format!(" in zone `{}`", zone.name);
-            (words, count(zone.replicas), zone.data_nodes.iter().collect())
+            let description = format!(" in zone `{}`", zone.name);
+            (description, count(zone.replicas), zone.data_nodes.iter().collect())
         };
         self.zones.iter().map(zone).collect()
     }
 }
 
-// Where a cluster's chunks are stored, and which of them would have no replica if a host went down (S4).
+// Where a cluster's chunks are stored, and which of them would have no replica if a host went down
+// (S4).
 //
-// A cluster can have ten million chunks in a million different placements. Host agents list the placements that a few
-// hosts could take down, and count all others by how widely they are spread: enough for the checks, in a few kilobytes.
-// Coordinator and host agent evaluate them with the same functions.
+// A cluster can have ten million chunks in a million different placements. Host agents list the
+// placements that a few hosts could take down, and count all others by how widely they are spread:
+// enough for the checks, in a few kilobytes. Coordinator and host agent evaluate them with the same
+// functions.
 
 /// The maximum number of lost placements that are listed; the rest are counted.
 const NAMED_MAX: usize = 10;
@@ -169,7 +172,8 @@ pub struct Spread {
 pub struct UnlistedChunks {
     /// By how widely they are spread.
     pub groups: Vec<Spread>,
-    /// The nodes that were up when the chunks were counted, with their addresses. Replicas elsewhere do not count.
+    /// The nodes that were up when the chunks were counted, with their addresses. Replicas
+    /// elsewhere do not count.
     pub nodes: Vec<(NodeAlias, String)>,
 }
 
@@ -184,8 +188,8 @@ pub struct UnsettledChunk {
     pub state: String,
     /// Its newest version.
     pub version: i64,
-    /// Its replica count. For a `COMPLETE` chunk only current replicas on running nodes count; older host agents report
-    /// the controller's count.
+    /// Its replica count. For a `COMPLETE` chunk only current replicas on running nodes count;
+    /// older host agents report the controller's count.
     pub replica_count: u32,
 }
 
@@ -203,8 +207,8 @@ pub struct UnderReplicatedChunks {
     pub list: Option<Observed<BaselineComparison>>,
 }
 
-/// Names the list of chunks that were under-replicated before a rollout (S7). It can have millions of entries, so host
-/// agents store it.
+/// Names the list of chunks that were under-replicated before a rollout (S7). It can have millions
+/// of entries, so host agents store it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BaselineRef {
     /// SHA-256 of the list's file, in hex, so that no other list is mistaken for it.
@@ -218,8 +222,8 @@ pub struct BaselineRef {
 pub struct BaselineRequest {
     /// The rollout that it is for.
     pub rollout: RolloutId,
-    /// The baseline's digest; `None` before the first host: a host agent that has no list for the rollout then creates
-    /// one.
+    /// The baseline's digest; `None` before the first host: a host agent that has no list for the
+    /// rollout then creates one.
     pub digest: Option<String>,
 }
 
@@ -235,7 +239,8 @@ pub struct BaselineComparison {
     pub examples: Vec<UnderReplicatedChunk>,
 }
 
-/// A chunk with fewer replicas than it needs: fewer than it had before the rollout, or than the replication factor.
+/// A chunk with fewer replicas than it needs: fewer than it had before the rollout, or than the
+/// replication factor.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UnderReplicatedChunk {
     /// Chunk id.
@@ -262,15 +267,16 @@ pub struct ChunkFacts {
     pub unsettled: Vec<UnsettledChunk>,
     /// There were more unsettled ones than listed.
     pub truncated: bool,
-    /// How many have too few replicas, whether they are listed or not; none from older host agents, and where the
-    /// factor is unknown.
+    /// How many have too few replicas, whether they are listed or not; none from older host
+    /// agents, and where the factor is unknown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub short: Option<UnderReplicatedChunks>,
     /// How long the scan took, in milliseconds.
     pub scan_ms: u64,
     /// The age of the scan when it was sent, in milliseconds: scans are rate-limited.
     pub age_ms: u64,
-    /// A random id, so that the same scan need not be sent twice; 0 from a host agent that predates this field.
+    /// A random id, so that the same scan need not be sent twice; 0 from a host agent that
+    /// predates this field.
     #[serde(default)]
     pub scan: u64,
 }
@@ -323,116 +329,129 @@ impl ChunkFacts {
         self.placements.iter().map(Placement::chunk_group).chain(others.map(Spread::chunk_group))
     }
 
-    /// How much older than other facts the scan may be, in milliseconds. Scans are rate-limited: after one that took a
-    /// second, the next one comes 20 seconds later, and after a long one ten minutes later. That scan may also take
-    /// longer.
+    /// How much older than other facts the scan may be, in milliseconds. Scans are rate-limited:
+    /// after one that took a second, the next one comes 20 seconds later, and after a long one
+    /// ten minutes later. That scan may also take longer.
     pub fn staleness_allowance_ms(&self) -> u64 {
         let longest_ms = self.scan_ms.saturating_mul(3).saturating_add(600_000);
         self.scan_ms.saturating_mul(21).min(longest_ms)
     }
 
-    /// For each host, given by its nodes, what would be lost if it alone went down. Each placement is visited once,
-    /// however many hosts there are.
+    /// For each host, given by its nodes, what would be lost if it alone went down. Each placement
+    /// is visited once, however many hosts there are.
     pub fn replica_losses(
         &self,
-        alive: impl Fn(&NodeAlias) -> bool,
+        is_alive: impl Fn(&NodeAlias) -> bool,
         hosts: &[BTreeSet<NodeAlias>],
     ) -> Vec<ReplicaLoss<'_>> {
         let owners = hosts_by_node(hosts);
         let mut losses = vec![ReplicaLoss::default(); hosts.len()];
         for placement in &self.placements {
-            let live = placement.current_on.iter().filter(|node| alive(node));
+            let live = placement.current_on.iter().filter(|node| is_alive(node));
             let Some(first) = live.clone().next() else {
                 losses.iter_mut().for_each(|loss| loss.add(placement));
                 continue;
             };
             // Only a host that has the first live replica can have all of them.
-            for at in owners.get(first).into_iter().flatten() {
-                if let (Some(own), Some(loss)) = (hosts.get(*at), losses.get_mut(*at))
-                    && live.clone().all(|node| own.contains(node))
+            for index in owners.get(first).into_iter().flatten() {
+                if let (Some(host_nodes), Some(loss)) = (hosts.get(*index), losses.get_mut(*index))
+                    && live.clone().all(|node| host_nodes.contains(node))
                 {
                     loss.add(placement);
                 }
             }
         }
+
         if let Some(others) = &self.others {
-            let least = others.groups.iter().min_by_key(|group| group.addresses);
-            let dead = others.dead_nodes(&alive).map(|(_, address)| address);
+            let narrowest = others.groups.iter().min_by_key(|group| group.addresses);
+            let dead = others.dead_nodes(&is_alive).map(|(_, address)| address);
             let dead: BTreeSet<&str> = dead.collect();
-            for (own, loss) in hosts.iter().zip(&mut losses) {
-                let away: BTreeSet<&str> =
-                    others.addresses(own).chain(dead.iter().copied()).collect();
-                loss.unsure = least.filter(|group| to_usize(group.addresses) <= away.len());
+            for (host_nodes, loss) in hosts.iter().zip(&mut losses) {
+                let down_addresses: BTreeSet<&str> =
+                    others.addresses(host_nodes).chain(dead.iter().copied()).collect();
+                loss.unsure =
+                    narrowest.filter(|group| to_usize(group.addresses) <= down_addresses.len());
             }
         }
         losses
     }
 
-    /// Counts the complete chunks that have fewer than `factor` current replicas on live nodes, and names one. If that
-    /// cannot be known, the error is a node that has gone down since the chunks were counted.
+    /// Counts the complete chunks that have fewer than `factor` current replicas on live nodes, and
+    /// names one. If that cannot be known, the error is a node that has gone down since the
+    /// chunks were counted.
     pub fn count_under_replicated(
         &self,
         factor: u32,
-        alive: impl Fn(&NodeAlias) -> bool,
+        is_alive: impl Fn(&NodeAlias) -> bool,
     ) -> Result<(u64, &str), &NodeAlias> {
         let others = self.others.iter();
-        if let Some((node, _)) = others.clone().flat_map(|others| others.dead_nodes(&alive)).next()
+        if let Some((node, _)) =
+            others.clone().flat_map(|others| others.dead_nodes(&is_alive)).next()
         {
             return Err(node);
         }
-        let live = |placement: &Placement| placement.current_on.iter().filter(|n| alive(n)).count();
-        let listed = self.placements.iter().filter(|p| live(p) < to_usize(factor));
+
+        let live_replicas =
+            |placement: &Placement| placement.current_on.iter().filter(|n| is_alive(n)).count();
+        let listed = self.placements.iter().filter(|p| live_replicas(p) < to_usize(factor));
         let spread = others.flat_map(|others| &others.groups).filter(|s| s.replicas < factor);
-        let short = listed.map(Placement::chunk_group).chain(spread.map(Spread::chunk_group));
-        let mut found = (0_u64, "");
-        for (_, chunks, example) in short.filter(|(state, ..)| *state == "COMPLETE") {
-            let first = if found.0 == 0 { example } else { found.1 };
-            found = (found.0.saturating_add(chunks), first);
+        let short_groups =
+            listed.map(Placement::chunk_group).chain(spread.map(Spread::chunk_group));
+
+        let mut tally = (0_u64, "");
+        for (_, chunks, example) in short_groups.filter(|(state, ..)| *state == "COMPLETE") {
+            let first = if tally.0 == 0 { example } else { tally.1 };
+            tally = (tally.0.saturating_add(chunks), first);
         }
-        Ok(found)
+        Ok(tally)
     }
 
-    /// For each host, given by its nodes, how many current replicas on live nodes the worst chunk has while that host
-    /// alone is down; `None` if there is no chunk. For unlisted chunks a lower bound is used.
+    /// For each host, given by its nodes, how many current replicas on live nodes the worst chunk
+    /// has while that host alone is down; `None` if there is no chunk. For unlisted chunks a
+    /// lower bound is used.
     pub fn min_surviving_replicas(
         &self,
-        alive: impl Fn(&NodeAlias) -> bool,
+        is_alive: impl Fn(&NodeAlias) -> bool,
         hosts: &[BTreeSet<NodeAlias>],
     ) -> Vec<Option<usize>> {
         let owners = hosts_by_node(hosts);
-        // Placement counts by number of live replicas: overall, and per host for the placements that include it.
-        let mut all: BTreeMap<usize, usize> = BTreeMap::new();
-        let mut touched: Vec<BTreeMap<usize, usize>> = vec![BTreeMap::new(); hosts.len()];
-        let mut least: Vec<Option<usize>> = vec![None; hosts.len()];
+        // Placement counts by number of live replicas: overall, and per host for the placements
+        // that include it.
+        let mut totals: BTreeMap<usize, usize> = BTreeMap::new();
+        let mut host_counts: Vec<BTreeMap<usize, usize>> = vec![BTreeMap::new(); hosts.len()];
+        let mut minimums: Vec<Option<usize>> = vec![None; hosts.len()];
+
         for placement in &self.placements {
-            let live: Vec<&NodeAlias> = placement.current_on.iter().filter(|n| alive(n)).collect();
-            *all.entry(live.len()).or_default() += 1;
-            let having = live.iter().filter_map(|node| owners.get(node)).flatten().copied();
-            for at in having.collect::<BTreeSet<usize>>() {
-                let (Some(own), Some(touched), Some(least)) =
-                    (hosts.get(at), touched.get_mut(at), least.get_mut(at))
+            let live: Vec<&NodeAlias> =
+                placement.current_on.iter().filter(|n| is_alive(n)).collect();
+            *totals.entry(live.len()).or_default() += 1;
+            let holders = live.iter().filter_map(|node| owners.get(node)).flatten().copied();
+            for index in holders.collect::<BTreeSet<usize>>() {
+                let (Some(host_nodes), Some(counts), Some(minimum)) =
+                    (hosts.get(index), host_counts.get_mut(index), minimums.get_mut(index))
                 else {
                     continue;
                 };
-                *touched.entry(live.len()).or_default() += 1;
-                let kept = live.iter().filter(|node| !own.contains(**node)).count();
-                *least = Some(least.map_or(kept, |least| least.min(kept)));
+                *counts.entry(live.len()).or_default() += 1;
+                let survivors = live.iter().filter(|node| !host_nodes.contains(**node)).count();
+                *minimum = Some(minimum.map_or(survivors, |previous| previous.min(survivors)));
             }
         }
-        let untouched = |of: &BTreeMap<usize, usize>| {
-            let left = |(live, places): (&usize, &usize)| {
-                (of.get(live).copied().unwrap_or(0) < *places).then_some(*live)
+
+        let min_unaffected = |counts: &BTreeMap<usize, usize>| {
+            let unaffected = |(live, total): (&usize, &usize)| {
+                (counts.get(live).copied().unwrap_or(0) < *total).then_some(*live)
             };
-            all.iter().find_map(left)
+            totals.iter().find_map(unaffected)
         };
-        let judged = hosts.iter().zip(touched.iter().zip(least));
-        judged
-            .map(|(own, (touched, least))| {
+        let per_host = hosts.iter().zip(host_counts.iter().zip(minimums));
+        per_host
+            .map(|(host_nodes, (counts, minimum))| {
                 let others = self
                     .others
                     .as_ref()
-                    .and_then(|others| others.min_surviving_replicas(&alive, own));
-                least.into_iter().chain(untouched(touched)).chain(others).min()
+                    .and_then(|others| others.min_surviving_replicas(&is_alive, host_nodes));
+                minimum.into_iter().chain(min_unaffected(counts)).chain(others).min()
             })
             .collect()
     }
@@ -442,42 +461,43 @@ impl UnlistedChunks {
     /// The nodes that have gone down since the count.
     fn dead_nodes(
         &self,
-        alive: impl Fn(&NodeAlias) -> bool,
+        is_alive: impl Fn(&NodeAlias) -> bool,
     ) -> impl Iterator<Item = (&NodeAlias, &str)> {
-        let all = self.nodes.iter().map(|(node, address)| (node, address.as_str()));
-        all.filter(move |(node, _)| !alive(node))
+        let nodes = self.nodes.iter().map(|(node, address)| (node, address.as_str()));
+        nodes.filter(move |(node, _)| !is_alive(node))
     }
 
     /// The addresses of a host's nodes, one for each node that was up at the count.
-    fn addresses(&self, own: &BTreeSet<NodeAlias>) -> impl Iterator<Item = &str> {
+    fn addresses(&self, host_nodes: &BTreeSet<NodeAlias>) -> impl Iterator<Item = &str> {
         self.nodes
             .iter()
-            .filter(|(node, _)| own.contains(node))
+            .filter(|(node, _)| host_nodes.contains(node))
             .map(|(_, address)| address.as_str())
     }
 
     fn min_surviving_replicas(
         &self,
-        alive: impl Fn(&NodeAlias) -> bool,
-        own: &BTreeSet<NodeAlias>,
+        is_alive: impl Fn(&NodeAlias) -> bool,
+        host_nodes: &BTreeSet<NodeAlias>,
     ) -> Option<usize> {
-        let gone = |node: &NodeAlias| own.contains(node) || !alive(node);
-        let away = self.nodes.iter().filter(|(node, _)| gone(node));
-        let addresses: BTreeSet<&str> = away.clone().map(|(_, address)| address.as_str()).collect();
-        let nodes = away.count();
-        let kept = |group: &Spread| {
-            let by_node = to_usize(group.replicas).saturating_sub(nodes);
+        let is_down = |node: &NodeAlias| host_nodes.contains(node) || !is_alive(node);
+        let down_nodes = self.nodes.iter().filter(|(node, _)| is_down(node));
+        let addresses: BTreeSet<&str> =
+            down_nodes.clone().map(|(_, address)| address.as_str()).collect();
+        let down_count = down_nodes.count();
+        let survivors = |group: &Spread| {
+            let by_node = to_usize(group.replicas).saturating_sub(down_count);
             by_node.max(to_usize(group.addresses).saturating_sub(addresses.len()))
         };
-        self.groups.iter().map(kept).min()
+        self.groups.iter().map(survivors).min()
     }
 }
 
 /// Maps each node to the indexes of the hosts that have it.
 fn hosts_by_node(hosts: &[BTreeSet<NodeAlias>]) -> HashMap<&NodeAlias, Vec<usize>> {
     let mut owners: HashMap<&NodeAlias, Vec<usize>> = HashMap::new();
-    for (at, own) in hosts.iter().enumerate() {
-        own.iter().for_each(|node| owners.entry(node).or_default().push(at));
+    for (index, host_nodes) in hosts.iter().enumerate() {
+        host_nodes.iter().for_each(|node| owners.entry(node).or_default().push(index));
     }
     owners
 }
@@ -509,7 +529,8 @@ pub struct GroupProgress {
     /// Running members that know no leader, or did not report one.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub apart: Vec<NodeAlias>,
-    /// Members that lack entries that the leader had when it was queried. Unknown if DolphinDB does not report it.
+    /// Members that lack entries that the leader had when it was queried. Unknown if DolphinDB
+    /// does not report it.
     pub behind: Observed<Vec<LaggingMember>>,
 }
 
@@ -526,17 +547,18 @@ pub struct LaggingMember {
     pub needs: i64,
 }
 
-// What must stay up while a host is down (S4). Coordinators evaluate these rules on the facts from the cluster's
-// observer, and the host agent on its own fresh probe. Neither trusts the other.
+// What must stay up while a host is down (S4). Coordinators evaluate these rules on the facts from
+// the cluster's observer, and the host agent on its own fresh probe. Neither trusts the other.
 //
 // `ChunkFacts::replica_losses` checks whether every chunk keeps a replica.
 
-/// The nodes that count as up: the leading DolphinDB controller says so, and they answered the direct probe.
+/// The nodes that count as up: the leading DolphinDB controller says so, and they answered the
+/// direct probe.
 pub fn up_nodes(nodes: &[ClusterNode]) -> BTreeSet<NodeAlias> {
-    let answers = |node: &&ClusterNode| {
+    let is_up = |node: &&ClusterNode| {
         node.up && check_rule("node-answers-itself", node.answers == Observed::Known(true))
     };
-    nodes.iter().filter(answers).map(|node| node.spec.alias.clone()).collect()
+    nodes.iter().filter(is_up).map(|node| node.spec.alias.clone()).collect()
 }
 
 /// A host that would be down.
@@ -580,13 +602,13 @@ impl Outage<'_> {
     fn quorum_margin(&self, name: &str, members: &BTreeSet<&NodeAlias>) -> QuorumMargin {
         let stay = members.iter().filter(|member| self.stays_up(member)).count();
         let of = members.len();
-        let untouched = !members.iter().any(|member| self.gone.contains(*member));
-        QuorumMargin { stay, of, enough: untouched || check_rule(name, stay * 2 > of) }
+        let is_unaffected = !members.iter().any(|member| self.gone.contains(*member));
+        QuorumMargin { stay, of, enough: is_unaffected || check_rule(name, stay * 2 > of) }
     }
 
     /// Counts the DolphinDB controllers that stay up, of all that are configured.
-    pub fn controller_margin(&self, all: &BTreeSet<NodeAlias>) -> QuorumMargin {
-        self.quorum_margin("controller-quorum", &all.iter().collect())
+    pub fn controller_margin(&self, controllers: &BTreeSet<NodeAlias>) -> QuorumMargin {
+        self.quorum_margin("controller-quorum", &controllers.iter().collect())
     }
 
     /// Counts the members of a streaming or MVCC Raft group that stay up.
@@ -594,18 +616,18 @@ impl Outage<'_> {
         self.quorum_margin("raft-groups", &group.members.iter().collect())
     }
 
-    /// Finds where new partitions would have too few data nodes: as many as the replication factor must stay up, and on
-    /// as many hosts if replicas must be on different ones (level 1). Of several zones, one may have too few. `place`
-    /// names the host of a node.
+    /// Finds where new partitions would have too few data nodes: as many as the replication factor
+    /// must stay up, and on as many hosts if replicas must be on different ones (level 1). Of
+    /// several zones, one may have too few. `host_of` names the host of a node.
     pub fn data_node_shortages(
         &self,
         facts: &ClusterFacts,
         nodes: &[ClusterNode],
         (factor, level): (u32, u32),
-        place: impl Fn(&ClusterNode) -> String,
+        host_of: impl Fn(&ClusterNode) -> String,
     ) -> Vec<DataNodeShortage> {
         let data_nodes = nodes.iter().filter(|node| node.spec.role == NodeRole::DataNode);
-        let hosts = BTreeMap::from_iter(data_nodes.map(|node| (&node.spec.alias, place(node))));
+        let hosts = BTreeMap::from_iter(data_nodes.map(|node| (&node.spec.alias, host_of(node))));
         let requirements = facts.replica_requirements(factor, &hosts.keys().copied().collect());
         self.shortages(requirements, level, &hosts)
     }
@@ -617,8 +639,9 @@ impl Outage<'_> {
         level: u32,
         hosts: &BTreeMap<&NodeAlias, String>,
     ) -> Vec<DataNodeShortage> {
-        let zones = requirements.len();
-        let (mut scarce, mut others) = (Vec::new(), 0_usize);
+        let zone_count = requirements.len();
+        let mut shortages = Vec::new();
+        let mut unrelated_shortages = 0_usize;
         for (zone, needed, members) in requirements {
             let staying =
                 hosts.iter().filter(|(node, _)| members.contains(*node) && self.stays_up(node));
@@ -628,15 +651,21 @@ impl Outage<'_> {
             } else {
                 (staying.count(), "live data nodes")
             };
+
             if check_rule("partition-capacity", stay >= needed) {
                 continue;
             }
             if members.iter().any(|member| self.gone.contains(*member)) {
-                scarce.push(DataNodeShortage { stay, what, zone, needed });
+                shortages.push(DataNodeShortage { stay, what, zone, needed });
             } else {
-                others += 1;
+                unrelated_shortages += 1;
             }
         }
-        if zones > 1 && scarce.len() + others <= 1 { Vec::new() } else { scarce }
+
+        if zone_count > 1 && shortages.len() + unrelated_shortages <= 1 {
+            Vec::new()
+        } else {
+            shortages
+        }
     }
 }

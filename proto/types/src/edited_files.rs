@@ -77,7 +77,8 @@ impl EditKind {
 /// A host's files, compared with two packages.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EditedFiles {
-    /// The version of the old package. `None` if that was not available: then only calendars are compared.
+    /// The version of the old package. `None` if that was not available: then only calendars are
+    /// compared.
     pub base: Option<DdbVersion>,
     pub target: DdbVersion,
     pub files: BTreeMap<String, EditKind>,
@@ -108,7 +109,8 @@ impl EditPlan {
         without_base.flat_map(|it| it.files.values()).any(|kind| *kind == EditKind::Conflict)
     }
 
-    /// Lists the files of some kinds. Hosts that have the same ones share an entry. `None` if there are none.
+    /// Lists the files of some kinds. Hosts that have the same ones share an entry. `None` if there
+    /// are none.
     pub fn describe(&self, includes: impl Fn(EditKind) -> bool) -> Option<String> {
         let mut hosts_by_file: BTreeMap<&String, BTreeSet<&HostId>> = BTreeMap::new();
         for (host, edits) in &self.hosts {
@@ -135,6 +137,6 @@ pub fn list_files(paths: &[impl std::fmt::Display]) -> String {
     let names = quoted(&join_names(paths.iter().take(LISTED_MAX)));
     match paths.len().saturating_sub(LISTED_MAX) {
         0 => names,
-        more => format!("{names} and {more} more"),
+        omitted => format!("{names} and {omitted} more"),
     }
 }

@@ -14,7 +14,8 @@ use crate::{
     temporary_settings::TemporarySetting,
 };
 
-/// One event. `hash` covers the event as it is stored, with `hash` empty, and the hash of the one before.
+/// One event. `hash` covers the event as it is stored, with `hash` empty, and the hash of the one
+/// before.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
     pub rollout: RolloutId,
@@ -71,8 +72,8 @@ impl Finding {
 }
 
 impl EventBody {
-    /// The result of the site check, if the event has nothing else. It is no kind of its own, which older clients could
-    /// not read.
+    /// The result of the site check, if the event has nothing else. It is no kind of its own, which
+    /// older clients could not read.
     pub fn site_check(&self) -> Option<&Finding> {
         let Self::Gates { findings, .. } = self else { return None };
         findings.first().filter(|it| findings.len() == 1 && it.gate == crate::plan::SITE_CHECK)
@@ -198,8 +199,8 @@ pub enum EventBody {
         debt: u64,
         /// What it is, with the original value.
         effect: TemporarySetting,
-        /// `recorded` before it is made, `in force` when every controller has it, `paid` when every
-        /// controller is rid of it.
+        /// `recorded` before it is made, `in force` when every controller has it, `paid` when
+        /// every controller is rid of it.
         state: String,
         /// What comes next, or who was waited for.
         detail: String,

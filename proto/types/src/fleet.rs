@@ -1,7 +1,7 @@
 //! Fleets: many clusters, upgraded in waves, each within its maintenance windows.
 //!
-//! [`FleetConfig`] is what a site declares, in one file. The other types are the coordinators' response documents. All
-//! texts in them are complete: a view adds nothing to them.
+//! [`FleetConfig`] is what a site declares, in one file. The other types are the coordinators'
+//! response documents. All texts in them are complete: a view adds nothing to them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -97,10 +97,12 @@ impl FleetConfig {
         let pairs: Vec<(ClusterId, ClusterId)> = self
             .clusters
             .iter()
-            .flat_map(|(one, it)| it.never_with.iter().map(|other| (other.clone(), one.clone())))
+            .flat_map(|(cluster, settings)| {
+                settings.never_with.iter().map(|partner| (partner.clone(), cluster.clone()))
+            })
             .collect();
-        for (other, one) in pairs {
-            self.clusters.entry(other).or_default().never_with.insert(one);
+        for (partner, cluster) in pairs {
+            self.clusters.entry(partner).or_default().never_with.insert(cluster);
         }
         self
     }
@@ -108,50 +110,53 @@ impl FleetConfig {
     /// Validates the values, and the references between sections.
     pub fn validate(&self) -> Result<(), SettingsError> {
         for (cluster, declared) in &self.clusters {
-            let wrong = |key: &str, why: String| {
+            let invalid = |key: &str, why: String| {
                 let key = ["cluster", cluster.as_str(), key].map(str::to_owned).to_vec();
                 Err(SettingsError { key, why })
             };
+
             if let Some(calendar) = &declared.calendar
                 && !self.calendars.contains_key(calendar)
             {
-                return wrong("calendar", format!("there is no `[calendar.{calendar}]`"));
+                return invalid("calendar", format!("there is no `[calendar.{calendar}]`"));
             }
             if let Some(market) = &declared.market
                 && !is_market_name(market)
             {
                 let market = crate::text::truncate_foreign(market);
                 let why = format!("`{market}` is no market: use DolphinDB's name, such as `XSHG`");
-                return wrong("calendar", why);
+                return invalid("calendar", why);
             }
             if declared.calendar.is_some() && declared.market.is_some() {
-                return wrong("calendar", "a cluster has one calendar, not two".to_owned());
+                return invalid("calendar", "a cluster has one calendar, not two".to_owned());
             }
             if declared.never_with.contains(cluster) {
-                return wrong("never_with", "a cluster is not its own partner".to_owned());
+                return invalid("never_with", "a cluster is not its own partner".to_owned());
             }
+
             let days = declared.windows.iter().flat_map(|window| &window.days);
             if declared.calendar.is_none()
                 && declared.market.is_none()
                 && let Some(day) = days.into_iter().find(|day| day.needs_calendar())
             {
                 let why = format!("`{}` needs a `calendar` for this cluster", day.label());
-                return wrong("window", why);
+                return invalid("window", why);
             }
             if declared.windows.iter().any(|window| window.duration_ms == 0) {
-                return wrong("window", "its `duration` must be more than 0".to_owned());
+                return invalid("window", "its `duration` must be more than 0".to_owned());
             }
         }
+
         for (name, strategy) in &self.strategies {
-            let wrong = |why: String| {
+            let invalid = |why: String| {
                 let key = ["strategy", name.as_str(), "waves"].map(str::to_owned).to_vec();
                 Err(SettingsError { key, why })
             };
             if strategy.waves.is_empty() {
-                return wrong("a strategy needs a wave".to_owned());
+                return invalid("a strategy needs a wave".to_owned());
             }
             if let Some(wave) = strategy.waves.iter().find(|wave| wave.at_once == 0) {
-                return wrong(format!("`at_once` of wave `{}` must be at least 1", wave.name));
+                return invalid(format!("`at_once` of wave `{}` must be at least 1", wave.name));
             }
         }
         Ok(())
@@ -160,8 +165,8 @@ impl FleetConfig {
 
 /// DolphinDB names calendars by four letters, older versions by any word.
 fn is_market_name(text: &str) -> bool {
-    let word = |c: char| c.is_ascii_alphanumeric() || c == '_';
-    (1..=32).contains(&text.len()) && text.chars().all(word)
+    let is_word_char = |c: char| c.is_ascii_alphanumeric() || c == '_';
+    (1..=32).contains(&text.len()) && text.chars().all(is_word_char)
 }
 
 /// The declared settings of a cluster.
@@ -176,11 +181,12 @@ pub struct ClusterSettings {
     /// The calendar that `trading` and `closed` in its windows refer to.
     #[serde(default)]
     pub calendar: Option<String>,
-    /// The alternative to `calendar`: a market whose calendar comes from the cluster's own DolphinDB.
+    /// The alternative to `calendar`: a market whose calendar comes from the cluster's own
+    /// DolphinDB.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub market: Option<String>,
-    /// Partners, such as its disaster recovery copy, which are never upgraded at the same time. The relation is
-    /// symmetric.
+    /// Partners, such as its disaster recovery copy, which are never upgraded at the same time.
+    /// The relation is symmetric.
     #[serde(default)]
     pub never_with: BTreeSet<ClusterId>,
 }
@@ -190,8 +196,8 @@ pub struct ClusterSettings {
 pub struct Calendar {
     /// `YYYY-MM-DD`.
     pub trading_days: BTreeSet<String>,
-    /// The years that it covers, if it was made from holidays. If empty, it covers the days from its first trading day
-    /// to its last.
+    /// The years that it covers, if it was made from holidays. If empty, it covers the days from
+    /// its first trading day to its last.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub years: BTreeSet<i16>,
     /// The site means that most weekdays are closed.
@@ -217,7 +223,8 @@ pub struct Wave {
     /// Clusters by name, in addition to those with the labels.
     #[serde(default)]
     pub clusters: BTreeSet<ClusterId>,
-    /// At most this many of the selected clusters, the smallest first; the others are left to later waves.
+    /// At most this many of the selected clusters, the smallest first; the others are left to
+    /// later waves.
     #[serde(default)]
     pub take: Option<u32>,
     /// The number of clusters that are upgraded concurrently.
@@ -522,7 +529,9 @@ impl RolloutOptions {
     /// The accepted losses that count in a cluster.
     pub fn losses_in(&self, cluster: &ClusterId) -> Vec<String> {
         // The name of a subscription has colons too, after its first slash.
-        let select = |loss: &String| match loss.split_once(':').filter(|(it, _)| !it.contains('/'))
+        let select = |loss: &String| match loss
+            .split_once(':')
+            .filter(|(prefix, _)| !prefix.contains('/'))
         {
             Some((scope, name)) => (scope == cluster.as_str()).then(|| name.to_owned()),
             None => Some(loss.clone()),
@@ -572,14 +581,14 @@ pub struct FleetPlan {
     pub text: String,
     /// A fleet rollout could start now.
     pub ready: bool,
-    /// When the last cluster would be done, with windows and freezes taken into account; `None` if that cannot be
-    /// predicted.
+    /// When the last cluster would be done, with windows and freezes taken into account; `None` if
+    /// that cannot be predicted.
     #[serde(default)]
     pub ends_ms: Option<u64>,
     /// The waves in their order.
     pub waves: Vec<WavePlan>,
-    /// Another cluster has proven the versions, and nobody has relied on that yet: the operator who starts the fleet
-    /// rollout is asked to confirm.
+    /// Another cluster has proven the versions, and nobody has relied on that yet: the operator
+    /// who starts the fleet rollout is asked to confirm.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub proven_on: Option<ClusterId>,
     /// Clusters that no wave selects: they stay as they are.

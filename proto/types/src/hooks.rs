@@ -16,7 +16,8 @@ pub struct HookSubject {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TrafficRequest {
     pub hook: TrafficHook,
-    /// That of the facts on which it was decided. The host agent ignores any other, so a late request undoes nothing.
+    /// That of the facts on which it was decided. The host agent ignores any other, so a late
+    /// request undoes nothing.
     pub revision: u64,
     pub subject: HookSubject,
 }

@@ -102,8 +102,8 @@ pub struct NodeFacts {
     pub ready: Observed<bool>,
     /// For a DolphinDB controller: the controller that it reports as the leader.
     pub leader: Option<Observed<NodeAlias>>,
-    /// For a DolphinDB controller: its start marker is in its log, after the process's start. None also
-    /// where its `logLevel` leaves the marker out.
+    /// For a DolphinDB controller: its start marker is in its log, after the process's start. None
+    /// also where its `logLevel` leaves the marker out.
     pub start_marker: Option<Observed<bool>>,
     /// How it was started: the systemd unit's name, or empty for scripts and commands.
     #[serde(default)]
@@ -111,7 +111,8 @@ pub struct NodeFacts {
     /// For a DolphinDB controller: `lanCluster`, as it runs. None where that is not known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lan_cluster: Option<bool>,
-    /// If it has no process: the error that it exited with, and the log that contains it. Empty if there is none.
+    /// If it has no process: the error that it exited with, and the log that contains it. Empty if
+    /// there is none.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub last_words: String,
     /// Its last process that has ended, if the log shows a clean shutdown of it.
@@ -122,8 +123,8 @@ pub struct NodeFacts {
 impl NodeFacts {
     /// The message that the node has no process, with the error that it exited with.
     pub fn no_process_message(&self) -> String {
-        let said = if self.last_words.is_empty() { "" } else { "; " };
-        format!("no process{said}{}", self.last_words)
+        let separator = if self.last_words.is_empty() { "" } else { "; " };
+        format!("no process{separator}{}", self.last_words)
     }
 }
 
@@ -132,7 +133,8 @@ impl NodeFacts {
 pub struct VolumeFacts {
     /// The queried directory.
     pub path: String,
-    /// What Grayfin would put there: `backup`, `package`, `installation`, `ledger`; or [`Self::DATA`].
+    /// What Grayfin would put there: `backup`, `package`, `installation`, `ledger`; or
+    /// [`Self::DATA`].
     pub purpose: String,
     /// Identifies the file system, so that needs on one volume are added up.
     pub device: u64,
@@ -212,12 +214,12 @@ pub enum BackupClass {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct MemoryObject {
     pub node: NodeAlias,
-    /// `stream_table`, `subscription`, `engine`, `shared_table`, `shared_dict`, `plugin`, `batch_job`,
-    /// `scheduled_job`.
+    /// `stream_table`, `subscription`, `engine`, `shared_table`, `shared_dict`, `plugin`,
+    /// `batch_job`, `scheduled_job`.
     pub kind: String,
     pub name: String,
-    /// It is expected back after a restart: a startup script mentions it, DolphinDB persists it, or in a plan,
-    /// `--expect-back` covers it.
+    /// It is expected back after a restart: a startup script mentions it, DolphinDB persists it,
+    /// or in a plan, `--expect-back` covers it.
     pub provided_for: bool,
     /// Who submitted it, if it is a batch job and the node says so.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -237,10 +239,11 @@ impl MemoryObject {
 
     /// The objects of `before` that are not in `now`.
     pub fn missing<'a>(before: impl IntoIterator<Item = &'a Self>, now: &[Self]) -> Vec<&'a Self> {
-        let there: BTreeSet<_> = now.iter().map(|o| (&o.node, &o.kind, &o.name)).collect();
-        let gone = |o: &&Self| !there.contains(&(&o.node, &o.kind, &o.name));
-        let renamed = |o: &Self| now.iter().any(|other| o.is_renamed(other));
-        before.into_iter().filter(gone).filter(|object| !renamed(object)).collect()
+        let present: BTreeSet<_> = now.iter().map(|it| (&it.node, &it.kind, &it.name)).collect();
+        let is_absent =
+            |object: &&Self| !present.contains(&(&object.node, &object.kind, &object.name));
+        let is_renamed = |object: &Self| now.iter().any(|other| object.is_renamed(other));
+        before.into_iter().filter(is_absent).filter(|object| !is_renamed(object)).collect()
     }
 
     fn is_renamed(&self, other: &Self) -> bool {
@@ -264,7 +267,8 @@ pub struct WorkloadFacts {
     pub unread_jobs: BTreeSet<NodeAlias>,
 }
 
-/// What could be read of the memory of a host's nodes. A vouch covers the gaps, and nothing else (S9).
+/// What could be read of the memory of a host's nodes. A vouch covers the gaps, and nothing else
+/// (S9).
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct MemoryInventory {
     pub objects: Vec<MemoryObject>,
@@ -296,8 +300,8 @@ impl MemoryInventory {
         &self,
         before: impl IntoIterator<Item = &'a MemoryObject>,
     ) -> Vec<&'a MemoryObject> {
-        let is_listed = |it: &&MemoryObject| {
-            !self.gaps.iter().any(|gap| gap.node == it.node && gap.kind == it.kind)
+        let is_listed = |object: &&MemoryObject| {
+            !self.gaps.iter().any(|gap| gap.node == object.node && gap.kind == object.kind)
         };
         MemoryObject::missing(before.into_iter().filter(is_listed), &self.objects)
     }
@@ -352,9 +356,10 @@ pub struct HostFacts {
     pub boot_id: String,
     /// The probe's sequence number, which grows within one host agent process.
     pub look: u64,
-    /// The send time of the coordinator's last request that this host agent received before its last full probe began,
-    /// in milliseconds of the coordinator's monotonic clock. It tells the coordinator whether the backup sizes are
-    /// newer than its request. 0 if there was none in this session; `None` from host agents that predate this field.
+    /// The send time of the coordinator's last request that this host agent received before its
+    /// last full probe began, in milliseconds of the coordinator's monotonic clock. It tells
+    /// the coordinator whether the backup sizes are newer than its request. 0 if there was
+    /// none in this session; `None` from host agents that predate this field.
     #[serde(default)]
     pub asked_ms: Option<u64>,
     /// The host agent itself.
@@ -363,7 +368,8 @@ pub struct HostFacts {
     pub server_dir: String,
     /// The version that the executable on disk claims (its package's name or its own answer).
     pub installed: Observed<DdbVersion>,
-    /// The executable and libraries whose content is not what a node runs. `None` from older host agents.
+    /// The executable and libraries whose content is not what a node runs. `None` from older host
+    /// agents.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replaced_files: Option<BTreeSet<String>>,
     /// As of the last full probe for a package that is on the host. `None` from older host agents.
@@ -375,7 +381,8 @@ pub struct HostFacts {
     pub nodes: Vec<NodeFacts>,
     /// All nodes of the cluster, as this host's configuration files name them.
     pub configured: Vec<NodeSpec>,
-    /// The path of `cluster.nodes`. `None` if the host uses the live list, and from older host agents.
+    /// The path of `cluster.nodes`. `None` if the host uses the live list, and from older host
+    /// agents.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub nodes_file: Option<String>,
     /// Digest of the normalised `cluster.nodes`: equal on all hosts.
@@ -387,8 +394,8 @@ pub struct HostFacts {
     /// What would be backed up.
     pub backup: Vec<BackupPart>,
     pub licence: Observed<LicenceFacts>,
-    /// Installed plugins as `name version`. One outside the installation's own `plugins` directory, which a package
-    /// replaces, has its location after the name.
+    /// Installed plugins as `name version`. One outside the installation's own `plugins`
+    /// directory, which a package replaces, has its location after the name.
     pub plugins: Observed<Vec<(String, String)>>,
     /// What lives only in memory on this host's nodes.
     pub memory: Observed<Vec<MemoryObject>>,
@@ -398,20 +405,22 @@ pub struct HostFacts {
     /// What this host's nodes are configured with, as far as upgrades depend on it.
     #[serde(default = "SettingsFacts::not_reported")]
     pub settings: Observed<SettingsFacts>,
-    /// What the next start of this host's nodes would change, as of the last full probe. `None` from a host agent that
-    /// is too old for a restart.
+    /// What the next start of this host's nodes would change, as of the last full probe. `None`
+    /// from a host agent that is too old for a restart.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pending_settings: Option<Observed<Vec<PendingSetting>>>,
     /// The running nodes that `pending_settings` says nothing about.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub uncompared_nodes: Vec<UncomparedNode>,
-    /// The newest schema of plans that the host agent reads. `None` from one that is too old for a rollback.
+    /// The newest schema of plans that the host agent reads. `None` from one that is too old for a
+    /// rollback.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub schema_max: Option<u32>,
     /// The plugins that its nodes would preload, as of the last full probe.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub preloaded_plugins: Vec<String>,
-    /// Of each running node whose configuration the last full probe could read. Empty from older host agents.
+    /// Of each running node whose configuration the last full probe could read. Empty from older
+    /// host agents.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub orca_settings: Vec<OrcaSetting>,
     /// `None` from older host agents.
@@ -428,8 +437,8 @@ pub struct HostFacts {
     /// Why its host agent cannot log in, if no single host is the cause.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub login_failure: Option<String>,
-    /// The temporary settings of this host's controller; `None` until it was queried, and from a host agent that
-    /// predates this field.
+    /// The temporary settings of this host's controller; `None` until it was queried, and from a
+    /// host agent that predates this field.
     #[serde(default)]
     pub temporary: Option<TemporaryFacts>,
     /// `None` without the hook `admit`.
@@ -463,24 +472,28 @@ pub struct UncomparedNode {
 }
 
 impl UncomparedNode {
-    /// The name by which `--accept-loss` accepts it. Only a controller has one: a follower may never tell.
+    /// The name by which `--accept-loss` accepts it. Only a controller has one: a follower may
+    /// never tell.
     fn acceptance_name(&self) -> Option<String> {
         (self.role == NodeRole::Controller).then(|| format!("{}/settings", self.node))
     }
 
-    /// Why a restart must not stop these nodes, unless an operator has consented. One remedy covers all controllers.
+    /// Why a restart must not stop these nodes, unless an operator has consented. One remedy covers
+    /// all controllers.
     pub fn restart_blockers(nodes: &[Self], accepted_losses: &[String]) -> Vec<Reason> {
         let is_accepted =
             |it: &&Self| it.acceptance_name().is_some_and(|name| accepted_losses.contains(&name));
-        let open = || nodes.iter().filter(|it| !is_accepted(it));
-        let names = open().filter_map(Self::acceptance_name);
+        let unaccepted = || nodes.iter().filter(|it| !is_accepted(it));
+        let names = unaccepted().filter_map(Self::acceptance_name);
         let options = Vec::from_iter(names.map(|name| format!("--accept-loss {name}"))).join(" ");
-        let reason = |it: &Self| {
-            let (code, remedy) = match it.acceptance_name() {
+
+        let to_reason = |node: &Self| {
+            let (code, remedy) = match node.acceptance_name() {
                 Some(_) => (
                     Code::SettingsNotCompared,
                     format!(
-                        "check yourself that no edit of the file changes an address or a directory, then add `{options}`"
+                        "check yourself that no edit of the file changes an address or a \
+                         directory, then add `{options}`"
                     ),
                 ),
                 None => (
@@ -488,10 +501,11 @@ impl UncomparedNode {
                     "`sudo grayfin-agent doctor` on its host says more".to_owned(),
                 ),
             };
-            let evidence = format!("which settings a restart would change is unknown: {}", it.why);
-            Reason::new(code, it.node.as_str(), evidence, remedy)
+            let evidence =
+                format!("which settings a restart would change is unknown: {}", node.why);
+            Reason::new(code, node.node.as_str(), evidence, remedy)
         };
-        open().map(reason).collect()
+        unaccepted().map(to_reason).collect()
     }
 }
 
@@ -511,10 +525,12 @@ const ACCEPTABLE_DIRS: [&str; 2] = ["persistenceOffsetDir", "clusterReplicationW
 impl PendingSetting {
     /// Describes the change, without the node.
     pub fn describe(&self) -> String {
-        let (key, place) = (&self.key, &self.place);
+        let key = &self.key;
+        let place = &self.place;
         let running =
             self.running.as_deref().map_or_else(|| "no reported value".to_owned(), quoted);
         let next = self.next.as_deref().map_or_else(|| "its default".to_owned(), quoted);
+
         match self.caveat {
             None => format!("`{key}` changes from {running} to {next} ({place})"),
             Some(SettingCaveat::Hidden) => {
@@ -529,7 +545,8 @@ impl PendingSetting {
         }
     }
 
-    /// The name by which `--accept-loss` accepts it. Only a directory that no file names may have one.
+    /// The name by which `--accept-loss` accepts it. Only a directory that no file names may have
+    /// one.
     fn acceptance_name(&self) -> Option<String> {
         let is_acceptable = self.next.is_none() && ACCEPTABLE_DIRS.contains(&self.key.as_str());
         is_acceptable.then(|| format!("{}/setting/{}", self.node, self.key))
@@ -546,15 +563,20 @@ impl PendingSetting {
             return "keep only the line with the running value".to_owned();
         }
         let Some(running) = self.running.as_ref().filter(|_| self.next.is_none()) else {
-            return "set it to the running value. To move a node or its data, stop and start it by hand, in a `grayfin turn`".to_owned();
+            return "set it to the running value. To move a node or its data, stop and start it \
+                    by hand, in a `grayfin turn`"
+                .to_owned();
         };
+
         let prefix =
             if self.is_in_live_config() { format!("{}.", self.node) } else { String::new() };
-        let (line, place) = (quoted(&format!("{prefix}{}={running}", self.key)), &self.place);
+        let line = quoted(&format!("{prefix}{}={running}", self.key));
+        let place = &self.place;
         let remedy = format!("no file names it, so write {line} into {place}");
         match self.acceptance_name() {
             Some(name) => format!(
-                "{remedy}. If that is its default, you can start with `--accept-loss {name}` instead"
+                "{remedy}. If that is its default, you can start with `--accept-loss {name}` \
+                 instead"
             ),
             None => remedy,
         }
@@ -577,6 +599,7 @@ pub fn describe_unapplied(settings: &[PendingSetting]) -> Option<String> {
     for setting in settings.iter().filter(|it| it.is_unapplied()) {
         nodes.entry(&setting.key).or_default().push(setting.node.as_str());
     }
+
     let names: Vec<String> =
         nodes.iter().map(|(key, nodes)| format!("{key} ({})", nodes.join(", "))).collect();
     let names = names.join(", ");

@@ -12,7 +12,8 @@ use crate::{
 pub enum SequenceState {
     /// It has the order and is working on this step.
     Running { step: Step },
-    /// Another tool holds the host, and may take it down. The tool's exit, or a reboot, releases the host.
+    /// Another tool holds the host, and may take it down. The tool's exit, or a reboot, releases
+    /// the host.
     Lent,
     /// The host is up on the new version; the coordinator's checks and the close remain.
     Up,
@@ -83,7 +84,8 @@ pub enum LeaveDownStatus {
     Done,
 }
 
-/// What a host agent reports: a step's start, progress or end, or a change of a node or of the sequence.
+/// What a host agent reports: a step's start, progress or end, or a change of a node or of the
+/// sequence.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "what")]
 pub enum ReportKind {
@@ -111,7 +113,8 @@ pub enum ReportKind {
         /// The processes that the step `join` has verified. Older host agents do not report them.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         processes: Option<Processes>,
-        /// The memory-only objects that were absent: for `quiesce` before the stop, for `join` after the start.
+        /// The memory-only objects that were absent: for `quiesce` before the stop, for `join`
+        /// after the start.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         missing_objects: Vec<String>,
     },
@@ -128,7 +131,8 @@ pub enum ReportKind {
         /// One of [`node_state`], or a description of what is taking long.
         state: String,
     },
-    /// The lock is closed, and the host is left down. Events have it as [`SequenceState::Closed`], for older clients.
+    /// The lock is closed, and the host is left down. Events have it as [`SequenceState::Closed`],
+    /// for older clients.
     LeftDown { mark: Box<LeftDown> },
     /// The sequence's state changed.
     State {
@@ -152,8 +156,8 @@ pub mod node_state {
 }
 
 impl ReportKind {
-    /// Whether a probe of the cluster would find something new. A node that is still starting or stopping changes
-    /// nothing yet.
+    /// Whether a probe of the cluster would find something new. A node that is still starting or
+    /// stopping changes nothing yet.
     pub fn affects_cluster(&self) -> bool {
         use node_state::{READY, STARTED, STOPPED};
         if let Self::Node { state, .. } = self {
@@ -180,7 +184,8 @@ pub struct Report {
     pub host: HostId,
     /// The lock's fencing token; 0 for staging, which needs none.
     pub token: Token,
-    /// The cluster of a staging report, which has no fencing token to identify it. A machine may serve several.
+    /// The cluster of a staging report, which has no fencing token to identify it. A machine may
+    /// serve several.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster: Option<ClusterId>,
     pub step: Step,
@@ -193,7 +198,8 @@ pub struct Report {
     pub seen: String,
     /// Position in the ledger, 0 for a transient progress report that may be lost.
     pub position: u64,
-    /// The ledger's running hash at this position ([`crate::lost_state::LedgerMark`]); empty for a transient report.
+    /// The ledger's running hash at this position ([`crate::lost_state::LedgerMark`]); empty for a
+    /// transient report.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub chain: String,
     /// The host's wall clock, milliseconds since 1970; for display only.
@@ -201,14 +207,16 @@ pub struct Report {
 }
 
 impl Report {
-    /// What the report is about, if that is not the step itself: the only progress of `quiesce` is the backup's pre-copy.
+    /// What the report is about, if that is not the step itself: the only progress of `quiesce` is
+    /// the backup's pre-copy.
     pub fn activity(&self) -> Option<&'static str> {
         let is_precopy =
             self.step == Step::Quiesce && matches!(self.happened, ReportKind::Progress { .. });
         is_precopy.then_some("copying the backup while the nodes run")
     }
 
-    /// The free-form texts from the host agent: everything else in a report has a small, bounded size.
+    /// The free-form texts from the host agent: everything else in a report has a small, bounded
+    /// size.
     pub fn texts_mut(&mut self) -> Vec<&mut String> {
         let mut texts = vec![&mut self.seen, &mut self.chain];
         match &mut self.happened {
@@ -216,7 +224,7 @@ impl Report {
             | ReportKind::Failed { message: text, .. }
             | ReportKind::Node { state: text, .. } => texts.push(text),
             ReportKind::Finished { backup, units_down, missing_objects, .. } => {
-                texts.extend(backup.iter_mut().map(|taken| &mut taken.name).chain(units_down));
+                texts.extend(backup.iter_mut().map(|backup| &mut backup.name).chain(units_down));
                 texts.extend(missing_objects);
             }
             ReportKind::State { state } => texts.extend(state.message_mut()),

@@ -1,7 +1,8 @@
 //! The vendor's release notes about upgrades, as data: `releases.toml` next to this file.
 //!
-//! Coordinators assess an upgrade path with it, host agents report exactly the settings that it names, and both learn
-//! from it how the running version behaves when it is stopped. Nothing here decides: see the module `assessment`.
+//! Coordinators assess an upgrade path with it, host agents report exactly the settings that it
+//! names, and both learn from it how the running version behaves when it is stopped. Nothing here
+//! decides: see the module `assessment`.
 
 use std::{collections::BTreeMap, sync::LazyLock};
 
@@ -9,7 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{ClusterId, DdbVersion, HostId, NodeAlias, ids::NodeRole, proofs::Compatibility};
 
-/// The settings of some nodes: exactly those that a release note names, so that an upgrade path can be assessed.
+/// The settings of some nodes: exactly those that a release note names, so that an upgrade path can
+/// be assessed.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SettingsFacts {
     /// The settings that were queried. One that is not among the values is not set.
@@ -43,7 +45,8 @@ pub struct SettingValue {
 pub enum Severity {
     /// The new version does not start, or a part of the cluster does not come back up.
     Blocks,
-    /// The severity cannot be determined. No entry has this: it is reported when a needed fact is unknown.
+    /// The severity cannot be determined. No entry has this: it is reported when a needed fact is
+    /// unknown.
     Unknown,
     /// It can go wrong; what to do about it is known.
     Risk,
@@ -126,6 +129,7 @@ impl ReleaseNote {
         } else {
             !includes_change(&self.change, from) && includes_change(&self.change, to)
         };
+
         if is_crossed || self.change.is_empty() {
             VersionVerdict::Affected
         } else if self.unconfirmed.as_ref().is_some_and(is_on_path) {
@@ -170,7 +174,8 @@ pub fn release_notes() -> &'static ReleaseNotes {
     &KNOWLEDGE
 }
 
-/// The names of all settings that entries refer to, aliases included: these are what host agents report.
+/// The names of all settings that entries refer to, aliases included: these are what host agents
+/// report.
 pub fn setting_names() -> impl Iterator<Item = &'static str> {
     let settings = release_notes().setting.iter();
     settings
@@ -184,19 +189,19 @@ pub fn known_faults(
 ) -> impl Iterator<Item = (&'static ReleaseNote, VersionVerdict)> {
     let entries = release_notes().entry.iter();
     entries.filter(|entry| entry.target.is_none() && entry.change.is_empty()).filter_map(|entry| {
-        let standing = entry.running.as_ref().or(entry.either.as_ref())?.verdict(version);
-        (standing != VersionVerdict::Clear).then_some((entry, standing))
+        let verdict = entry.running.as_ref().or(entry.either.as_ref())?.verdict(version);
+        (verdict != VersionVerdict::Clear).then_some((entry, verdict))
     })
 }
 
-/// The release note by which a DolphinDB controller of this version keeps running after SIGTERM. `get` returns the
-/// controller's own settings. If the vendor's notes are unclear, the controller is assumed to exit.
+/// The release note by which a DolphinDB controller of this version keeps running after SIGTERM.
+/// `get` returns the controller's own settings. If the vendor's notes are unclear, the controller
+/// is assumed to exit.
 pub fn controller_sigterm_fault(
     version: &DdbVersion,
     get: &dyn Fn(&str) -> Option<String>,
 ) -> Option<&'static ReleaseNote> {
-    let certain =
-        known_faults(version).filter(|(_, standing)| *standing == VersionVerdict::Affected);
+    let certain = known_faults(version).filter(|(_, verdict)| *verdict == VersionVerdict::Affected);
     certain.map(|(entry, _)| entry).find(|entry| {
         entry.topic == Some(Topic::ControllerStop)
             && entry.when.iter().all(|condition| condition.evaluate(get) != ConditionResult::No)
@@ -291,6 +296,7 @@ impl Condition {
         let value = self.value(get);
         let default = || release_notes().setting.get(&self.key).and_then(|s| s.default.clone());
         let is_word = |word| value.as_ref().is_some_and(|it| it.trim().eq_ignore_ascii_case(word));
+
         match self.is {
             SettingPredicate::Set => yes_if(value.is_some()),
             SettingPredicate::Master => yes_if(is_word("master")),
@@ -299,7 +305,7 @@ impl Condition {
             SettingPredicate::On | SettingPredicate::Off => {
                 let text = value.or_else(default).unwrap_or_else(|| "false".to_owned());
                 match parse_switch(&text) {
-                    Some(on) => yes_if(on == (self.is == SettingPredicate::On)),
+                    Some(is_on) => yes_if(is_on == (self.is == SettingPredicate::On)),
                     None => ConditionResult::Unknown(format!(
                         "`{}={text}` is neither on nor off",
                         self.key
@@ -312,8 +318,8 @@ impl Condition {
         }
     }
 
-    /// An unset size is the vendor's default, which fits unless the memory is tiny. The manual does not define half of
-    /// an unlimited memory.
+    /// An unset size is the vendor's default, which fits unless the memory is tiny. The manual does
+    /// not define half of an unlimited memory.
     fn evaluate_memory(
         &self,
         value: Option<String>,
@@ -323,6 +329,7 @@ impl Condition {
         let Some(size) = parse_gigabytes(&text) else {
             return ConditionResult::Unknown(format!("`{}={text}` is no size", self.key));
         };
+
         let memory = get(MEMORY).unwrap_or_else(|| "0".to_owned());
         match parse_gigabytes(&memory) {
             _ if size == 0.0 => ConditionResult::No,
@@ -385,23 +392,26 @@ impl VersionRange {
             return VersionVerdict::Unclear;
         }
         let numbers = version.numbers();
-        let ended = self.below.as_ref().is_some_and(|below| numbers >= below.numbers());
-        if numbers < self.since.numbers() || ended || includes_change(&self.fixed, version) {
+        let is_past_range = self.below.as_ref().is_some_and(|below| numbers >= below.numbers());
+        if numbers < self.since.numbers() || is_past_range || includes_change(&self.fixed, version)
+        {
             return VersionVerdict::Clear;
         }
         VersionVerdict::Affected
     }
 }
 
-/// Whether `version` includes the change that the versions in `brought` introduced. A listed release has it from the
-/// listed fourth number on; any other if it is newer than all listed versions of its line.
-pub fn includes_change(brought: &[DdbVersion], version: &DdbVersion) -> bool {
-    if let Some(same) = brought.iter().find(|v| v.release() == version.release()) {
-        return version.patch() >= same.patch();
+/// Whether `version` includes the change that the versions in `introduced_in` introduced. A listed
+/// release has it from the listed fourth number on; any other if it is newer than all listed
+/// versions of its line.
+pub fn includes_change(introduced_in: &[DdbVersion], version: &DdbVersion) -> bool {
+    if let Some(same_release) = introduced_in.iter().find(|v| v.release() == version.release()) {
+        return version.patch() >= same_release.patch();
     }
-    let of_line = brought.iter().filter(|v| line(v) == line(version));
-    let newest =
-        of_line.max_by_key(|v| v.numbers()).or_else(|| brought.iter().max_by_key(|v| v.numbers()));
+    let same_line = introduced_in.iter().filter(|v| line(v) == line(version));
+    let newest = same_line
+        .max_by_key(|v| v.numbers())
+        .or_else(|| introduced_in.iter().max_by_key(|v| v.numbers()));
     newest.is_some_and(|newest| version.numbers() > newest.numbers())
 }
 
@@ -488,7 +498,8 @@ impl Risk {
 pub struct Evidence {
     /// The host, where it is about one.
     pub host: Option<HostId>,
-    /// A node with the file that configures it, a plugin: whatever it is about. Empty for the host itself.
+    /// A node with the file that configures it, a plugin: whatever it is about. Empty for the host
+    /// itself.
     pub subject: String,
     /// What was seen there.
     pub value: String,

@@ -1,9 +1,10 @@
-//! The types that every part of Grayfin shares: ids, versions, facts, plans, steps, checks, events and error codes.
+//! The types that every part of Grayfin shares: ids, versions, facts, plans, steps, checks, events
+//! and error codes.
 //!
-//! Nothing here decides or acts. The types are plain data with `serde` forms; the documents among them
-//! ([`host::HostFacts`], [`cluster::ClusterFacts`], [`plan::Plan`], [`host_sequence::Report`], [`events::Event`],
-//! [`rollout::RolloutStatus`]) travel inside the gRPC envelope as JSON, are stored verbatim as evidence, and are what
-//! `--json` prints. [`SCHEMA`] is their schema version.
+//! Nothing here decides or acts. The types are plain data with `serde` forms; the documents among
+//! them ([`host::HostFacts`], [`cluster::ClusterFacts`], [`plan::Plan`], [`host_sequence::Report`],
+//! [`events::Event`], [`rollout::RolloutStatus`]) travel inside the gRPC envelope as JSON, are
+//! stored verbatim as evidence, and are what `--json` prints. [`SCHEMA`] is their schema version.
 
 pub mod assessment;
 pub mod calendar;
@@ -55,7 +56,8 @@ pub use version::DdbVersion;
 /// The schema version of the JSON documents.
 pub const SCHEMA: u32 = 1;
 
-/// That of a request or plan for a restart, a schedule or plugin archives, which older builds must not ignore.
+/// That of a request or plan for a restart, a schedule or plugin archives, which older builds must
+/// not ignore.
 pub const SCHEMA_RESTART: u32 = 2;
 
 /// The same for a rollback.
@@ -70,6 +72,6 @@ pub const SCHEMA_SITE_STATE: u32 = 5;
 /// A reader refuses a higher one.
 pub const SCHEMA_MAX: u32 = SCHEMA_SITE_STATE;
 
-/// The maximum bytes of foreign text in an error: enough to find the place, but an input of megabytes cannot flood
-/// terminal, ledger and event log.
+/// The maximum bytes of foreign text in an error: enough to find the place, but an input of
+/// megabytes cannot flood terminal, ledger and event log.
 pub const FOREIGN_MAX: usize = 500;

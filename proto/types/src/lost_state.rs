@@ -6,7 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{ClusterId, Incarnation, OrderNumber, Token};
 
-/// A digest of a ledger up to a position: two ledgers that differ in any entry up to there have different marks.
+/// A digest of a ledger up to a position: two ledgers that differ in any entry up to there have
+/// different marks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LedgerMark {
     /// Number of entries.
@@ -20,8 +21,8 @@ pub struct LedgerMark {
 pub struct Readmit {
     /// Identifies the act.
     pub act: String,
-    /// Fencing tokens up to this one are refused from then on: the largest in the coordinators' log and of all other
-    /// host agents.
+    /// Fencing tokens up to this one are refused from then on: the largest in the coordinators'
+    /// log and of all other host agents.
     pub floor: Token,
     /// The lock that is open there, which nobody can close otherwise.
     pub closes: Option<Token>,
@@ -62,6 +63,7 @@ pub struct SignedRecoveryAct {
     pub text: String,
     /// The operator's certificate, DER in hex.
     pub certificate: String,
-    /// The signature in hex: ECDSA over P-256 with SHA-256, or another scheme that the key supports.
+    /// The signature in hex: ECDSA over P-256 with SHA-256, or another scheme that the key
+    /// supports.
     pub signature: String,
 }

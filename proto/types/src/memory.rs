@@ -18,7 +18,8 @@ pub const UNGROUPED_MAX: usize = 3;
 /// The most names in a grouped list; the other objects are counted.
 const LISTED_MAX: usize = 200;
 
-/// The objects that `--expect-back` covers. They may be stopped, and must exist again after the start.
+/// The objects that `--expect-back` covers. They may be stopped, and must exist again after the
+/// start.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExpectedBack {
     /// The value of the option. It identifies the cluster and the list.
@@ -72,17 +73,18 @@ pub fn describe_objects(names: impl IntoIterator<Item: AsRef<str>>) -> String {
 
     let mut entries = Vec::new();
     let mut room = LISTED_MAX;
-    let mut more = 0;
+    let mut omitted = 0;
     for ((_, kind, nodes), mut names) in groups {
-        more += names.len().saturating_sub(room) * nodes.len();
+        omitted += names.len().saturating_sub(room) * nodes.len();
         names.truncate(room);
         room -= names.len();
         if !names.is_empty() {
-            let (nodes, names) = (nodes.join(", "), quoted(&names.join(", ")));
+            let nodes = nodes.join(", ");
+            let names = quoted(&names.join(", "));
             entries.push(format!("`{kind}` on `{nodes}`: {names}"));
         }
     }
-    entries.extend((more > 0).then(|| format!("and {more} more like this")));
+    entries.extend((omitted > 0).then(|| format!("and {omitted} more like this")));
     entries.join("; ")
 }
 

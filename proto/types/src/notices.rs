@@ -4,7 +4,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{ClusterId, Code, DdbVersion, HostId, RolloutId, rollout::RolloutState};
 
-/// The format version of a [`Notice`]. New fields keep it; a change to an existing field would raise it.
+/// The format version of a [`Notice`]. New fields keep it; a change to an existing field would
+/// raise it.
 pub const NOTICE_FORM: u32 = 1;
 
 /// The occasion of a notification.
@@ -23,7 +24,8 @@ pub enum NoticeKind {
     Test,
 }
 
-/// The document that the site's command reads and its webhook receives. Every field is always present.
+/// The document that the site's command reads and its webhook receives. Every field is always
+/// present.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Notice {
     /// [`NOTICE_FORM`].

@@ -28,8 +28,8 @@ pub fn file_name(version: &DdbVersion, platform: Platform) -> String {
     format!("DolphinDB_{}_V{version}.zip", platform.name())
 }
 
-/// Parses a package's file name; `None` if it is not one. A name that parses is a plain file name, so it allows no path
-/// traversal.
+/// Parses a package's file name; `None` if it is not one. A name that parses is a plain file name,
+/// so it allows no path traversal.
 pub fn parse_name(name: &str) -> Option<(Platform, DdbVersion)> {
     let rest = name.strip_prefix("DolphinDB_")?.strip_suffix(".zip")?;
     let (platform, version) = rest.split_once("_V")?;
@@ -41,21 +41,22 @@ pub fn parse_name(name: &str) -> Option<(Platform, DdbVersion)> {
     Some((platform, version.parse().ok()?))
 }
 
-/// Parses the name of a download. Browsers and file managers add suffixes, as in `… (1).zip` or `… - 副本.ZIP`. A suffix
-/// with any other word may name another build, and is rejected.
+/// Parses the name of a download. Browsers and file managers add suffixes, as in `… (1).zip` or `…
+/// - 副本.ZIP`. A suffix with any other word may name another build, and is rejected.
 pub fn parse_download_name(name: &str) -> Option<(Platform, DdbVersion)> {
     parse_name(&without_download_suffix(name)?)
 }
 
 fn without_download_suffix(name: &str) -> Option<String> {
     let (stem, _) = name.rsplit_once('.').filter(|(_, end)| end.eq_ignore_ascii_case("zip"))?;
-    let (stem, added) = stem.split_once([' ', '(', '（']).unwrap_or((stem, ""));
-    let added = added.to_ascii_lowercase().replace("copy", "");
-    (!added.contains(|it: char| it.is_ascii_alphabetic())).then(|| format!("{stem}.zip"))
+    let (stem, suffix) = stem.split_once([' ', '(', '（']).unwrap_or((stem, ""));
+    let suffix = suffix.to_ascii_lowercase().replace("copy", "");
+    (!suffix.contains(|it: char| it.is_ascii_alphabetic())).then(|| format!("{stem}.zip"))
 }
 
-/// What the name of a plugin archive says: `arrow-Linux-X86-3.00.2-3.00.2.1-JIT.zip` has the plugin, the platform, the
-/// server's release, the plugin's own version, and perhaps the server's build.
+/// What the name of a plugin archive says: `arrow-Linux-X86-3.00.2-3.00.2.1-JIT.zip` has the
+/// plugin, the platform, the server's release, the plugin's own version, and perhaps the server's
+/// build.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PluginArchiveName {
     /// The file name: a plain one, which allows no path traversal.
@@ -75,6 +76,7 @@ impl PluginArchiveName {
         else {
             return None;
         };
+
         let platform = match *platform {
             "X86" => Platform::Linux64,
             "ARM64" => Platform::Arm64,
@@ -85,20 +87,22 @@ impl PluginArchiveName {
             [build @ ("JIT" | "ABI")] => format!("{release}_{build}"),
             _ => return None,
         };
-        let numbers = |text: &str| -> Option<Vec<u16>> {
+
+        let parse_numbers = |text: &str| -> Option<Vec<u16>> {
             let is_digits = |part: &str| part.bytes().all(|byte| byte.is_ascii_digit());
             text.split('.').map(|part| part.parse().ok().filter(|_| is_digits(part))).collect()
         };
         let is_word = plugin.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
-        if !is_word || !(1..=64).contains(&plugin.len()) || numbers(release)?.len() != 3 {
+        if !is_word || !(1..=64).contains(&plugin.len()) || parse_numbers(release)?.len() != 3 {
             return None;
         }
+
         Some(Self {
             file: file.to_owned(),
             plugin: (*plugin).to_owned(),
             platform,
             server: server.parse().ok()?,
-            numbers: numbers(version).filter(|all| (3..=5).contains(&all.len()))?,
+            numbers: parse_numbers(version).filter(|numbers| (3..=5).contains(&numbers.len()))?,
         })
     }
 
@@ -117,13 +121,15 @@ impl PluginArchiveName {
     /// The name of an archive that fits, with `…` for the plugin's own version.
     pub fn pattern(plugin: &str, platform: Platform, server: &DdbVersion) -> String {
         let cpu = if platform == Platform::Arm64 { "ARM64" } else { "X86" };
-        let ([a, b, c], build) = (server.release(), server.variant());
+        let [major, minor, release] = server.release();
+        let build = server.variant();
         let build = if build.is_empty() { String::new() } else { format!("-{build}") };
-        format!("{plugin}-Linux-{cpu}-{a}.{b:02}.{c}-…{build}.zip")
+        format!("{plugin}-Linux-{cpu}-{major}.{minor:02}.{release}-…{build}.zip")
     }
 }
 
-/// Whether a directory may hold the plugin that a node reports by this name, as `amdQuote401` holds `amdQuote`.
+/// Whether a directory may hold the plugin that a node reports by this name, as `amdQuote401` holds
+/// `amdQuote`.
 pub fn is_plugin_dir(dir: &str, name: &str) -> bool {
     dir.get(..name.len()).is_some_and(|it| it.eq_ignore_ascii_case(name))
 }

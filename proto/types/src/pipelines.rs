@@ -1,4 +1,5 @@
-//! The pipelines that span a cluster: its replication to or from another cluster, and Orca's stream graphs (S7, S13).
+//! The pipelines that span a cluster: its replication to or from another cluster, and Orca's stream
+//! graphs (S7, S13).
 //!
 //! The observer compares the counters and reports only its verdict.
 
@@ -37,7 +38,8 @@ pub fn describe_unjudged(checks: &BTreeSet<String>) -> Option<String> {
     (!checks.is_empty()).then(|| format!("no longer judged: `{checks}`, so check that yourself"))
 }
 
-/// Replication with a backlog has stalled if it does not advance for this long. One large write may take a while.
+/// Replication with a backlog has stalled if it does not advance for this long. One large write may
+/// take a while.
 pub const STALL_MS: u64 = 120_000;
 
 /// An advance counts for this long.
@@ -122,11 +124,12 @@ impl ProgressTracker {
     /// `position` changes with each finished task. `now_ms` is from a monotonic clock.
     pub fn record(&mut self, position: i64, backlog: u64, now_ms: u64) -> PipelineHealth {
         let previous = self.previous.replace((position, backlog));
-        let advances =
+        let is_advancing =
             backlog == 0 || previous.is_some_and(|it| it.0 != position || it.1 > backlog);
-        if advances || previous.is_none() {
-            (self.has_advanced, self.since_ms) = (advances, now_ms);
+        if is_advancing || previous.is_none() {
+            (self.has_advanced, self.since_ms) = (is_advancing, now_ms);
         }
+
         match now_ms.saturating_sub(self.since_ms) {
             STALL_MS.. => PipelineHealth::Stalled,
             ..RECENT_MS if self.has_advanced => PipelineHealth::Healthy,

@@ -50,7 +50,8 @@ pub const NODES_UP: &str = "nodes-up";
 /// The check whose override is the consent to a version that has failed.
 pub const FAILED_VERSION: &str = "failed-version";
 
-/// An override that names no check: failed hosts go outside the maintenance windows, and healthy ones wait.
+/// An override that names no check: failed hosts go outside the maintenance windows, and healthy
+/// ones wait.
 pub const REPAIR_WINDOW: &str = "repair-window";
 
 /// The rows that the canary writes per second, unless a request says otherwise.
@@ -59,7 +60,8 @@ pub const CANARY_RATE: u32 = 100;
 /// The name of the site's own check.
 pub const SITE_CHECK: &str = "site-check";
 
-/// The subject of the finding that a package needs a newer C library than a host has. Only staging finds it.
+/// The subject of the finding that a package needs a newer C library than a host has. Only staging
+/// finds it.
 pub const C_LIBRARY: &str = "C library";
 
 /// A finding of [`HOST_CHECKS`] that an operator accepted.
@@ -71,7 +73,8 @@ pub struct AcceptedFinding {
     pub subject: String,
 }
 
-/// A time in which locks may be granted. No plan has any: windows belong to clusters ([`crate::windows`]).
+/// A time in which locks may be granted. No plan has any: windows belong to clusters
+/// ([`crate::windows`]).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Window {
     /// IANA zone name.
@@ -96,21 +99,23 @@ pub enum PauseAfter {
     Each,
 }
 
-/// What to do about DolphinDB's recovery, which copies the chunks of a host that is down for longer than its recovery
-/// wait.
+/// What to do about DolphinDB's recovery, which copies the chunks of a host that is down for longer
+/// than its recovery wait.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RecoveryPolicy {
     /// Refuse a host that would be down for longer.
     Refuse,
-    /// Let it copy, and wait for its end afterwards. Only `--recovery allow` has this effect. In `coordinator.toml` it is
-    /// called `auto`: plans get [`RecoveryPolicy::Suspend`] instead, wherever there is a recovery wait.
+    /// Let it copy, and wait for its end afterwards. Only `--recovery allow` has this effect. In
+    /// `coordinator.toml` it is called `auto`: plans get [`RecoveryPolicy::Suspend`] instead,
+    /// wherever there is a recovery wait.
     Allow,
     /// Suspend recovery for the time in which a host is down (S10).
     Suspend,
 }
 
-/// In a configuration, `auto` names the default. It is stored and sent as `allow`, which older builds read.
+/// In a configuration, `auto` names the default. It is stored and sent as `allow`, which older
+/// builds read.
 fn configured_recovery<'de, D: serde::Deserializer<'de>>(
     deserializer: D,
 ) -> Result<RecoveryPolicy, D::Error> {
@@ -125,7 +130,8 @@ fn configured_recovery<'de, D: serde::Deserializer<'de>>(
 /// Node supervisors poll every few seconds; a hand-written one, once a minute.
 const STAGE_WATCH_MS: u64 = 60_000;
 
-/// The default is not serialized, so that older plans keep their hash. Older host agents would refuse an unknown field.
+/// The default is not serialized, so that older plans keep their hash. Older host agents would
+/// refuse an unknown field.
 const fn is_default_watch(stage_watch_ms: &u64) -> bool {
     *stage_watch_ms == STAGE_WATCH_MS
 }
@@ -155,7 +161,8 @@ pub struct Policy {
     pub leader_settled_ms: u64,
     /// Facts older than this make the rollout wait (S9).
     pub fact_age_max_ms: u64,
-    /// The interval between two probes that must show the same CONSTRUCTING chunk and version (S7).
+    /// The interval between two probes that must show the same CONSTRUCTING chunk and version
+    /// (S7).
     pub constructing_look_ms: u64,
     /// The longest baseline of chunks that already differ (S7).
     pub baseline_max: u32,
@@ -173,15 +180,17 @@ pub struct Policy {
     pub start_timeout_ms: u64,
     /// For all nodes of a host to become ready.
     pub join_timeout_ms: u64,
-    /// Ignored. It stays so that plans and configurations that name it still parse, and a stored plan keeps its hash.
+    /// Ignored. It stays so that plans and configurations that name it still parse, and a stored
+    /// plan keeps its hash.
     pub late_stop_ms: u64,
     /// For the cluster to recover after a host, before the rollout is held with a reason.
     pub recover_timeout_ms: u64,
-    /// How long the nodes of the first prepared host must run undisturbed before other hosts are prepared; 0 prepares
-    /// all concurrently (S15).
+    /// How long the nodes of the first prepared host must run undisturbed before other hosts are
+    /// prepared; 0 prepares all concurrently (S15).
     #[serde(skip_serializing_if = "is_default_watch")]
     pub stage_watch_ms: u64,
-    /// The rollout waits while an upgraded node is more than this many times slower than before (S7).
+    /// The rollout waits while an upgraded node is more than this many times slower than before
+    /// (S7).
     #[serde(skip_serializing_if = "is_default_factor")]
     pub slow_factor: u32,
     /// How long a host waits for running queries before its stop, and then for batch jobs.
@@ -206,7 +215,8 @@ impl Default for Policy {
     /// The documented timing of a production cluster.
     fn default() -> Self {
         Self {
-            // Four times the longest election (16 s): a leader that is going to be lost is lost by then.
+            // Four times the longest election (16 s): a leader that is going to be lost is lost by
+            // then.
             soak_ms: 60_000,
             leader_settled_ms: 16_000,
             // Three probes at the default interval of 5 s.
@@ -285,8 +295,8 @@ pub struct HostPlan {
     pub backup_dir: String,
     /// What would be lost from memory.
     pub memory: Vec<MemoryObject>,
-    /// DolphinDB controllers whose version may not exit on SIGTERM, and whose kill an operator accepted by name:
-    /// SIGKILL follows, regardless of `allow_kill`.
+    /// DolphinDB controllers whose version may not exit on SIGTERM, and whose kill an operator
+    /// accepted by name: SIGKILL follows, regardless of `allow_kill`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub may_kill: Vec<NodeAlias>,
     /// How its software is replaced, where that differs from [`Plan::mode`].
@@ -321,11 +331,12 @@ pub struct MaintenanceTurn {
     pub host: HostId,
     /// The name of the tool's executable, without its arguments, which may be secrets.
     pub tool: String,
-    /// The boot ID of the machine that runs the tool. A plan keeps it only if that machine is `host`: then a reboot
-    /// proves that the tool has exited.
+    /// The boot ID of the machine that runs the tool. A plan keeps it only if that machine is
+    /// `host`: then a reboot proves that the tool has exited.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub boot_id: Option<String>,
-    /// The client calls `RenewTurn` for as long as it waits or runs the tool. An older one only polls the status.
+    /// The client calls `RenewTurn` for as long as it waits or runs the tool. An older one only
+    /// polls the status.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub renews: bool,
     /// The tool reboots the host, perhaps after its own exit: the turn lasts until then.
@@ -408,12 +419,13 @@ pub struct Plan {
     pub hosts: Vec<HostPlan>,
     /// The overridden checks.
     pub overrides: Vec<Override>,
-    /// Nodes that were down at planning time, if an operator overrode `nodes-up`: the override covers only these. Older
-    /// plans have `None`, and there it covers any node at any time.
+    /// Nodes that were down at planning time, if an operator overrode `nodes-up`: the override
+    /// covers only these. Older plans have `None`, and there it covers any node at any time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub down: Option<Vec<NodeAlias>>,
-    /// The findings at planning time, if an operator overrode `host-checks`: the override covers only these. Older
-    /// plans and those of fleet rollouts have `None`, and there it covers any finding.
+    /// The findings at planning time, if an operator overrode `host-checks`: the override covers
+    /// only these. Older plans and those of fleet rollouts have `None`, and there it covers
+    /// any finding.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub accepted_findings: Option<Vec<AcceptedFinding>>,
     /// Memory-only objects accepted by name, as `node/kind/name`.
@@ -433,11 +445,12 @@ pub struct Plan {
     pub pause_after: PauseAfter,
     /// The step after which there is no automatic rollback.
     pub point_of_no_return: String,
-    /// Set if the plan is a maintenance turn, not an upgrade; `target` is then the version that the host runs.
+    /// Set if the plan is a maintenance turn, not an upgrade; `target` is then the version that
+    /// the host runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub turn: Option<MaintenanceTurn>,
-    /// A rolling restart: there is no package and no step `upgrade`, and `target` is the newest version that the
-    /// restarted hosts run.
+    /// A rolling restart: there is no package and no step `upgrade`, and `target` is the newest
+    /// version that the restarted hosts run.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub restart: bool,
     /// Set if `target` is the version from before the last upgrade.
@@ -466,11 +479,12 @@ pub struct Plan {
     /// Their recorded nodes, which may be down until their host's turn.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub failed_nodes: BTreeSet<NodeAlias>,
-    /// The cluster's failed versions at planning time. Their backups displace none of a good version.
+    /// The cluster's failed versions at planning time. Their backups displace none of a good
+    /// version.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub failed_versions: Vec<DdbVersion>,
-    /// The nodes that the override of a probe covers, by check. Without an entry it covers all: in older plans, in those
-    /// of fleet rollouts, and if no node had failed at the start.
+    /// The nodes that the override of a probe covers, by check. Without an entry it covers all: in
+    /// older plans, in those of fleet rollouts, and if no node had failed at the start.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub overridden_nodes: BTreeMap<String, BTreeSet<NodeAlias>>,
     /// What a restart was to change, at planning time.
@@ -479,19 +493,24 @@ pub struct Plan {
     /// In a turn, the boot of its host at planning time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host_boot_id: Option<String>,
-    /// Carries [`Policy::job_wait_ms`] to host agents: older ones ignore it here, and would refuse it there.
+    /// Carries [`Policy::job_wait_ms`] to host agents: older ones ignore it here, and would refuse
+    /// it there.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub agent_job_wait_ms: Option<u64>,
 }
 
 /// What can be done if an upgrade goes wrong.
-pub const UPGRADE_FALLBACK: &str = "A host rolls back until the new version starts on it. After that, abort, and upgrade to a version with the fix; or see `grayfin help rollback`";
+pub const UPGRADE_FALLBACK: &str = "A host rolls back until the new version starts on it. After \
+                                    that, abort, and upgrade to a version with the fix; or see \
+                                    `grayfin help rollback`";
 
 /// The same for a rollback.
-const ROLLBACK_FALLBACK: &str = "If the older version fails, no other host is stopped. Abort, and upgrade to a version with the fix";
+const ROLLBACK_FALLBACK: &str = "If the older version fails, no other host is stopped. Abort, and \
+                                 upgrade to a version with the fix";
 
 /// The same if an operator has given up the undo of a host.
-const NO_UNDO_FALLBACK: &str = "A host whose files were replaced has no undo: fix the cause, and retry. If the new version fails, upgrade to a version with the fix";
+const NO_UNDO_FALLBACK: &str = "A host whose files were replaced has no undo: fix the cause, and \
+                                retry. If the new version fails, upgrade to a version with the fix";
 
 /// The name by which `--accept-loss` gives up the undo of a host whose files were replaced (S12).
 pub fn undo_loss_name(host: &HostId) -> String {
@@ -499,11 +518,12 @@ pub fn undo_loss_name(host: &HostId) -> String {
 }
 
 /// What can be done if a restart goes wrong.
-const RESTART_FALLBACK: &str = "If a host does not start, no other one is stopped. Undo the change, retry, and restart the finished hosts again";
+const RESTART_FALLBACK: &str = "If a host does not start, no other one is stopped. Undo the \
+                                change, retry, and restart the finished hosts again";
 
 impl Plan {
-    /// A plan without canary, overrides, windows or package digest, and with the default policy: tests and tools fill
-    /// in what they need.
+    /// A plan without canary, overrides, windows or package digest, and with the default policy:
+    /// tests and tools fill in what they need.
     pub fn minimal(cluster: ClusterId, target: DdbVersion, hosts: Vec<HostPlan>) -> Self {
         let package = Package { file: "p.zip".to_owned(), sha256: String::new(), bytes: 0 };
         Self {
@@ -560,14 +580,15 @@ impl Plan {
         min_schema(self.kind(), !self.plugins.is_empty())
     }
 
-    /// The plan as a host's agent gets it: with that host's target, and its failed nodes accepted as down. So older host
-    /// agents carry it out too.
+    /// The plan as a host's agent gets it: with that host's target, and its failed nodes accepted
+    /// as down. So older host agents carry it out too.
     #[must_use]
     pub fn for_host(&self, host: &HostId) -> Self {
         let mut plan = Self { target: self.target_of(host).clone(), ..self.clone() };
         if !self.failed_nodes.is_empty() {
             plan.down.get_or_insert_default().extend(self.failed_nodes.iter().cloned());
         }
+
         let nodes = self.host(host).map_or(&[][..], |it| &it.nodes);
         plan.expected_back =
             plan.expected_back.map(|it| it.for_nodes(nodes, &self.accepted_losses));
@@ -579,8 +600,8 @@ impl Plan {
 
     /// The version that a host runs afterwards.
     pub fn target_of(&self, host: &HostId) -> &DdbVersion {
-        let own = self.keeps_version(host).then(|| self.host(host)?.from.as_ref());
-        own.flatten().unwrap_or(&self.target)
+        let current_version = self.keeps_version(host).then(|| self.host(host)?.from.as_ref());
+        current_version.flatten().unwrap_or(&self.target)
     }
 
     /// In a restart every host does, and in a repair those that it does not name.
@@ -628,7 +649,8 @@ impl Plan {
         }
     }
 
-    /// Whether an operator has given up the undo of a host. A restart would start the replaced files, so it cannot.
+    /// Whether an operator has given up the undo of a host. A restart would start the replaced
+    /// files, so it cannot.
     pub fn lacks_undo(&self, host: &HostId) -> bool {
         self.kind().replaces_software() && self.accepted_losses.contains(&undo_loss_name(host))
     }
@@ -645,7 +667,7 @@ impl Plan {
 
     /// Finds a host's part.
     pub fn host(&self, host: &HostId) -> Option<&HostPlan> {
-        self.hosts.iter().find(|h| &h.host == host)
+        self.hosts.iter().find(|it| &it.host == host)
     }
 
     pub fn is_overridden(&self, check: &str) -> bool {
@@ -654,11 +676,11 @@ impl Plan {
 
     /// Whether an override of `host-checks` covers a finding.
     pub fn accepts_finding(&self, host: &HostId, code: Code, subject: &str) -> bool {
-        let is_same = |it: &AcceptedFinding| {
-            (&it.host, it.code, it.subject.as_str()) == (host, code, subject)
+        let is_same = |finding: &AcceptedFinding| {
+            (&finding.host, finding.code, finding.subject.as_str()) == (host, code, subject)
         };
         self.is_overridden(HOST_CHECKS)
-            && self.accepted_findings.as_ref().is_none_or(|all| all.iter().any(is_same))
+            && self.accepted_findings.as_ref().is_none_or(|findings| findings.iter().any(is_same))
     }
 
     /// See [`step_timeout_ms`]. After another tool's turn a person may have to start the nodes.
@@ -685,7 +707,7 @@ impl Plan {
 
     /// Returns every node's alias, in the plan's order.
     pub fn nodes(&self) -> impl Iterator<Item = &NodeAlias> {
-        self.hosts.iter().flat_map(|h| h.nodes.iter().map(|n| &n.alias))
+        self.hosts.iter().flat_map(|host| host.nodes.iter().map(|node| &node.alias))
     }
 }
 
@@ -736,7 +758,8 @@ pub struct PlanRequest {
     /// `grayfin turn`. It has no `target`, so older coordinators refuse it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub turn: Option<MaintenanceTurn>,
-    /// A fleet rollout asks. Its overrides were given for all its clusters in advance, so they cover any finding.
+    /// A fleet rollout asks. Its overrides were given for all its clusters in advance, so they
+    /// cover any finding.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub for_fleet: bool,
     /// `grayfin rollout restart`, with the hosts of `--host`; empty for all. It has no `target`.
@@ -842,12 +865,14 @@ const MARGIN_MS: u64 = 60_000;
 
 /// The timeout of a step, or of its rollback, on a host with this many nodes.
 pub fn step_timeout_ms(step: Step, undo: bool, policy: &Policy, nodes: usize) -> u64 {
-    // Nodes start in parallel, except that the DolphinDB agent waits for the controller and data nodes for both.
+    // Nodes start in parallel, except that the DolphinDB agent waits for the controller and data
+    // nodes for both.
     let waves = u64::try_from(nodes).unwrap_or(u64::MAX).clamp(1, 3);
     let terms = match step.spec().rollback {
         Rollback::Undo(terms) | Rollback::IfUnchanged(terms) if undo => terms,
         Rollback::None | Rollback::Undo(_) | Rollback::IfUnchanged(_) => step.spec().timeout,
     };
+
     let terms_ms = terms.iter().map(|term| match term {
         Timeout::Stop => policy.stop_timeout_ms,
         Timeout::Backup => policy.backup_timeout_ms,

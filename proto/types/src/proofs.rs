@@ -1,4 +1,5 @@
-//! Whether two versions are known to work side by side, and which DolphinDB features a cluster uses.
+//! Whether two versions are known to work side by side, and which DolphinDB features a cluster
+//! uses.
 
 use std::collections::BTreeSet;
 
@@ -13,8 +14,8 @@ pub struct Compatibility {
     pub patch: bool,
     /// Where the level comes from, step by step.
     pub why: String,
-    /// Why hosts may differ while they are upgraded. Without it an operator has to accept the risk. Documents of
-    /// older coordinators have none.
+    /// Why hosts may differ while they are upgraded. Without it an operator has to accept the
+    /// risk. Documents of older coordinators have none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub evidence: Option<Evidence>,
 }
@@ -65,12 +66,13 @@ pub enum EvidenceKind {
 /// The storage engines and features of a cluster, which both versions must support side by side.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FeaturesInUse {
-    /// The storage engines of its databases, as DolphinDB names them: `OLAP`, `TSDB`, `PKEY`. Databases of the
-    /// canary do not count. Empty where it has no other.
+    /// The storage engines of its databases, as DolphinDB names them: `OLAP`, `TSDB`, `PKEY`.
+    /// Databases of the canary do not count. Empty where it has no other.
     pub engines: BTreeSet<String>,
     /// Names of [`features`].
     pub features: BTreeSet<String>,
-    /// Its nodes are simulated servers for tests, so nothing that happens there is proof for a real cluster.
+    /// Its nodes are simulated servers for tests, so nothing that happens there is proof for a
+    /// real cluster.
     pub stand_in: bool,
 }
 

@@ -1,4 +1,5 @@
-//! Why something waits, is refused or is unknown: [`Code`], [`Reason`], [`Observed`], and the results of checks.
+//! Why something waits, is refused or is unknown: [`Code`], [`Reason`], [`Observed`], and the
+//! results of checks.
 
 use std::{collections::BTreeMap, fmt};
 
@@ -72,10 +73,12 @@ impl Responsible {
     }
 }
 
-// Error codes. Each has a page `docs/errors/GFnnnn.md`; a test compares this list with the directory.
+// Error codes. Each has a page `docs/errors/GFnnnn.md`; a test compares this list with the
+// directory.
 //
-// Groups: 01 configuration and identity, 02 probing (facts), 03 checks before a rollout, 04 checks during it, 05 host
-// steps, 06 lock and fencing, 07 coordinator and wire, 08 backup and restore, from GF0811 on fleets, 09 canary.
+// Groups: 01 configuration and identity, 02 probing (facts), 03 checks before a rollout, 04 checks
+// during it, 05 host steps, 06 lock and fencing, 07 coordinator and wire, 08 backup and restore,
+// from GF0811 on fleets, 09 canary.
 
 macro_rules! codes {
     ($($(#[$doc:meta])* $name:ident = $code:literal, $who:ident, $title:literal;)*) => {
@@ -300,13 +303,14 @@ impl<'de> Deserialize<'de> for Code {
 
 // Named checks that pass, wait or block, always with reasons.
 //
-// Decisions about a reason depend on its `Code` and on the observed facts, never on its texts: those are for people.
+// Decisions about a reason depend on its `Code` and on the observed facts, never on its texts:
+// those are for people.
 
 /// Why something waits or is refused: the one object that every surface shows.
 ///
-/// The texts are sent with the code, not derived from it for display. Coordinators, host agents and CLIs of different
-/// versions work together: each must be able to show a reason whose code it does not know. It reads such a code as
-/// [`Code::Internal`].
+/// The texts are sent with the code, not derived from it for display. Coordinators, host agents and
+/// CLIs of different versions work together: each must be able to show a reason whose code it does
+/// not know. It reads such a code as [`Code::Internal`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reason {
     /// The code, with a page in `docs/errors`.
@@ -317,8 +321,9 @@ pub struct Reason {
     pub evidence: String,
     /// What clears it, with the exact command where there is one.
     pub remedy: String,
-    /// The placeholder values of evidence and remedy, by name. A coordinator adds them when it sends the reason out.
-    /// They are not stored: the effect of a command on the state must not depend on a build's catalogue.
+    /// The placeholder values of evidence and remedy, by name. A coordinator adds them when it
+    /// sends the reason out. They are not stored: the effect of a command on the state must
+    /// not depend on a build's catalogue.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub facts: Option<BTreeMap<String, String>>,
 }
@@ -357,7 +362,9 @@ impl Reason {
         evidence: impl Into<String>,
         remedy: impl Into<String>,
     ) -> Self {
-        let (subject, evidence, remedy) = (subject.into(), evidence.into(), remedy.into());
+        let subject = subject.into();
+        let evidence = evidence.into();
+        let remedy = remedy.into();
         Self { code, subject, evidence, remedy, facts: None }
     }
 

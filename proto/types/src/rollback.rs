@@ -5,7 +5,10 @@ use serde::{Deserialize, Serialize};
 use crate::ClusterId;
 
 /// Shown with the plan, and before the operator confirms.
-pub const RISK: &str = "The older version starts on files that the newer one has written. No real server has confirmed that this works. If it misreads them, the damage may go unnoticed and spread to other hosts. The backup has no rows, and a host may have to be rebuilt";
+pub const RISK: &str = "The older version starts on files that the newer one has written. No real \
+                        server has confirmed that this works. If it misreads them, the damage may \
+                        go unnoticed and spread to other hosts. The backup has no rows, and a \
+                        host may have to be rebuilt";
 
 /// Stands for the vendor's reference in printed commands. Pasted as it is, it confirms nothing.
 const REFERENCE: &str = "REFERENCE";

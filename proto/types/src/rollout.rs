@@ -1,4 +1,5 @@
-//! The states of a rollout and its hosts, as `status`, `hosts`, `lock show` and `explain` print them.
+//! The states of a rollout and its hosts, as `status`, `hosts`, `lock show` and `explain` print
+//! them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -36,7 +37,8 @@ pub enum RolloutState {
     Verifying,
     /// Final: every node is proven to run the target version.
     Succeeded,
-    /// Final: every node is proven to run the target version, except on hosts that an operator skipped.
+    /// Final: every node is proven to run the target version, except on hosts that an operator
+    /// skipped.
     Incomplete,
     /// Final: aborted; no host is held.
     Aborted,
@@ -134,7 +136,8 @@ pub struct DataLoss {
 pub struct UnverifiedRows {
     /// Why the last attempt failed, or why there was none.
     pub why: String,
-    /// Until an operator has acknowledged it, or the rows have been read, no canary of the cluster writes.
+    /// Until an operator has acknowledged it, or the rows have been read, no canary of the cluster
+    /// writes.
     pub acknowledged: Option<LossAcknowledgement>,
 }
 
@@ -152,7 +155,8 @@ pub struct LossAcknowledgement {
 /// The canary's result so far.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct CanaryStatus {
-    /// `off`, `resting` (before the first host), `starting`, `writing`, `idle` (slowed down), `moving`, `failed`, `ended`.
+    /// `off`, `resting` (before the first host), `starting`, `writing`, `idle` (slowed down),
+    /// `moving`, `failed`, `ended`.
     pub state: String,
     /// Host that writes.
     pub host: Option<HostId>,
@@ -182,14 +186,16 @@ pub struct CanaryStatus {
     pub lost_examples: Vec<String>,
     /// Why it can't write, if it can't.
     pub problem: Option<String>,
-    /// The results per storage engine that it writes to. Empty from host agents that support only one table.
+    /// The results per storage engine that it writes to. Empty from host agents that support only
+    /// one table.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub engines: Vec<EngineRows>,
-    /// The writes through the data nodes that the coordinator has named. Only a running writer reports them, and only if
-    /// its host agent is new enough.
+    /// The writes through the data nodes that the coordinator has named. Only a running writer
+    /// reports them, and only if its host agent is new enough.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub nodes: Option<BTreeMap<NodeAlias, ProbeResults>>,
-    /// The writer found its table gone after rows were acknowledged, and made it again. Only a writer reports that.
+    /// The writer found its table gone after rows were acknowledged, and made it again. Only a
+    /// writer reports that.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub table_vanished: bool,
 }
@@ -217,11 +223,11 @@ pub struct EngineRows {
 impl EngineRows {
     /// Returns the entry of an engine, inserting one if there is none.
     pub fn get_or_insert<'a>(engines: &'a mut Vec<Self>, name: &str) -> &'a mut Self {
-        let at = engines.iter().position(|it| it.engine == name).unwrap_or_else(|| {
+        let index = engines.iter().position(|it| it.engine == name).unwrap_or_else(|| {
             engines.push(Self { engine: name.to_owned(), ..Self::default() });
             engines.len() - 1
         });
-        &mut engines[at]
+        &mut engines[index]
     }
 }
 
@@ -230,7 +236,8 @@ impl EngineRows {
 pub struct RolloutStatus {
     pub id: RolloutId,
     pub cluster: ClusterId,
-    /// The versions that the hosts to upgrade ran at the start, the oldest first. Older coordinators send none.
+    /// The versions that the hosts to upgrade ran at the start, the oldest first. Older
+    /// coordinators send none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub from: Vec<DdbVersion>,
     pub target: DdbVersion,
@@ -272,7 +279,8 @@ pub struct RolloutStatus {
     /// `target` is the version from before the last upgrade.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub rollback: bool,
-    /// The failed hosts that it upgrades or rolls back alone; empty if it is for the whole cluster.
+    /// The failed hosts that it upgrades or rolls back alone; empty if it is for the whole
+    /// cluster.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub repair: Vec<HostId>,
     /// What differed from the configuration at the end.
@@ -293,7 +301,8 @@ pub struct RolloutStatus {
     /// The change ticket of `--change`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub change: Option<String>,
-    /// For how long the client of an unfinished turn has not renewed it. Older coordinators do not say.
+    /// For how long the client of an unfinished turn has not renewed it. Older coordinators do not
+    /// say.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub silent_ms: Option<u64>,
     /// The human-readable status; `None` from coordinators that do not produce one.

@@ -1,4 +1,5 @@
-//! The kind of a rollout. Plans, requests and statuses store it as three fields; everything else asks here.
+//! The kind of a rollout. Plans, requests and statuses store it as three fields; everything else
+//! asks here.
 
 use serde::Serialize;
 
@@ -53,7 +54,8 @@ impl RolloutKind {
         }
     }
 
-    /// Whether it starts nodes on a version that they have run before. The hosts that it does not stop are not judged.
+    /// Whether it starts nodes on a version that they have run before. The hosts that it does not
+    /// stop are not judged.
     pub const fn starts_known_version(self) -> bool {
         match self {
             Self::Restart | Self::Rollback => true,

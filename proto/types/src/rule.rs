@@ -1,8 +1,8 @@
-//! Marks where the code enforces the safety rules. [`check_rule`] names a rule next to its condition. Mutation tests
-//! disable the rule by this name, to show that the violation is detected.
+//! Marks where the code enforces the safety rules. [`check_rule`] names a rule next to its
+//! condition. Mutation tests disable the rule by this name, to show that the violation is detected.
 //!
-//! All test switches are read here ([`TestSwitch`]). This file uses only `std`: `tidy` compiles it alone, as a release
-//! build does, to show that they have no effect there.
+//! All test switches are read here ([`TestSwitch`]). This file uses only `std`: `tidy` compiles it
+//! alone, as a release build does, to show that they have no effect there.
 
 /// An environment variable by which tests make a debug build misbehave.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,17 +52,18 @@ impl TestSwitch {
 /// The variable of [`TestSwitch::Breaks`].
 pub const VARIABLE: &str = TestSwitch::Breaks.env_var();
 
-/// Whether rules can be disabled in this build. Tests check this, not the debug assertions of their own crate: crates
-/// that are optimised for tests do without them.
+/// Whether rules can be disabled in this build. Tests check this, not the debug assertions of their
+/// own crate: crates that are optimised for tests do without them.
 pub const BREAKABLE: bool = cfg!(debug_assertions);
 
 /// Whether a rule holds: its condition is met, or a test has disabled the rule.
 #[inline]
-pub fn check_rule(name: &str, kept: bool) -> bool {
-    kept || mutant_active(name)
+pub fn check_rule(name: &str, is_met: bool) -> bool {
+    is_met || mutant_active(name)
 }
 
-/// Whether a test has disabled a rule, for mutants that need more than a condition. Always false in a release build.
+/// Whether a test has disabled a rule, for mutants that need more than a condition. Always false in
+/// a release build.
 #[inline]
 pub fn mutant_active(name: &str) -> bool {
     #[cfg(debug_assertions)]

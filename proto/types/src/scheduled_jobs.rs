@@ -1,4 +1,5 @@
-//! DolphinDB's scheduled jobs, and when they run. Times are Unix milliseconds by the clock of the job's host.
+//! DolphinDB's scheduled jobs, and when they run. Times are Unix milliseconds by the clock of the
+//! job's host.
 
 use std::collections::BTreeSet;
 

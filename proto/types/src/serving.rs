@@ -119,16 +119,19 @@ impl ProbeWindow {
     }
 
     pub fn results(&self) -> ProbeResults {
-        let at = |divisor: usize| {
-            let of = |call: fn(&Latency) -> u64| {
-                quantile(self.samples.iter().map(call), divisor).unwrap_or(0)
+        let latency_at = |divisor: usize| {
+            let quantile_of = |field: fn(&Latency) -> u64| {
+                quantile(self.samples.iter().map(field), divisor).unwrap_or(0)
             };
-            Latency { ping_us: of(|it| it.ping_us), query_us: of(|it| it.query_us) }
+            Latency {
+                ping_us: quantile_of(|it| it.ping_us),
+                query_us: quantile_of(|it| it.query_us),
+            }
         };
         ProbeResults {
             successes: self.samples.len(),
-            latency: at(2),
-            lower_quartile: at(4),
+            latency: latency_at(2),
+            lower_quartile: latency_at(4),
             memory: None,
             failure: self.failure.as_ref().map(|(_, streak)| streak.clone()),
         }

@@ -1,7 +1,9 @@
-//! The commands that start a rollout again. They are pasted at night, so they repeat every option and widen no consent.
+//! The commands that start a rollout again. They are pasted at night, so they repeat every option
+//! and widen no consent.
 //!
-//! An override that covered only some nodes or findings is repeated as `CHECK@ROLLOUT`. The new plan is refused if it
-//! would cover more than it did in that rollout. `failed-version@ROLLOUT` covers only the failure in that rollout.
+//! An override that covered only some nodes or findings is repeated as `CHECK@ROLLOUT`. The new
+//! plan is refused if it would cover more than it did in that rollout. `failed-version@ROLLOUT`
+//! covers only the failure in that rollout.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +21,8 @@ use crate::{
 /// Stands for a version that the operator is to fill in.
 pub const FIXED_VERSION: &str = "FIXED_VERSION";
 
-/// Stands for a reason that the operator must write. Unlike `REASON`, it is refused if it is pasted as it is.
+/// Stands for a reason that the operator must write. Unlike `REASON`, it is refused if it is pasted
+/// as it is.
 pub const YOUR_REASON: &str = "YOUR_REASON";
 
 /// Splits the name of an override into its check, and the rollout that limits it.
@@ -40,13 +43,13 @@ impl PlanRequest {
 
     /// The same for `plan` or `preflight`.
     pub fn dry_run_command(&self, verb: &str) -> String {
-        let mut words = vec![verb, self.cluster.as_str()];
-        words.extend(match self.kind() {
+        let mut arguments = vec![verb, self.cluster.as_str()];
+        arguments.extend(match self.kind() {
             RolloutKind::Restart => Some("--restart"),
             RolloutKind::Rollback => Some("--rollback"),
             RolloutKind::Upgrade | RolloutKind::Turn => None,
         });
-        self.format_command(&words)
+        self.format_command(&arguments)
     }
 
     /// The commands that replace a running rollout by this one.
@@ -55,7 +58,8 @@ impl PlanRequest {
         format!("`grayfin rollout abort {rollout}`, then {start}")
     }
 
-    /// Adds an override whose reason the operator is to fill in. It replaces an earlier one of that check.
+    /// Adds an override whose reason the operator is to fill in. It replaces an earlier one of that
+    /// check.
     #[must_use]
     pub fn with_override(mut self, check: &str) -> Self {
         self.overrides.retain(|(name, _)| split_override(name).0 != split_override(check).0);
@@ -63,7 +67,8 @@ impl PlanRequest {
         self
     }
 
-    /// The same for a version that the operator is to fill in. No accepted risk carries over, and failed hosts go first.
+    /// The same for a version that the operator is to fill in. No accepted risk carries over, and
+    /// failed hosts go first.
     #[must_use]
     pub fn for_fixed_version(self) -> Self {
         Self {
@@ -132,6 +137,7 @@ impl PlanRequest {
             schedule: Schedule { first, not_before, change },
         } = self;
         let is_upgrade = restart.is_none() && rollback.is_none();
+
         let mut command = CommandLine([&["grayfin"], verbs].concat().join(" "));
         command.option("--to", is_upgrade.then_some(target));
         command.option("--host", restart.iter().flatten().chain(repair));
@@ -145,6 +151,7 @@ impl PlanRequest {
         command.option("--canary", table);
         command.option("--rate", (rate != CANARY_RATE).then_some(rate));
         command.option("--change", change);
+
         command.flag("--allow-kill", *allow_kill);
         command.flag("--accept-proof", is_upgrade && *accept_proof);
         command.option("--accept-compat-risk", accept_compat_risk.iter().filter(|_| is_upgrade));
@@ -156,6 +163,7 @@ impl PlanRequest {
             );
             command.option("--vendor-confirmed", vendor_reference);
         }
+
         command.option(
             "--edited-files",
             edited_files.filter(|_| restart.is_none()).map(EditChoice::name),
@@ -184,23 +192,24 @@ impl Plan {
         request
     }
 
-    /// This plan's request. It has no `--first`, as that host may be done, and no `--accept-proof`, which is needed only
-    /// once.
+    /// This plan's request. It has no `--first`, as that host may be done, and no `--accept-proof`,
+    /// which is needed only once.
     pub fn to_request(&self) -> PlanRequest {
         let RequestedOptions { mode, soak_ms, recovery, allow_kill, accept_compat_risk } =
             self.requested.clone().unwrap_or_else(|| self.inferred_options());
-        let repeat = |it: &Override| (it.gate.clone(), it.reason.clone());
+        let to_pair = |it: &Override| (it.gate.clone(), it.reason.clone());
         let hosts = self.hosts.iter().filter(|it| !it.already_done).map(|it| &it.host);
         let target = if self.kind().starts_known_version() {
             String::new()
         } else {
             self.target.to_string()
         };
+
         PlanRequest {
             mode: mode.unwrap_or(UpgradeMode::Native),
             mode_of_hosts: mode.is_none(),
             accept_compat_risk,
-            overrides: self.overrides.iter().map(repeat).collect(),
+            overrides: self.overrides.iter().map(to_pair).collect(),
             accept_losses: self.accepted_losses.clone(),
             expect_back: self.expected_back.iter().map(|it| it.digest.clone()).collect(),
             edited_files: self.edits.as_ref().and_then(|it| it.choice),
@@ -250,7 +259,8 @@ impl Plan {
             .replace_commands(rollout)
     }
 
-    /// The commands that accept further losses while a rollout runs. Its plan cannot change, so it is started again.
+    /// The commands that accept further losses while a rollout runs. Its plan cannot change, so it
+    /// is started again.
     pub fn accept_loss_commands(
         &self,
         rollout: &RolloutId,
@@ -282,12 +292,14 @@ impl CommandLine {
     }
 }
 
-/// Screens replace control characters, and take backticks and guillemets for their own marks. Bash reads them escaped.
+/// Screens replace control characters, and take backticks and guillemets for their own marks. Bash
+/// reads them escaped.
 fn quote_value(value: &str) -> String {
     let needs_escape = |letter: char| letter.is_control() || matches!(letter, '`' | '«' | '»');
     if !value.contains(needs_escape) {
         return shell_quote(value);
     }
+
     let mut escaped = String::new();
     for letter in value.chars() {
         if needs_escape(letter) || matches!(letter, '\'' | '\\' | '!') {

@@ -1,7 +1,8 @@
 //! A rollout's status as the coordinator words it, so that all screens and pages agree.
 //!
-//! Each text is complete: a view adds nothing to it. The numbers next to the texts are for bars, colours and alarms. An
-//! enum variant that a reader does not know is read as the enum's last variant.
+//! Each text is complete: a view adds nothing to it. The numbers next to the texts are for bars,
+//! colours and alarms. An enum variant that a reader does not know is read as the enum's last
+//! variant.
 
 use serde::{Deserialize, Serialize};
 
@@ -164,7 +165,8 @@ impl ComparisonRow {
 
     /// The query before and now, then the ping before and now.
     pub fn times(&self) -> [String; 4] {
-        let (query, ping) = (|it: Latency| it.query_us, |it: Latency| it.ping_us);
+        let query = |it: Latency| it.query_us;
+        let ping = |it: Latency| it.ping_us;
         [self.before.map(query), self.now.map(query), self.before.map(ping), self.now.map(ping)]
             .map(|us| us.map_or_else(|| "-".to_owned(), format_latency))
     }
@@ -173,12 +175,13 @@ impl ComparisonRow {
 /// A rollout's status, worded by the coordinator, for every screen and page.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StatusView {
-    /// The time of this snapshot by the coordinator's clock, in Unix milliseconds. Compare all times here with it, not
-    /// with the reader's own clock.
+    /// The time of this snapshot by the coordinator's clock, in Unix milliseconds. Compare all
+    /// times here with it, not with the reader's own clock.
     pub at_ms: u64,
     /// The rollout's health.
     pub standing: RolloutHealth,
-    /// That of its cluster. Only the leader knows it, and only the cluster's newest rollout has it.
+    /// That of its cluster. Only the leader knows it, and only the cluster's newest rollout has
+    /// it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub health: Option<ClusterHealth>,
     /// What happens now.
@@ -186,7 +189,8 @@ pub struct StatusView {
     /// When the current activity began.
     #[serde(default)]
     pub since_ms: Option<u64>,
-    /// The timeout of the current activity in milliseconds, after which the rollout halts automatically.
+    /// The timeout of the current activity in milliseconds, after which the rollout halts
+    /// automatically.
     #[serde(default)]
     pub limit_ms: Option<u64>,
     /// How long the whole rollout still takes.
@@ -218,8 +222,8 @@ pub struct StatusView {
     pub traffic: Vec<String>,
 }
 
-// The result of a preflight: worded by the coordinator, and rendered alike by every view. See the top of this file for
-// what that means.
+// The result of a preflight: worded by the coordinator, and rendered alike by every view. See the
+// top of this file for what that means.
 
 /// Whether a rollout can start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -259,7 +263,8 @@ pub enum CheckResult {
 }
 
 impl Finding {
-    /// The result that every surface shows. `siblings` are the findings that were evaluated with it.
+    /// The result that every surface shows. `siblings` are the findings that were evaluated with
+    /// it.
     pub fn outcome(&self, siblings: &[Self]) -> CheckResult {
         match (&self.decision, &self.overridden) {
             (Decision::Pass, _) if self.why_unjudged(siblings).is_some() => CheckResult::NotJudged,

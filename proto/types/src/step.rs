@@ -1,4 +1,5 @@
-//! The steps of a host's upgrade, one row each. The host agent, the coordinator and the test doubles all read this table.
+//! The steps of a host's upgrade, one row each. The host agent, the coordinator and the test
+//! doubles all read this table.
 
 use serde::{Deserialize, Serialize};
 
@@ -180,8 +181,8 @@ pub enum Precondition {
     NodesUp,
 }
 
-/// The oldest storage formats that can hold a step. A new step takes the next version of both, so that an older binary
-/// reports a newer format and not corruption.
+/// The oldest storage formats that can hold a step. A new step takes the next version of both, so
+/// that an older binary reports a newer format and not corruption.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FormatVersions {
     pub ledger: u8,

@@ -1,12 +1,14 @@
 //! Whether a node's subscriptions process their messages (S7).
 //!
-//! The host agent compares the counters and reports only its verdict, so the facts of a healthy host do not change.
+//! The host agent compares the counters and reports only its verdict, so the facts of a healthy
+//! host do not change.
 
 use serde::{Deserialize, Serialize};
 
 use crate::NodeAlias;
 
-/// A subscription must fail or stand still for this long. As long a time without a failure clears it.
+/// A subscription must fail or stand still for this long. As long a time without a failure clears
+/// it.
 pub const WINDOW_MS: u64 = 30_000;
 
 /// The number of samples that must show new failures.
@@ -35,15 +37,15 @@ pub struct SubscriptionStatus {
     pub last_error: String,
 }
 
-/// From 2.00.18 and 3.00.5 on, a subscription to a table of a Raft group is named after the group, `cluster_group/table/action`,
-/// and no longer after one of its nodes, `host:port:alias/table/action`.
-pub fn is_same_topic(one: &str, other: &str) -> bool {
+/// From 2.00.18 and 3.00.5 on, a subscription to a table of a Raft group is named after the group,
+/// `cluster_group/table/action`, and no longer after one of its nodes,
+/// `host:port:alias/table/action`.
+pub fn is_same_topic(topic: &str, other: &str) -> bool {
     let is_node = |publisher: &str| publisher.contains(':');
-    one == other
-        || one
-            .split_once('/')
-            .zip(other.split_once('/'))
-            .is_some_and(|(one, other)| one.1 == other.1 && is_node(one.0) != is_node(other.0))
+    topic == other
+        || topic.split_once('/').zip(other.split_once('/')).is_some_and(|(parts, other_parts)| {
+            parts.1 == other_parts.1 && is_node(parts.0) != is_node(other_parts.0)
+        })
 }
 
 /// The alias of the node that publishes a topic; `None` if a Raft group does.
@@ -93,6 +95,7 @@ impl SubscriptionTracker {
         let window_ms = WINDOW_MS.max(counters.throttle_ms.saturating_mul(2));
         let has_passed = |since_ms: u64| now_ms.saturating_sub(since_ms) >= window_ms;
         let has_backlog = counters.queue_depth > counters.batch_size;
+
         // Counters start again when somebody subscribes anew.
         let Some(previous) = previous
             .filter(|it| it.processed <= counters.processed && it.failed <= counters.failed)

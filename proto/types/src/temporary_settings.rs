@@ -1,9 +1,9 @@
-//! Temporary settings of DolphinDB's controllers: while a host of their cluster is down, recovery is suspended and no
-//! controller restarts stopped nodes (S10).
+//! Temporary settings of DolphinDB's controllers: while a host of their cluster is down, recovery
+//! is suspended and no controller restarts stopped nodes (S10).
 //!
-//! DolphinDB keeps both in the memory of each controller's process. They are not replicated to the other controllers,
-//! and a new process starts with the configured values. So each host agent sets and restores the controller of its own
-//! host, and records the original values.
+//! DolphinDB keeps both in the memory of each controller's process. They are not replicated to the
+//! other controllers, and a new process starts with the configured values. So each host agent sets
+//! and restores the controller of its own host, and records the original values.
 
 use serde::{Deserialize, Serialize};
 
@@ -17,8 +17,8 @@ pub struct TemporarySettings {
     /// The lock whose host needs them; `None` when every controller is to be restored.
     #[serde(rename = "hold")]
     pub lock: Option<Token>,
-    /// The changes, with the original values as far as the coordinators know them. Empty when every controller is
-    /// restored.
+    /// The changes, with the original values as far as the coordinators know them. Empty when
+    /// every controller is restored.
     pub changes: Vec<TemporarySetting>,
 }
 
@@ -44,11 +44,11 @@ pub struct TemporaryFacts {
 /// Adds the changes that are not listed yet, so that each original value is recorded once.
 pub fn merge_changes(
     changes: &mut Vec<TemporarySetting>,
-    more: impl IntoIterator<Item = TemporarySetting>,
+    additions: impl IntoIterator<Item = TemporarySetting>,
 ) {
-    for one in more {
-        if !changes.iter().any(|known| known.is_same_setting(one)) {
-            changes.push(one);
+    for change in additions {
+        if !changes.iter().any(|existing| existing.is_same_setting(change)) {
+            changes.push(change);
         }
     }
 }

@@ -18,8 +18,9 @@ pub fn ellipsize(text: &str, bytes: usize) -> std::borrow::Cow<'_, str> {
     format!("{head}…").into()
 }
 
-/// Marks text that is not Grayfin's, such as an operator's reason or a program's output, so that it is never
-/// translated. Each line stands in `«…»`, with an inner `»` doubled. Empty text stays empty.
+/// Marks text that is not Grayfin's, such as an operator's reason or a program's output, so that it
+/// is never translated. Each line stands in `«…»`, with an inner `»` doubled. Empty text stays
+/// empty.
 pub fn quoted(text: &str) -> String {
     let lines: Vec<String> =
         text.lines().map(|line| format!("«{}»", line.replace('»', "»»"))).collect();
@@ -43,14 +44,14 @@ pub fn format_bytes(count: u64) -> String {
 /// Formats a number with thousands separators.
 pub fn format_count(number: u64) -> String {
     let digits = number.to_string();
-    let mut out = String::with_capacity(digits.len() + digits.len() / 3);
-    for (at, digit) in digits.chars().enumerate() {
-        if at > 0 && (digits.len() - at).is_multiple_of(3) {
-            out.push(',');
+    let mut formatted = String::with_capacity(digits.len() + digits.len() / 3);
+    for (index, digit) in digits.chars().enumerate() {
+        if index > 0 && (digits.len() - index).is_multiple_of(3) {
+            formatted.push(',');
         }
-        out.push(digit);
+        formatted.push(digit);
     }
-    out
+    formatted
 }
 
 /// Formats a noun with its number: `1 host`, `3 hosts`.
@@ -61,16 +62,18 @@ pub fn pluralize(number: usize, noun: &str) -> String {
 
 /// `unit` is `bytes`, `ms` or a plural noun; a total of 0 means unknown.
 pub fn format_progress(done: u64, total: u64, unit: &str) -> String {
-    // A step reads and writes in several passes: once it exceeds its total, the total counts as unknown.
+    // A step reads and writes in several passes: once it exceeds its total, the total counts as
+    // unknown.
     let total = if done > total { 0 } else { total };
     match (unit, total) {
         ("ms", 0) => format_duration(done),
         ("ms", _) => format_time_progress(done, total),
         ("bytes", 0) => format_bytes(done),
         ("bytes", _) => {
-            let ((number, unit), (of, of_unit)) = (scale_bytes(done), scale_bytes(total));
-            let unit = if unit == of_unit { String::new() } else { format!(" {unit}") };
-            format!("{number}{unit} of {of} {of_unit}")
+            let (number, unit) = scale_bytes(done);
+            let (total_number, total_unit) = scale_bytes(total);
+            let unit = if unit == total_unit { String::new() } else { format!(" {unit}") };
+            format!("{number}{unit} of {total_number} {total_unit}")
         }
         (_, 0) => format!("{} {unit}", format_count(done)),
         (_, _) => format!("{} of {} {unit}", format_count(done), format_count(total)),
@@ -112,6 +115,7 @@ fn scale_bytes(count: u64) -> (String, &'static str) {
         scale *= 1024;
         unit += 1;
     }
+
     let name = UNITS.get(unit).copied().unwrap_or("TiB");
     if scale == 1 {
         return (count.to_string(), name);
@@ -146,8 +150,8 @@ pub fn format_duration(ms: u64) -> String {
     }
 }
 
-// Lookalikes of the ASCII characters in a command: a Chinese keyboard produces them, and chat clients and word
-// processors substitute them.
+// Lookalikes of the ASCII characters in a command: a Chinese keyboard produces them, and chat
+// clients and word processors substitute them.
 
 /// The intended ASCII character, if `letter` is a lookalike.
 fn ascii_equivalent(letter: char) -> Option<char> {
@@ -171,17 +175,17 @@ pub fn replace_lookalikes(text: &str) -> String {
 
 /// A message that names the first lookalike character of a text, if there is one.
 pub fn lookalike_hint(text: &str) -> Option<String> {
-    let (letter, meant) =
+    let (letter, ascii) =
         text.chars().find_map(|letter| Some((letter, ascii_equivalent(letter)?)))?;
-    Some(if meant == ' ' {
+    Some(if ascii == ' ' {
         "one of the spaces is another letter that looks like one: type it anew".to_owned()
     } else {
-        format!("`{letter}` is not `{meant}`: type it anew")
+        format!("`{letter}` is not `{ascii}`: type it anew")
     })
 }
 
-/// The lookalike hint for a line of a configuration, to append to its error; empty if the line has no lookalike. Lines
-/// count from 1, and comments are ignored.
+/// The lookalike hint for a line of a configuration, to append to its error; empty if the line has
+/// no lookalike. Lines count from 1, and comments are ignored.
 pub fn line_lookalike_hint(text: &str, line: usize) -> String {
     let line = text.lines().nth(line.saturating_sub(1)).unwrap_or_default();
     let why = lookalike_hint(line.split('#').next().unwrap_or_default());
@@ -190,8 +194,8 @@ pub fn line_lookalike_hint(text: &str, line: usize) -> String {
 
 /// Quotes a word for a shell, if needed. Names that others chose may contain metacharacters.
 pub fn shell_quote(word: &str) -> String {
-    let plain = |letter: char| letter.is_alphanumeric() || "/._-+:,@%=".contains(letter);
-    if !word.is_empty() && word.chars().all(plain) {
+    let is_plain = |letter: char| letter.is_alphanumeric() || "/._-+:,@%=".contains(letter);
+    if !word.is_empty() && word.chars().all(is_plain) {
         return word.to_owned();
     }
     format!("'{}'", word.replace('\'', r"'\''"))

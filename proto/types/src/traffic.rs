@@ -1,4 +1,5 @@
-//! Whether the site's load balancer sends clients to a host, as far as the hooks `admit` and `withdraw` tell.
+//! Whether the site's load balancer sends clients to a host, as far as the hooks `admit` and
+//! `withdraw` tell.
 
 use serde::{Deserialize, Serialize};
 

@@ -7,8 +7,9 @@ use serde::{Deserialize, Serialize};
 /// A DolphinDB version: three or four numbers and perhaps a variant (`JIT`, `ABI`, …).
 ///
 /// `version()` answers `2.00.8.12 2023.01.10`, `2.00.9.2 2023.03.10 JIT` or, from newer servers,
-/// `3.00.4 2025.09.09 LINUX_JIT x86_64`; the first word is the version. The middle number is written with
-/// two digits. Ordering compares the numbers (a missing fourth one is 0) and then the variant.
+/// `3.00.4 2025.09.09 LINUX_JIT x86_64`; the first word is the version. The middle number is
+/// written with two digits. Ordering compares the numbers (a missing fourth one is 0) and then the
+/// variant.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct DdbVersion {
@@ -26,24 +27,27 @@ const ABI_CONTINUES: [u16; 3] = [3, 0, 6];
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "`{0}` is not a DolphinDB version: expected three or four numbers such as `2.00.8.12`, perhaps with `_JIT` or `_ABI`"
+    "`{0}` is not a DolphinDB version: expected three or four numbers such as `2.00.8.12`, \
+     perhaps with `_JIT` or `_ABI`"
 )]
 pub struct BadVersion(pub String);
 
 impl DdbVersion {
-    /// Parses the result of `version()`: the version, then a date, then perhaps platform, variant and architecture.
+    /// Parses the result of `version()`: the version, then a date, then perhaps platform, variant
+    /// and architecture.
     pub fn from_server_reply(answer: &str) -> Result<Self, BadVersion> {
         let mut words = answer.split_ascii_whitespace();
         let mut version: Self =
             words.next().ok_or_else(|| BadVersion(answer.to_owned()))?.parse()?;
+
         let parts: Vec<String> =
             words.flat_map(|word| word.split('_')).map(str::to_ascii_uppercase).collect();
-        let says = |part: &str| parts.iter().any(|word| word == part);
-        let arm = says("AARCH64") || says("ARM64");
+        let has_part = |part: &str| parts.iter().any(|word| word == part);
+        let is_arm = has_part("AARCH64") || has_part("ARM64");
         if version.variant.is_empty() {
-            let variant = if says(ABI) || (arm && version.release() >= ABI_CONTINUES) {
+            let variant = if has_part(ABI) || (is_arm && version.release() >= ABI_CONTINUES) {
                 ABI
-            } else if says(JIT) {
+            } else if has_part(JIT) {
                 JIT
             } else {
                 ""
@@ -53,12 +57,13 @@ impl DdbVersion {
         Ok(version)
     }
 
-    /// Whether this build's variant can replace the installed one. Variants never mix, but from 3.00.6 on the `ABI`
-    /// build succeeds `JIT`, and on ARM64 also the plain build.
+    /// Whether this build's variant can replace the installed one. Variants never mix, but from
+    /// 3.00.6 on the `ABI` build succeeds `JIT`, and on ARM64 also the plain build.
     pub fn is_successor_variant(&self, installed: &Self, on_arm64: bool) -> bool {
-        let into_abi = self.variant == ABI && self.release() >= ABI_CONTINUES;
-        let ended = installed.variant == JIT || (on_arm64 && installed.variant.is_empty());
-        self.has_same_variant(installed) || (into_abi && ended)
+        let is_into_abi = self.variant == ABI && self.release() >= ABI_CONTINUES;
+        let is_discontinued =
+            installed.variant == JIT || (on_arm64 && installed.variant.is_empty());
+        self.has_same_variant(installed) || (is_into_abi && is_discontinued)
     }
 
     /// Returns the first three numbers: what DolphinDB calls a release, and what plugins must
@@ -79,7 +84,8 @@ impl DdbVersion {
         self.numbers[3]
     }
 
-    /// Returns all four numbers, which decide whether a version is newer or older, regardless of its variant.
+    /// Returns all four numbers, which decide whether a version is newer or older, regardless of
+    /// its variant.
     pub const fn numbers(&self) -> [u16; 4] {
         self.numbers
     }
@@ -94,13 +100,14 @@ impl DdbVersion {
         self.variant == other.variant
     }
 
-    /// Whether a licence with this cap covers the version; `None` if the cap is not a version. A cap with fewer numbers
-    /// covers all versions with that prefix.
+    /// Whether a licence with this cap covers the version; `None` if the cap is not a version. A
+    /// cap with fewer numbers covers all versions with that prefix.
     pub fn is_covered_by(&self, cap: &str) -> Option<bool> {
-        let first = cap.split(|c: char| c.is_whitespace() || c == '_').next()?;
-        let cap: Vec<u16> = first.split('.').map_while(|part| part.parse().ok()).take(4).collect();
-        let own = self.numbers.iter().take(cap.len());
-        (!cap.is_empty()).then(|| own.cmp(&cap) != Ordering::Greater)
+        let first_word = cap.split(|c: char| c.is_whitespace() || c == '_').next()?;
+        let cap: Vec<u16> =
+            first_word.split('.').map_while(|part| part.parse().ok()).take(4).collect();
+        let prefix = self.numbers.iter().take(cap.len());
+        (!cap.is_empty()).then(|| prefix.cmp(&cap) != Ordering::Greater)
     }
 
     /// Ignores the variant.
@@ -113,41 +120,45 @@ impl FromStr for DdbVersion {
     type Err = BadVersion;
 
     fn from_str(text: &str) -> Result<Self, BadVersion> {
-        let bad = || BadVersion(text.chars().take(64).collect());
+        let invalid = || BadVersion(text.chars().take(64).collect());
         let (numbers, variant) = text.split_once('_').unwrap_or((text, ""));
-        let variant_ok = variant.len() <= 16
+        let is_valid_variant = variant.len() <= 16
             && variant.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
             && (variant.is_empty() != text.contains('_'));
-        if !variant_ok {
-            return Err(bad());
+        if !is_valid_variant {
+            return Err(invalid());
         }
-        let mut out = [0u16; 4];
+
+        let mut parsed = [0u16; 4];
         let mut count = 0;
-        for (at, part) in numbers.split('.').enumerate() {
-            let digits =
+        for (index, part) in numbers.split('.').enumerate() {
+            let is_number =
                 !part.is_empty() && part.len() <= 4 && part.bytes().all(|b| b.is_ascii_digit());
             // The second number has two digits; no other has a leading zero.
-            let shape =
-                if at == 1 { part.len() == 2 } else { part == "0" || !part.starts_with('0') };
-            match out.get_mut(at) {
-                Some(slot) if digits && shape => *slot = part.parse().map_err(|_| bad())?,
-                _ => return Err(bad()),
+            let has_valid_padding =
+                if index == 1 { part.len() == 2 } else { part == "0" || !part.starts_with('0') };
+            match parsed.get_mut(index) {
+                Some(slot) if is_number && has_valid_padding => {
+                    *slot = part.parse().map_err(|_| invalid())?;
+                }
+                _ => return Err(invalid()),
             }
-            count = at + 1;
+            count = index + 1;
         }
+
         if count < 3 {
-            return Err(bad());
+            return Err(invalid());
         }
-        Ok(Self { numbers: out, has_fourth: count == 4, variant: variant.to_owned() })
+        Ok(Self { numbers: parsed, has_fourth: count == 4, variant: variant.to_owned() })
     }
 }
 
 impl fmt::Display for DdbVersion {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let [a, b, c, d] = self.numbers;
-        write!(f, "{a}.{b:02}.{c}")?;
+        let [major, minor, release, patch] = self.numbers;
+        write!(f, "{major}.{minor:02}.{release}")?;
         if self.has_fourth {
-            write!(f, ".{d}")?;
+            write!(f, ".{patch}")?;
         }
         if !self.variant.is_empty() {
             write!(f, "_{}", self.variant)?;

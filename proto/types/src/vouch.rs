@@ -1,5 +1,5 @@
-//! An operator vouches for a fact that Grayfin cannot read (S9): for one host and one lock, and never for one that
-//! protects data.
+//! An operator vouches for a fact that Grayfin cannot read (S9): for one host and one lock, and
+//! never for one that protects data.
 
 use serde::{Deserialize, Serialize};
 
@@ -40,7 +40,8 @@ impl VouchedFact {
     pub const fn check_script(self) -> &'static str {
         match self {
             Self::Memory => {
-                "[objs(true),getStreamingStat(),getStreamEngineStat(),getRecentJobs(),getScheduledJobs()]"
+                "[objs(true),getStreamingStat(),getStreamEngineStat(),getRecentJobs(),\
+                 getScheduledJobs()]"
             }
             Self::Version => "version()",
             Self::Readiness => "isNodeInitialized()",

@@ -1,4 +1,5 @@
-//! The ways out of a failure. The coordinator judges and words them, so that every screen shows the same list.
+//! The ways out of a failure. The coordinator judges and words them, so that every screen shows the
+//! same list.
 
 use std::collections::BTreeMap;
 
@@ -178,10 +179,10 @@ impl WayStep {
                 format!("grayfin rollout acknowledge-loss {rollout} --reason REASON")
             }
             Self::AcknowledgeHost { host, cluster, clears_version } => {
-                let place =
+                let target =
                     cluster.as_ref().map_or_else(|| host.to_string(), |it| format!("{it}/{host}"));
-                let version = flag(clears_version, " --clear-version");
-                format!("grayfin host acknowledge {place}{version} --reason REASON")
+                let version_flag = flag(clears_version, " --clear-version");
+                format!("grayfin host acknowledge {target}{version_flag} --reason REASON")
             }
             Self::Start(request) => request.start_command() + " --watch",
         }
@@ -268,7 +269,8 @@ pub struct WaysOut {
     pub rollout: Option<RolloutId>,
     /// The command that ends it. Every way but a retry has it.
     pub abort: Option<String>,
-    /// The hosts that have failed, or that the abort will record. Without any, the ways finish a rollout.
+    /// The hosts that have failed, or that the abort will record. Without any, the ways finish a
+    /// rollout.
     pub failed_hosts: Vec<HostId>,
     /// What has failed, in sentences.
     pub failures: Vec<String>,

@@ -10,7 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{ClusterId, reason::Observed};
 
-/// Labels that a cluster must have, all of them: `env=prod,region=sh`. An empty one selects every cluster.
+/// Labels that a cluster must have, all of them: `env=prod,region=sh`. An empty one selects every
+/// cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Selector(BTreeMap<String, String>);
@@ -44,14 +45,15 @@ impl FromStr for Selector {
         if text.trim().is_empty() {
             return Ok(Self::default());
         }
-        let bad = || BadSelector(crate::text::truncate_foreign(text).into_owned());
+
+        let invalid = || BadSelector(crate::text::truncate_foreign(text).into_owned());
         let mut labels = BTreeMap::new();
         for part in text.split(',') {
-            let (label, value) = part.split_once('=').ok_or_else(bad)?;
+            let (label, value) = part.split_once('=').ok_or_else(invalid)?;
             let (label, value) = (label.trim(), value.trim());
-            let twice = labels.insert(label.to_owned(), value.to_owned()).is_some();
-            if label.is_empty() || value.is_empty() || twice {
-                return Err(bad());
+            let is_duplicate = labels.insert(label.to_owned(), value.to_owned()).is_some();
+            if label.is_empty() || value.is_empty() || is_duplicate {
+                return Err(invalid());
             }
         }
         Ok(Self(labels))
@@ -153,13 +155,13 @@ impl FromStr for TimeOfDay {
     type Err = BadTime;
 
     fn from_str(text: &str) -> Result<Self, BadTime> {
-        let number = |digits: &str, below: u8| {
-            let plain = digits.len() == 2 && digits.bytes().all(|b| b.is_ascii_digit());
-            digits.parse().ok().filter(|number: &u8| plain && *number < below)
+        let parse_number = |digits: &str, limit: u8| {
+            let is_two_digits = digits.len() == 2 && digits.bytes().all(|b| b.is_ascii_digit());
+            digits.parse().ok().filter(|number: &u8| is_two_digits && *number < limit)
         };
         let parts = text.split_once(':');
         let time = parts.and_then(|(hour, minute)| {
-            Some(Self { hour: number(hour, 24)?, minute: number(minute, 60)? })
+            Some(Self { hour: parse_number(hour, 24)?, minute: parse_number(minute, 60)? })
         });
         time.ok_or_else(|| BadTime(crate::text::truncate_foreign(text).into_owned()))
     }
@@ -220,6 +222,7 @@ pub struct CalendarFacts {
     pub cluster: ClusterId,
     /// The market, as DolphinDB names it: `XSHG`.
     pub market: String,
-    /// `YYYY-MM-DD`, from the last December to the end of the next year, as far as DolphinDB knows them.
+    /// `YYYY-MM-DD`, from the last December to the end of the next year, as far as DolphinDB knows
+    /// them.
     pub trading_days: Observed<BTreeSet<String>>,
 }

@@ -1,12 +1,12 @@
 //! What DolphinDB publishes about rolling upgrade between two versions, as data.
 //!
-//! DolphinDB gives each release a compatibility level with the one before: 4 and 5 support rolling upgrade, 1 to 3 may
-//! not. The level of a path is the minimum over its steps. Where a document gives two levels for a release, the lower
-//! one counts. A change of the fourth number alone has no published level; it is class `patch`: allowed, and shown as
-//! not published.
+//! DolphinDB gives each release a compatibility level with the one before: 4 and 5 support rolling
+//! upgrade, 1 to 3 may not. The level of a path is the minimum over its steps. Where a document
+//! gives two levels for a release, the lower one counts. A change of the fourth number alone has no
+//! published level; it is class `patch`: allowed, and shown as not published.
 //!
-//! The level is not the vendor's only statement: it says "may not", and a vendor tutorial upgrades one such pair host by
-//! host.
+//! The level is not the vendor's only statement: it says "may not", and a vendor tutorial upgrades
+//! one such pair host by host.
 
 use crate::{
     DdbVersion,
@@ -15,23 +15,26 @@ use crate::{
 };
 
 /// What to do where a cluster cannot be upgraded host by host.
-pub const WHOLE_CLUSTER: &str = "upgrade all hosts at once, as `grayfin help outage.md` describes; or build a new cluster beside this one and copy the data. Ask the vendor's support first";
+pub const WHOLE_CLUSTER: &str = "upgrade all hosts at once, as `grayfin help outage.md` \
+                                 describes; or build a new cluster beside this one and copy the \
+                                 data. Ask the vendor's support first";
 
-/// Whether servers of the two versions refuse each other's connections, as they do if the first number differs (error
-/// S00014).
+/// Whether servers of the two versions refuse each other's connections, as they do if the first
+/// number differs (error S00014).
 pub fn is_major_change(from: &DdbVersion, to: &DdbVersion) -> bool {
     from.release()[0] != to.release()[0]
 }
 
 /// Whether two versions differ in nothing but the fourth number.
-pub fn is_same_release(one: &DdbVersion, other: &DdbVersion) -> bool {
-    one.release() == other.release() && one.has_same_variant(other)
+pub fn is_same_release(version: &DdbVersion, other: &DdbVersion) -> bool {
+    version.release() == other.release() && version.has_same_variant(other)
 }
 
 /// The level from which on rolling upgrade is supported.
 pub const ROLLING_LEVEL: u8 = 4;
 
-/// A release, and its published level with the release before it. The pages of 2.00.13 and 2.00.15 were not obtainable.
+/// A release, and its published level with the release before it. The pages of 2.00.13 and 2.00.15
+/// were not obtainable.
 pub const LEVELS: &[([u16; 3], u8)] = &[
     ([1, 30, 17], 3),
     ([1, 30, 18], 2),
@@ -68,8 +71,8 @@ pub(super) const LEVELS_PAGE: &str = "https://docs.dolphindb.cn/zh/rn/compat_def
 /// The page that states that releases with the same third number mostly reach level 4 or 5.
 const PATCH_PAGE: &str = "https://docs.dolphindb.cn/zh/rn/compat_lv.html";
 
-/// Releases that a tutorial of the vendor upgrades host by host while clients write, and that tutorial. It
-/// holds for all their fourth numbers.
+/// Releases that a tutorial of the vendor upgrades host by host while clients write, and that
+/// tutorial. It holds for all their fourth numbers.
 const TUTORIALS: &[([u16; 3], [u16; 3], &str)] = &[(
     [2, 0, 7],
     [2, 0, 8],
@@ -82,20 +85,21 @@ const MAJOR_LEVEL: u8 = 1;
 /// The longest path that is considered: beyond it nothing is published anyway.
 const STEPS_MAX: u16 = 64;
 
-/// What is published about the path from one version to another, and whether that is sufficient evidence for a rolling
-/// upgrade.
+/// What is published about the path from one version to another, and whether that is sufficient
+/// evidence for a rolling upgrade.
 pub fn compatibility_between(from: &DdbVersion, to: &DdbVersion) -> Compatibility {
     let published = published_compatibility(from, to);
-    let evidence =
+    let cite =
         |kind, source: &str| Some(Evidence { kind, source: source.to_owned(), first: false });
     let tutorial =
         TUTORIALS.iter().find(|(old, new, _)| *old == from.release() && *new == to.release());
+
     let evidence = if published.patch {
-        evidence(EvidenceKind::Patch, PATCH_PAGE)
+        cite(EvidenceKind::Patch, PATCH_PAGE)
     } else if published.level.is_some_and(|level| level >= ROLLING_LEVEL) {
-        evidence(EvidenceKind::Level, LEVELS_PAGE)
+        cite(EvidenceKind::Level, LEVELS_PAGE)
     } else {
-        tutorial.and_then(|(_, _, page)| evidence(EvidenceKind::Tutorial, page))
+        tutorial.and_then(|(_, _, page)| cite(EvidenceKind::Tutorial, page))
     };
     Compatibility { evidence, ..published }
 }
@@ -105,7 +109,8 @@ fn published_compatibility(from: &DdbVersion, to: &DdbVersion) -> Compatibility 
         let patch = from.patch() != to.patch();
         let why = if patch {
             format!(
-                "{from} to {to} changes the fourth number alone: class `patch`; no level is published for this pair"
+                "{from} to {to} changes the fourth number alone: class `patch`; no level is \
+                 published for this pair"
             )
         } else {
             format!("{from} and {to} are the same release")
@@ -116,6 +121,7 @@ fn published_compatibility(from: &DdbVersion, to: &DdbVersion) -> Compatibility 
         let why = format!("{to} is older than {from}: no level is published for rolling back");
         return Compatibility { level: None, patch: false, why, evidence: None };
     }
+
     let steps = release_steps(from.release(), to.release());
     let mut step_texts = Vec::new();
     let mut level = Some(5);
@@ -133,6 +139,7 @@ fn published_compatibility(from: &DdbVersion, to: &DdbVersion) -> Compatibility 
             }
         }
     }
+
     // Level 1 is the lowest: one such step settles the path, whatever the others are.
     if lowest == Some(1) {
         level = Some(1);
@@ -149,18 +156,19 @@ fn release_steps(from: [u16; 3], to: [u16; 3]) -> Vec<(String, Option<u8>)> {
     let mut steps = Vec::new();
     let line = |release: [u16; 3]| [release[0], release[1]];
     if line(from) == line(to) {
-        for last in (from[2]..to[2]).take(usize::from(STEPS_MAX)) {
-            push_release_step(&mut steps, [from[0], from[1], last.saturating_add(1)]);
+        for third_number in (from[2]..to[2]).take(usize::from(STEPS_MAX)) {
+            push_release_step(&mut steps, [from[0], from[1], third_number.saturating_add(1)]);
         }
         return steps;
     }
+
     let name = format!("{}.{:02} to {}.{:02}", from[0], from[1], to[0], to[1]);
     let major = (line(from) == [1, 30] && line(to) == [2, 0]).then_some(MAJOR_LEVEL);
     steps.push((name, major));
     // What lies between the last release of the old line and the first of the new one is not
     // published; the steps within the new line are.
-    for last in (0..=to[2]).take(usize::from(STEPS_MAX)) {
-        push_release_step(&mut steps, [to[0], to[1], last]);
+    for third_number in (0..=to[2]).take(usize::from(STEPS_MAX)) {
+        push_release_step(&mut steps, [to[0], to[1], third_number]);
     }
     steps
 }
@@ -182,21 +190,24 @@ pub fn is_of_release(version: &str, release: [u16; 3]) -> bool {
 }
 
 pub fn describe_compatibility(compatibility: &Compatibility) -> String {
-    let known = match (compatibility.patch, compatibility.level) {
+    let level_text = match (compatibility.patch, compatibility.level) {
         (true, _) => "a patch upgrade: DolphinDB generally supports that".to_owned(),
         (false, Some(level)) => format!("level {level} of 5 ({})", compatibility.why),
         (false, None) => format!("its level is not known to Grayfin ({})", compatibility.why),
     };
+
     match &compatibility.evidence {
         Some(Evidence { kind: EvidenceKind::Tutorial, source, .. }) => {
-            format!("the vendor's own tutorial does this upgrade host by host: {source}; {known}")
+            format!(
+                "the vendor's own tutorial does this upgrade host by host: {source}; {level_text}"
+            )
         }
         Some(Evidence { kind: EvidenceKind::Site, source, .. }) => {
-            format!("proven on {source}, a cluster of yours; {known}")
+            format!("proven on {source}, a cluster of yours; {level_text}")
         }
         Some(Evidence { kind: EvidenceKind::Operator, source, .. }) => {
-            format!("{known}; accepted by {}", with_quoted_reason(source))
+            format!("{level_text}; accepted by {}", with_quoted_reason(source))
         }
-        Some(Evidence { kind: EvidenceKind::Patch | EvidenceKind::Level, .. }) | None => known,
+        Some(Evidence { kind: EvidenceKind::Patch | EvidenceKind::Level, .. }) | None => level_text,
     }
 }

@@ -32,8 +32,8 @@ impl Layout<'_> {
         self.quorum_risk().into_iter().chain(replicas).collect()
     }
 
-    fn aliases(&self, is_meant: impl Fn(&NodeSpec) -> bool) -> BTreeSet<NodeAlias> {
-        self.nodes.iter().filter(|it| is_meant(it)).map(|it| it.alias.clone()).collect()
+    fn aliases(&self, is_selected: impl Fn(&NodeSpec) -> bool) -> BTreeSet<NodeAlias> {
+        self.nodes.iter().filter(|it| is_selected(it)).map(|it| it.alias.clone()).collect()
     }
 
     /// The hosts whose outage is too much, each with its nodes.
@@ -41,11 +41,11 @@ impl Layout<'_> {
         let up = self.aliases(|_| true);
         let addresses = BTreeSet::from_iter(self.nodes.iter().map(|it| &it.address));
         let evidence = |address: &String| {
-            let gone = self.aliases(|it| it.address == *address);
-            is_too_much(Outage { up: &up, gone: &gone }).then(|| Evidence {
+            let host_nodes = self.aliases(|it| it.address == *address);
+            is_too_much(Outage { up: &up, gone: &host_nodes }).then(|| Evidence {
                 host: None,
                 subject: address.clone(),
-                value: crate::text::join_names(&gone),
+                value: crate::text::join_names(&host_nodes),
             })
         };
         addresses.into_iter().filter_map(evidence).collect()
@@ -58,8 +58,10 @@ impl Layout<'_> {
             Severity::Blocks,
             "the controllers lose their majority while one host is down",
             "the cluster would stand still",
-            "run three or more controllers, each on its own host; or follow `grayfin help outage.md`",
+            "run three or more controllers, each on its own host; or follow `grayfin help \
+             outage.md`",
         );
+
         // A cluster without high availability does not list its controller.
         if controllers.len() <= 1 && !self.nodes.is_empty() || self.is_single_node {
             let what = "this site has one controller, or is a single node".to_owned();
@@ -101,7 +103,8 @@ impl Layout<'_> {
             Severity::Risk,
             "too few data nodes remain for dfsReplicationFactor while one host is down",
             "no rollout starts",
-            "new partitions cannot be made meanwhile, and writes to existing ones may fail too: `--override partition-capacity=REASON` accepts that",
+            "new partitions cannot be made meanwhile, and writes to existing ones may fail too: \
+             `--override partition-capacity=REASON` accepts that",
         )
         .with_evidence(self.needed_hosts(is_short))
     }

@@ -1,4 +1,5 @@
-//! The rules that assess an upgrade path. Preflight, `assess --from` and `doctor --files` all use them.
+//! The rules that assess an upgrade path. Preflight, `assess --from` and `doctor --files` all use
+//! them.
 
 pub mod compatibility;
 pub mod layout;

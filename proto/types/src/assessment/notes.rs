@@ -49,6 +49,7 @@ pub fn path_verdict(entry: &ReleaseNote, from: &DdbVersion, to: &DdbVersion) -> 
     if entry.variant.as_deref().is_some_and(|variant| variant != from.variant()) {
         return VersionVerdict::Clear;
     }
+
     let mut combined = entry.change_verdict(from, to);
     let mut combine = |verdict: VersionVerdict| combined = verdict_and(combined, verdict);
     if let Some(range) = &entry.running {
@@ -79,8 +80,8 @@ const fn verdict_or(a: VersionVerdict, b: VersionVerdict) -> VersionVerdict {
     }
 }
 
-/// Returns the nearest version after the target that has none of the target's known faults. Only versions
-/// that the notes name are considered, and first those whose own notes were read.
+/// Returns the nearest version after the target that has none of the target's known faults. Only
+/// versions that the notes name are considered, and first those whose own notes were read.
 fn next_unaffected_version<'a>(
     from: impl Iterator<Item = &'a DdbVersion> + Clone,
     to: &DdbVersion,
@@ -90,6 +91,7 @@ fn next_unaffected_version<'a>(
     let fixed_versions = faults
         .clone()
         .flat_map(|entry| entry.target.iter().chain(&entry.either).flat_map(|range| &range.fixed));
+
     let is_unaffected_upgrade = |candidate: &&DdbVersion| {
         let applies = |entry: &ReleaseNote| {
             let may_include =
@@ -104,6 +106,7 @@ fn next_unaffected_version<'a>(
             && candidate.numbers() > to.numbers()
             && !faults.clone().any(applies)
     };
+
     fixed_versions
         .filter(is_unaffected_upgrade)
         .min_by_key(|version| (!has_release_notes(version), version.numbers()))
@@ -131,7 +134,7 @@ pub fn assess(
         Some(next) if has_release_notes(next) => next.to_string(),
         Some(next) => format!("{next} (read its notes first: Grayfin does not know them)"),
     };
-    let doubt = if versions.keys().chain([target]).all(has_release_notes) {
+    let caveat = if versions.keys().chain([target]).all(has_release_notes) {
         "; the vendor's notes leave open whether your versions have this fault"
     } else {
         "; Grayfin has not read the notes that would say whether your versions have this"
@@ -157,6 +160,7 @@ pub fn assess(
                 entry.severity
             }
         };
+
         let mut only_if = Vec::new();
         let (severity, mut evidence) = match settings.match_note(entry) {
             ConditionMatch::No => continue,
@@ -179,7 +183,7 @@ pub fn assess(
                 .collect();
         }
 
-        let effect = [entry.effect.as_str(), if is_unclear { doubt } else { "" }].concat();
+        let effect = [entry.effect.as_str(), if is_unclear { caveat } else { "" }].concat();
         risks.push(AssessedRisk {
             blocks: known_severity == Severity::Blocks,
             risk: Risk {
@@ -211,6 +215,7 @@ fn unreported_settings_risk(
     if serious.is_empty() {
         return None;
     }
+
     let titles: Vec<&str> = serious.iter().map(|entry| entry.what.as_str()).collect();
     let risk = Risk::new(
         "settings-unreported",

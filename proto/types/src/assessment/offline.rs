@@ -64,6 +64,7 @@ pub fn assess(
     if from.has_same_numbers(to) && from.has_same_variant(to) {
         return Err(SameVersion);
     }
+
     let mut site = files.unwrap_or_else(|| without_files(from, to));
     site.not_judged.push(
         "the licence, the new package, chunks, scripts, clients, and what is only in memory"
@@ -101,7 +102,10 @@ pub fn assess(
 fn without_files(from: &DdbVersion, to: &DdbVersion) -> SiteFiles<'static> {
     let mut site = SiteFiles::default();
     site.settings.add_unread(&[NodeRole::Controller, NodeRole::DataNode, NodeRole::ComputeNode]);
-    site.not_judged.push(format!("your settings, layout and plugins: `grayfin-agent doctor --files DIR --from {from} --to {to}` reads them"));
+    site.not_judged.push(format!(
+        "your settings, layout and plugins: `grayfin-agent doctor --files DIR --from {from} --to \
+         {to}` reads them"
+    ));
     site
 }
 
@@ -131,10 +135,10 @@ fn upgrade_risks(
     site: &SiteFiles<'_>,
 ) -> Vec<Risk> {
     let versions = [(from.clone(), Vec::new())].into();
-    let noted = notes::assess(&site.settings, &versions, to, |entry, from, _| {
+    let note_risks = notes::assess(&site.settings, &versions, to, |entry, from, _| {
         path_verdict(entry, from, to)
     });
-    let mut risks = Vec::from_iter(noted.into_iter().map(|it| it.risk));
+    let mut risks = Vec::from_iter(note_risks.into_iter().map(|it| it.risk));
 
     if compatibility.evidence.is_none() && !is_major_change(from, to) {
         risks.extend(risks::no_rolling_promised(compatibility.level, false));
@@ -211,7 +215,8 @@ impl OfflineAssessment {
         }
 
         let way_back = if self.has_rollback {
-            "Way back: a rollback on your command, at a risk to your data. More than one host needs the vendor's confirmation"
+            "Way back: a rollback on your command, at a risk to your data. More than one host \
+             needs the vendor's confirmation"
         } else {
             "Way back: none, once the new version has run on a host"
         };

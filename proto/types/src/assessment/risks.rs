@@ -12,7 +12,8 @@ use crate::{
 pub const CHOOSE_NEWER: &str =
     "an older version cannot read the newer one's metadata: choose a newer target";
 
-pub const NAME_VARIANT: &str = "name the target with its build, e.g. `2.00.12.3_JIT`; from 3.00.6 on `_ABI` continues `_JIT`, and on ARM64 every build";
+pub const NAME_VARIANT: &str = "name the target with its build, e.g. `2.00.12.3_JIT`; from 3.00.6 \
+                                on `_ABI` continues `_JIT`, and on ARM64 every build";
 
 /// Says why a build cannot replace the installed one.
 pub fn variant_mismatch(from: &DdbVersion, to: &DdbVersion, on_arm64: bool) -> Option<String> {
@@ -25,7 +26,8 @@ pub fn variant_mismatch(from: &DdbVersion, to: &DdbVersion, on_arm64: bool) -> O
 pub fn major_line(to: &DdbVersion) -> Risk {
     let what = "servers of these versions do not talk to each other";
     let effect = format!(
-        "while hosts differ, old and new nodes would refuse each other's connections (S00014): an upgrade to {to} host by host is not possible"
+        "while hosts differ, old and new nodes would refuse each other's connections (S00014): an \
+         upgrade to {to} host by host is not possible"
     );
     Risk::new("other-major-line", Severity::Blocks, what, &effect, WHOLE_CLUSTER)
         .with_source("https://docs.dolphindb.cn/en/Maintenance/ErrorCodeReference/S00014.html")
@@ -35,13 +37,15 @@ pub fn major_line(to: &DdbVersion) -> Risk {
 fn rollback_conditions(level: Option<u8>) -> Option<String> {
     let conditions = match level {
         None | Some(..=2) => {
-            "going back needs a graceful shutdown before the upgrade, a backup of the metadata, and no writes since"
+            "going back needs a graceful shutdown before the upgrade, a backup of the metadata, \
+             and no writes since"
         }
         Some(3 | 4) => "going back needs a backup of the metadata, and no writes since",
         Some(5..) => return None,
     };
     Some(format!(
-        "{conditions}; restore metadata only after an outage, on all hosts, and never after a rolling upgrade"
+        "{conditions}; restore metadata only after an outage, on all hosts, and never after a \
+         rolling upgrade"
     ))
 }
 
@@ -58,7 +62,9 @@ pub fn no_rolling_promised(level: Option<u8>, is_proven: bool) -> Option<Risk> {
     let remedy = if is_proven {
         "`--accept-proof` relies on the cluster that has proven it. Do not use --allow-kill"
     } else {
-        "try it on a test cluster, ask the vendor's support, and do not use --allow-kill; then `--accept-compat-risk REASON` continues. Your first cluster can prove it for the others: run both versions side by side for an hour, with `--pause-after first`"
+        "try it on a test cluster, ask the vendor's support, and do not use --allow-kill; then \
+         `--accept-compat-risk REASON` continues. Your first cluster can prove it for the others: \
+         run both versions side by side for an hour, with `--pause-after first`"
     };
     Some(
         Risk::new("no-rolling-promised", Severity::Risk, what, &effect, remedy)
@@ -76,7 +82,8 @@ pub fn way_back_needs_outage(level: Option<u8>) -> Option<Risk> {
     )
 }
 
-/// An unread release is unknown. An unread patch is only noted: each new one would hold scripts back.
+/// An unread release is unknown. An unread patch is only noted: each new one would hold scripts
+/// back.
 pub fn unread_notes(to: &DdbVersion) -> Option<Risk> {
     let extent = match last_read(to) {
         Some(last) if to.numbers() <= last.numbers() => return None,
@@ -92,7 +99,8 @@ pub fn unread_notes(to: &DdbVersion) -> Option<Risk> {
     let what = format!("Grayfin does not know the release notes of {to}");
     let effect =
         format!("it knows those {extent}; what came later may have faults or need other settings");
-    let remedy = "read the vendor's notes for each release from yours to the target: compatibility first, then repairs that speak of a start";
+    let remedy = "read the vendor's notes for each release from yours to the target: \
+                  compatibility first, then repairs that speak of a start";
     Some(Risk::new(id, severity, &what, &effect, remedy).with_source(LEVELS_PAGE))
 }
 

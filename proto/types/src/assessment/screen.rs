@@ -60,10 +60,10 @@ pub fn details(
 }
 
 pub fn headline(risk: &Risk) -> Line {
-    let doubt = if risk.unconfirmed { " (unconfirmed for these versions)" } else { "" };
+    let caveat = if risk.unconfirmed { " (unconfirmed for these versions)" } else { "" };
     let may_block = risk.severity == Severity::Blocks && !risk.is_blocking();
     let label = if may_block { "MAY BLOCK" } else { severity_label(risk.severity) };
-    Line::Labelled(label, [risk.what.as_str(), doubt].concat())
+    Line::Labelled(label, [risk.what.as_str(), caveat].concat())
 }
 
 /// Says "no known problem" only if all facts were known, and the target's notes were read.
@@ -93,30 +93,31 @@ pub fn conclusion(risks: &[Risk], to: &DdbVersion, last_read: Option<&DdbVersion
 /// Formats the evidence, grouping locations with the same value.
 fn evidence_lines(evidence: &[Evidence]) -> Vec<String> {
     let mut groups: Vec<(&str, Vec<String>)> = Vec::new();
-    for seen in evidence {
-        let host = seen.host.as_ref().map(ToString::to_string).unwrap_or_default();
-        let place = format!("{host} {}", seen.subject).trim().to_owned();
-        match groups.iter_mut().find(|(value, _)| *value == seen.value) {
-            Some((_, places)) => places.push(place),
-            None => groups.push((&seen.value, vec![place])),
+    for item in evidence {
+        let host = item.host.as_ref().map(ToString::to_string).unwrap_or_default();
+        let location = format!("{host} {}", item.subject).trim().to_owned();
+        match groups.iter_mut().find(|(value, _)| *value == item.value) {
+            Some((_, locations)) => locations.push(location),
+            None => groups.push((&item.value, vec![location])),
         }
     }
-    let more = groups.len().saturating_sub(SHOWN);
+
+    let omitted = groups.len().saturating_sub(SHOWN);
     let mut lines: Vec<String> = groups
         .iter()
         .take(SHOWN)
-        .map(|(value, places)| format!("{}: {value}", join_truncated(places)))
+        .map(|(value, locations)| format!("{}: {value}", join_truncated(locations)))
         .collect();
-    if more > 0 {
-        lines.push(format!("and {more} more"));
+    if omitted > 0 {
+        lines.push(format!("and {omitted} more"));
     }
     lines
 }
 
-fn join_truncated(places: &[String]) -> String {
-    let more = places.len().saturating_sub(SHOWN);
-    let first = places.get(..SHOWN).unwrap_or(places).join(", ");
-    if more == 0 { first } else { format!("{first} and {more} more") }
+fn join_truncated(locations: &[String]) -> String {
+    let omitted = locations.len().saturating_sub(SHOWN);
+    let first = locations.get(..SHOWN).unwrap_or(locations).join(", ");
+    if omitted == 0 { first } else { format!("{first} and {omitted} more") }
 }
 
 const fn severity_label(severity: Severity) -> &'static str {

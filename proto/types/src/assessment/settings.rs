@@ -15,10 +15,11 @@ use crate::{
 /// The settings of every node of the cluster.
 #[derive(Debug, Default)]
 pub struct ClusterNodeSettings<'a> {
-    /// The live `cluster.cfg`, with which data and compute nodes start next time, by node and key. Indexed because it
-    /// has the settings of every node, and each node is looked up.
+    /// The live `cluster.cfg`, with which data and compute nodes start next time, by node and key.
+    /// Indexed because it has the settings of every node, and each node is looked up.
     cluster: BTreeMap<(&'a NodeAlias, &'a str), &'a SettingValue>,
-    /// What the last full probe found changed. The observer caches the live file, so these may be newer.
+    /// What the last full probe found changed. The observer caches the live file, so these may be
+    /// newer.
     pending: BTreeMap<(&'a NodeAlias, &'a str), SettingValue>,
     nodes: Vec<NodeWithSettings<'a>>,
     unreported: Vec<Evidence>,
@@ -121,8 +122,9 @@ impl<'a> ClusterNodeSettings<'a> {
 
     /// Checks an entry's conditions on the nodes: each must hold on one of them.
     pub(super) fn match_note(&self, entry: &ReleaseNote) -> ConditionMatch {
-        let (mut confirmed, mut unknown) = (Vec::new(), Vec::new());
-        let mut open = Vec::new();
+        let mut confirmed = Vec::new();
+        let mut unknown = Vec::new();
+        let mut open_conditions = Vec::new();
         for condition in &entry.when {
             let (matching, uncertain) = self.evaluate_condition(condition);
             let needs_more_nodes = if condition.is == SettingPredicate::UnsetEverywhere {
@@ -131,7 +133,7 @@ impl<'a> ClusterNodeSettings<'a> {
                 matching.is_empty()
             };
             if needs_more_nodes && self.is_unread(condition) {
-                open.push(condition.describe());
+                open_conditions.push(condition.describe());
                 continue;
             }
 
@@ -148,8 +150,8 @@ impl<'a> ClusterNodeSettings<'a> {
             }
         }
 
-        if !open.is_empty() {
-            ConditionMatch::OnlyIf(open)
+        if !open_conditions.is_empty() {
+            ConditionMatch::OnlyIf(open_conditions)
         } else if unknown.is_empty() {
             ConditionMatch::Yes(confirmed)
         } else {
@@ -159,7 +161,8 @@ impl<'a> ClusterNodeSettings<'a> {
 
     /// Returns the nodes on which a condition holds, and those on which it may.
     fn evaluate_condition(&self, condition: &Condition) -> (Vec<Evidence>, Vec<Evidence>) {
-        let (mut matching, mut uncertain) = (Vec::new(), Vec::new());
+        let mut matching = Vec::new();
+        let mut uncertain = Vec::new();
         for node in self.readers(condition).filter(|node| node.is_reported(condition)) {
             let get_setting =
                 |key: &str| self.effective_value(node, key).map(|setting| setting.value.clone());
@@ -177,7 +180,8 @@ impl<'a> ClusterNodeSettings<'a> {
         (matching, uncertain)
     }
 
-    /// The value that the node starts with next time: the live `cluster.cfg` takes precedence over its running value.
+    /// The value that the node starts with next time: the live `cluster.cfg` takes precedence over
+    /// its running value.
     fn effective_value<'s>(
         &'s self,
         node: &NodeWithSettings<'a>,
@@ -205,6 +209,7 @@ impl<'a> ClusterNodeSettings<'a> {
                 ..node_evidence(node, "")
             };
         };
+
         let mut value = format!("{}={}", setting.key, setting.value);
         if let (SettingPredicate::AboveHalfOfMemory, Some(memory)) =
             (condition.is, self.effective_value(node, MEMORY))

@@ -16,8 +16,8 @@ use crate::{
     temporary_settings::TemporarySetting,
 };
 
-/// An order from older coordinators: one host agent changed a setting on every controller, or restored it. Ledgers from
-/// those versions contain it.
+/// An order from older coordinators: one host agent changed a setting on every controller, or
+/// restored it. Ledgers from those versions contain it.
 ///
 /// Needed up to ledger format 4.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,7 +49,8 @@ impl FeaturesInUse {
 }
 
 impl Plan {
-    /// What the plan of an older coordinator tells of its request. `allow` does not tell whether anybody chose it.
+    /// What the plan of an older coordinator tells of its request. `allow` does not tell whether
+    /// anybody chose it.
     ///
     /// Needed up to format 12.
     pub(crate) fn inferred_options(&self) -> RequestedOptions {
@@ -65,7 +66,8 @@ impl Plan {
         }
     }
 
-    /// The plan without the fields that older clients would drop, so that they can check the hash of its event.
+    /// The plan without the fields that older clients would drop, so that they can check the hash
+    /// of its event.
     ///
     /// Needed up to format 15.
     #[must_use]
@@ -121,7 +123,8 @@ impl HostFacts {
     }
 }
 
-// These documents have a fact only inside a text. Rewording it takes a new format, with a field for the fact.
+// These documents have a fact only inside a text. Rewording it takes a new format, with a field for
+// the fact.
 
 impl PendingSetting {
     /// Whether it belongs in the cluster's live configuration, and not in a file.
@@ -146,8 +149,8 @@ impl Reason {
 }
 
 impl Finding {
-    /// Why a check that holds nothing back has not passed either. Only its note tells: with a new field, older clients
-    /// would find the hash of its event wrong.
+    /// Why a check that holds nothing back has not passed either. Only its note tells: with a new
+    /// field, older clients would find the hash of its event wrong.
     ///
     /// Needed up to format 16.
     pub fn why_unjudged<'a>(&'a self, siblings: &'a [Self]) -> Option<&'a str> {

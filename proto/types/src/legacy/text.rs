@@ -1,4 +1,5 @@
-//! Facts that are stored only inside a text. Rewording it takes a new format, with a field for the fact.
+//! Facts that are stored only inside a text. Rewording it takes a new format, with a field for the
+//! fact.
 
 /// Splits a stored `NAME: REASON`.
 ///

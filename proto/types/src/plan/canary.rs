@@ -32,11 +32,12 @@ pub struct CanaryOrder {
     pub epoch: u64,
     /// What to write.
     pub spec: CanarySpec,
-    /// The rollout waits: write a row now and then instead of the spec's rate. A start with the epoch of a running writer
-    /// only changes this. Older host agents ignore it.
+    /// The rollout waits: write a row now and then instead of the spec's rate. A start with the
+    /// epoch of a running writer only changes this. Older host agents ignore it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub idle: bool,
-    /// This is the rollout's first writer: it first removes the rows of earlier rollouts from the canary's own tables.
+    /// This is the rollout's first writer: it first removes the rows of earlier rollouts from the
+    /// canary's own tables.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub reset: bool,
 }
