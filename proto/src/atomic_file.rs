@@ -1,4 +1,5 @@
-//! Atomic, durable replacement of a small file. A host agent's steps use its `files` module, where tests inject faults.
+//! Atomic, durable replacement of a small file. A host agent's steps use its `files` module, where
+//! tests inject faults.
 
 use std::{
     fs::{self, File, OpenOptions, Permissions},
@@ -7,7 +8,8 @@ use std::{
     path::Path,
 };
 
-/// Writes a file atomically: after a crash it has the old content or the new one. It gets `mode` regardless of `umask`.
+/// Writes a file atomically: after a crash it has the old content or the new one. It gets `mode`
+/// regardless of `umask`.
 pub fn write(file: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
     write_with_owner(file, bytes, mode, None)
 }
@@ -15,8 +17,8 @@ pub fn write(file: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
 /// Like [`write()`], for a file that exists. Owner and mode stay, and so does a symlink to it.
 pub fn replace(file: &Path, bytes: &[u8]) -> io::Result<()> {
     let file = fs::canonicalize(file)?;
-    let old = fs::metadata(&file)?;
-    write_with_owner(&file, bytes, old.mode(), Some((old.uid(), old.gid())))
+    let metadata = fs::metadata(&file)?;
+    write_with_owner(&file, bytes, metadata.mode(), Some((metadata.uid(), metadata.gid())))
 }
 
 fn write_with_owner(
@@ -32,19 +34,21 @@ fn write_with_owner(
         Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(e),
         Ok(()) | Err(_) => {}
     }
-    let put = || {
-        let mut new =
+
+    let write_and_rename = || {
+        let mut new_file =
             OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary)?;
-        new.write_all(bytes)?;
-        let made = new.metadata()?;
-        if let Some((uid, gid)) = owner.filter(|owner| *owner != (made.uid(), made.gid())) {
-            fchown(&new, Some(uid), Some(gid))?;
+        new_file.write_all(bytes)?;
+        let metadata = new_file.metadata()?;
+        if let Some((uid, gid)) = owner.filter(|owner| *owner != (metadata.uid(), metadata.gid())) {
+            fchown(&new_file, Some(uid), Some(gid))?;
         }
-        new.set_permissions(Permissions::from_mode(mode))?;
-        new.sync_all()?;
+        new_file.set_permissions(Permissions::from_mode(mode))?;
+        new_file.sync_all()?;
         fs::rename(&temporary, file)
     };
-    put().inspect_err(|_| drop(fs::remove_file(&temporary)))?;
+    write_and_rename().inspect_err(|_| drop(fs::remove_file(&temporary)))?;
+
     // Without this a power loss may bring the old file back.
     File::open(file.with_file_name("."))?.sync_all()
 }

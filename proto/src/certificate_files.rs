@@ -32,8 +32,8 @@ pub(crate) const fn is_outside_validity(why: &CertificateError) -> bool {
     )
 }
 
-/// Whether a CA other than the trusted one issued the certificate. All CAs that Grayfin creates have the same name, so
-/// only the signature differs.
+/// Whether a CA other than the trusted one issued the certificate. All CAs that Grayfin creates
+/// have the same name, so only the signature differs.
 pub(crate) const fn is_untrusted_issuer(why: &CertificateError) -> bool {
     matches!(why, CertificateError::UnknownIssuer | CertificateError::BadSignature)
 }
@@ -41,8 +41,8 @@ pub(crate) const fn is_untrusted_issuer(why: &CertificateError) -> bool {
 /// Ping a silent peer after this; with [`KEEPALIVE_TIMEOUT`] a dead one is noticed in 5 s.
 pub const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
 
-/// A ping not answered in this time closes the connection. With less, a slow link, or a machine so busy that a reply
-/// takes a second, would be disconnected again and again.
+/// A ping not answered in this time closes the connection. With less, a slow link, or a machine so
+/// busy that a reply takes a second, would be disconnected again and again.
 pub const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The paths of CA, certificate and key.
@@ -144,10 +144,16 @@ impl TlsFiles {
     }
 
     pub(crate) fn ca_certificates(&self) -> Result<Vec<CertificateDer<'static>>, Error> {
-        let read = CertificateDer::pem_slice_iter(&read(&self.ca)?).collect::<Result<Vec<_>, _>>();
-        let bad = |why: String| Error::Content { file: self.ca.clone(), what: "certificate", why };
-        let all = read.map_err(|e| bad(e.to_string()))?;
-        if all.is_empty() { Err(bad("there is none in it".to_owned())) } else { Ok(all) }
+        let parsed =
+            CertificateDer::pem_slice_iter(&read(&self.ca)?).collect::<Result<Vec<_>, _>>();
+        let content_error =
+            |why: String| Error::Content { file: self.ca.clone(), what: "certificate", why };
+        let certificates = parsed.map_err(|e| content_error(e.to_string()))?;
+        if certificates.is_empty() {
+            Err(content_error("there is none in it".to_owned()))
+        } else {
+            Ok(certificates)
+        }
     }
 
     pub(crate) fn root_store(&self) -> Result<rustls::RootCertStore, Error> {
@@ -236,10 +242,11 @@ pub enum CertMismatch {
 }
 
 impl TlsFiles {
-    /// Checks that certificate and key match. Expiry is not checked, since it depends on the verifier's clock: see
-    /// [`TlsFiles::validity`].
+    /// Checks that certificate and key match. Expiry is not checked, since it depends on the
+    /// verifier's clock: see [`TlsFiles::validity`].
     pub fn check(&self) -> Result<(), CertMismatch> {
-        let (cert, key) = (self.cert.clone(), self.key.clone());
+        let cert = self.cert.clone();
+        let key = self.key.clone();
         let chain = self.read_chain()?;
         if chain.is_empty() {
             return Err(if PrivateKeyDer::from_pem_file(&cert).is_ok() {
@@ -248,6 +255,7 @@ impl TlsFiles {
                 self.content_error("certificate", "there is none in it").into()
             });
         }
+
         if let Err(error) = self.private_key() {
             let holds_certificate = CertificateDer::from_pem_file(&key).is_ok();
             return Err(if holds_certificate {
@@ -256,6 +264,7 @@ impl TlsFiles {
                 error.into()
             });
         }
+
         let inconsistent = rustls::InconsistentKeys::KeyMismatch.into();
         if self.certified_key()?.keys_match() == Err(inconsistent) {
             return Err(CertMismatch::OtherKey { key, cert });
@@ -263,7 +272,8 @@ impl TlsFiles {
         Ok(())
     }
 
-    /// Checks that the CA issued the certificate. During a CA rotation it may be from the older CA, and still be valid.
+    /// Checks that the CA issued the certificate. During a CA rotation it may be from the older CA,
+    /// and still be valid.
     pub fn check_issuer(&self) -> Result<(), CertMismatch> {
         let chain = self.read_chain()?;
         if is_issued_by(&chain, self.root_store()?) {
@@ -275,12 +285,12 @@ impl TlsFiles {
     /// Returns the certificate of the CA that this party's own certificate is from.
     pub fn issuer(&self) -> Result<CertificateDer<'static>, Error> {
         let chain = self.read_chain()?;
-        let of_ours = |ca: &CertificateDer<'static>| {
+        let is_issuer = |ca: &CertificateDer<'static>| {
             let mut roots = rustls::RootCertStore::empty();
             roots.add(ca.clone()).is_ok() && is_issued_by(&chain, roots)
         };
-        let found = self.ca_certificates()?.into_iter().find(of_ours);
-        found.ok_or_else(|| {
+        let issuer = self.ca_certificates()?.into_iter().find(is_issuer);
+        issuer.ok_or_else(|| {
             self.content_error("certificate", "none of the CA's certificates signed it")
         })
     }
@@ -289,21 +299,23 @@ impl TlsFiles {
 /// Whether one of these CAs issued the certificate. Any other defect is ignored.
 fn is_issued_by(chain: &[CertificateDer<'static>], roots: rustls::RootCertStore) -> bool {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let built = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build();
-    let (Ok(verifier), Some((own, rest))) = (built, chain.split_first()) else { return false };
+    let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build();
+    let (Ok(verifier), Some((leaf, intermediates))) = (verifier, chain.split_first()) else {
+        return false;
+    };
     // Verify in the middle of the validity period, so that expiry does not hide the issuer.
     let at_ms =
-        Validity::from_der(own).map_or(0, |validity| validity.from_ms.midpoint(validity.until_ms));
+        Validity::from_der(leaf).map_or(0, |validity| validity.from_ms.midpoint(validity.until_ms));
     let at = UnixTime::since_unix_epoch(Duration::from_millis(at_ms));
-    let verified = verifier.verify_client_cert(own, rest, at);
-    !matches!(verified, Err(rustls::Error::InvalidCertificate(why)) if is_untrusted_issuer(&why))
+    let result = verifier.verify_client_cert(leaf, intermediates, at);
+    !matches!(result, Err(rustls::Error::InvalidCertificate(why)) if is_untrusted_issuer(&why))
 }
 
 /// A day, in milliseconds.
 const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 
-/// A third of a year. A certificate that is valid for many years is not renewed earlier: the new one would not last
-/// longer.
+/// A third of a year. A certificate that is valid for many years is not renewed earlier: the new
+/// one would not last longer.
 const LATE_MS: u64 = 122 * DAY_MS;
 
 /// Why a certificate cannot be renewed with a local CA.
@@ -349,10 +361,10 @@ impl Validity {
     pub fn from_der(der: &[u8]) -> Option<Self> {
         let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
         let validity = certificate.validity();
-        let ms = |seconds: i64| u64::try_from(seconds).unwrap_or_default().saturating_mul(1_000);
+        let to_ms = |seconds: i64| u64::try_from(seconds).unwrap_or_default().saturating_mul(1_000);
         Some(Self {
-            from_ms: ms(validity.not_before.timestamp()),
-            until_ms: ms(validity.not_after.timestamp()),
+            from_ms: to_ms(validity.not_before.timestamp()),
+            until_ms: to_ms(validity.not_after.timestamp()),
         })
     }
 
@@ -361,7 +373,8 @@ impl Validity {
         self.until_ms.saturating_sub(now_ms) / DAY_MS
     }
 
-    /// Whether less than a third of the lifetime is left, and less than four months: time to renew and to warn.
+    /// Whether less than a third of the lifetime is left, and less than four months: time to renew
+    /// and to warn.
     pub const fn is_renewal_due(&self, now_ms: u64) -> bool {
         let left_ms = self.until_ms.saturating_sub(now_ms);
         left_ms < LATE_MS && left_ms < self.until_ms.saturating_sub(self.from_ms) / 3
@@ -376,56 +389,67 @@ impl TlsFiles {
         first.ok_or_else(|| self.content_error("certificate", "it cannot be read"))
     }
 
-    /// Replaces this party's certificate with a renewed one: the same identity and key, and a later expiry. New
-    /// connections use it.
+    /// Replaces this party's certificate with a renewed one: the same identity and key, and a later
+    /// expiry. New connections use it.
     pub fn install_renewed(&self, pem: &str) -> Result<Validity, Error> {
-        let (chain, old) = (self.parse_chain(pem.as_bytes())?, self.read_chain()?);
-        let refused =
+        let chain = self.parse_chain(pem.as_bytes())?;
+        let old_chain = self.read_chain()?;
+        let refusal =
             |why: &str| self.content_error("certificate", &format!("the renewed one {why}"));
-        let (Some(new), Some(old)) = (chain.first(), old.first()) else {
-            return Err(refused("is empty"));
+        let (Some(new), Some(old)) = (chain.first(), old_chain.first()) else {
+            return Err(refusal("is empty"));
         };
-        let key = |der: &[u8]| {
+
+        let public_key = |der: &[u8]| {
             let parsed = x509_parser::parse_x509_certificate(der).ok();
             parsed.map(|(_, certificate)| certificate.public_key().raw.to_vec())
         };
         if certificates::identity_from_der(new).ok() != certificates::identity_from_der(old).ok() {
-            return Err(refused("is of somebody else"));
+            return Err(refusal("is of somebody else"));
         }
-        if key(new) != key(old) {
-            return Err(refused("is for another key"));
+        if public_key(new) != public_key(old) {
+            return Err(refusal("is for another key"));
         }
         // Every peer would reject such a certificate.
         if !is_issued_by(&chain, self.root_store()?) {
-            return Err(refused("is from another CA: look at `issuer_dir` of the coordinator"));
+            return Err(refusal("is from another CA: look at `issuer_dir` of the coordinator"));
         }
-        // An old certificate that starts later than the new one was issued while a clock was ahead, and is not valid
-        // yet.
+
+        // An old certificate that starts later than the new one was issued while a clock was ahead,
+        // and is not valid yet.
         let is_better = |new: &Validity, old: Validity| {
             new.until_ms > old.until_ms || new.from_ms < old.from_ms
         };
-        let later = Validity::from_der(new)
+        let validity = Validity::from_der(new)
             .filter(|new| Validity::from_der(old).is_some_and(|old| is_better(new, old)));
-        let later = later.ok_or_else(|| refused("does not last longer"))?;
+        let validity = validity.ok_or_else(|| refusal("does not last longer"))?;
+
         replace(&self.cert, pem.as_bytes())
             .map_err(|source| Error::Write { file: self.cert.clone(), source })?;
-        Ok(later)
+        Ok(validity)
     }
 
-    /// Issues a new certificate for the same key and names from the CA in `ca_dir`, and installs it. It is valid for a
-    /// year, even if the CA expires earlier: TLS does not check the expiry of a trust anchor.
+    /// Issues a new certificate for the same key and names from the CA in `ca_dir`, and installs
+    /// it. It is valid for a year, even if the CA expires earlier: TLS does not check the
+    /// expiry of a trust anchor.
     pub fn renew_with_ca(&self, ca_dir: &Path) -> Result<Validity, RenewalError> {
         self.check()?;
         // Peers may trust only the CA that issued the old certificate.
         Self { ca: ca_dir.join("ca.pem"), ..self.clone() }.check_issuer()?;
+
         let chain = self.read_chain()?;
         let old = chain.first().ok_or_else(|| self.content_error("certificate", "it is empty"))?;
         let pem = certificates::renew(ca_dir, old, certificates::YEAR)?;
+
         let new = self.parse_chain(pem.as_bytes())?;
-        let kept = new.first().map(|der| subject_alt_names(der)).unwrap_or_default();
-        let lost: Vec<String> = subject_alt_names(old).difference(&kept).cloned().collect();
-        if !lost.is_empty() {
-            return Err(RenewalError::Names { cert: self.cert.clone(), names: lost.join(", ") });
+        let new_names = new.first().map(|der| subject_alt_names(der)).unwrap_or_default();
+        let lost_names: Vec<String> =
+            subject_alt_names(old).difference(&new_names).cloned().collect();
+        if !lost_names.is_empty() {
+            return Err(RenewalError::Names {
+                cert: self.cert.clone(),
+                names: lost_names.join(", "),
+            });
         }
         Ok(self.install_renewed(&pem)?)
     }
@@ -464,7 +488,8 @@ mod tests {
         TlsFiles { ca: dir.join("ca.pem"), cert: file(".pem"), key: file(".key") }
     }
 
-    /// Only the directory's sync keeps the new name through a power loss. The kernel tells who opens it, and when.
+    /// Only the directory's sync keeps the new name through a power loss. The kernel tells who
+    /// opens it, and when.
     #[test]
     fn the_list_of_revoked_certificates_is_durable_also_after_a_failed_write() {
         use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};

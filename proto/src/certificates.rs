@@ -78,6 +78,7 @@ impl CertParams<'_> {
         for uri in std::iter::once(self.identity.to_string()).chain(clusters) {
             params.subject_alt_names.push(SanType::URI(Ia5String::try_from(uri)?));
         }
+
         params.distinguished_name.push(DnType::CommonName, self.identity.to_string());
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ClientAuth, ExtendedKeyUsagePurpose::ServerAuth];
@@ -94,23 +95,26 @@ fn set_validity(params: &mut CertificateParams, validity: Duration) {
     params.not_after = epoch + since_1970 + validity;
 }
 
-/// Creates a CA in `dir`: `ca.pem` and `ca.key`. A key without a certificate is left from an interrupted run, and is
-/// reused.
+/// Creates a CA in `dir`: `ca.pem` and `ca.key`. A key without a certificate is left from an
+/// interrupted run, and is reused.
 pub fn create_ca(dir: &Path) -> Result<(), Error> {
     let (ca_file, key_file) = (dir.join("ca.pem"), dir.join("ca.key"));
     if ca_file.exists() {
         return Err(Error::Exists(ca_file));
     }
+
     fs::create_dir_all(dir).map_err(|source| Error::File {
         what: "write",
         file: dir.to_owned(),
         source,
     })?;
+
     let mut params = CertificateParams::new(Vec::new())?;
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.distinguished_name.push(DnType::CommonName, "Grayfin CA");
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     set_validity(&mut params, CA_LIFE);
+
     let key = if key_file.exists() {
         read_key(key_file)?
     } else {
@@ -121,7 +125,8 @@ pub fn create_ca(dir: &Path) -> Result<(), Error> {
     write_new(&ca_file, params.self_signed(&key)?.pem().as_bytes(), 0o644)
 }
 
-/// Issues a certificate for `identity`, valid for a year, from the CA in `ca_dir`: `<out>.pem` and `<out>.key`.
+/// Issues a certificate for `identity`, valid for a year, from the CA in `ca_dir`: `<out>.pem` and
+/// `<out>.key`.
 pub fn issue(ca_dir: &Path, identity: &Identity, out: &Path) -> Result<(), Error> {
     issue_with_params(ca_dir, &CertParams { identity, clusters: &[], life: YEAR }, out)
 }
@@ -134,18 +139,21 @@ pub fn issue_with_params(ca_dir: &Path, params: &CertParams<'_>, out: &Path) -> 
     write_new(&with_suffix(out, ".pem"), certificate.pem().as_bytes(), 0o644)
 }
 
-/// Reissues a peer's certificate for the same key, which the peer has just proven to possess. The new validity period
-/// includes the old one: otherwise a wrong clock here would make others reject it.
-pub fn renew(ca_dir: &Path, certificate: &[u8], life: Duration) -> Result<String, Error> {
+/// Reissues a peer's certificate for the same key, which the peer has just proven to possess. The
+/// new validity period includes the old one: otherwise a wrong clock here would make others reject
+/// it.
+pub fn renew(ca_dir: &Path, certificate: &[u8], lifetime: Duration) -> Result<String, Error> {
     let not_ours = |e: &dyn fmt::Display| Error::NotOurs(e.to_string());
     let identity = identity_from_der(certificate).map_err(|e| not_ours(&e))?;
     let (_, parsed) = x509_parser::parse_x509_certificate(certificate).map_err(|e| not_ours(&e))?;
     let key = SubjectPublicKeyInfo::from_der(parsed.public_key().raw)?;
     let clusters = clusters_from_der(certificate);
-    let terms = CertParams { identity: &identity, clusters: &clusters, life };
-    let (mut params, old) = (terms.to_rcgen()?, parsed.validity());
-    params.not_before = params.not_before.min(old.not_before.to_datetime());
-    params.not_after = params.not_after.max(old.not_after.to_datetime());
+
+    let cert_params = CertParams { identity: &identity, clusters: &clusters, life: lifetime };
+    let mut params = cert_params.to_rcgen()?;
+    let old_validity = parsed.validity();
+    params.not_before = params.not_before.min(old_validity.not_before.to_datetime());
+    params.not_after = params.not_after.max(old_validity.not_after.to_datetime());
     Ok(params.signed_by(&key, &load_issuer(ca_dir)?)?.pem())
 }
 
@@ -172,14 +180,14 @@ pub fn generate_csr() -> Result<KeyAndCsr, Error> {
 
 /// Verifies the signature of a CSR and returns a hash of its public key.
 pub fn csr_key_hash(request: &str) -> Result<String, Error> {
-    let asked = CertificateSigningRequestParams::from_pem(request)?;
-    Ok(HEXLOWER.encode(&Sha256::digest(asked.public_key.der_bytes())))
+    let csr = CertificateSigningRequestParams::from_pem(request)?;
+    Ok(HEXLOWER.encode(&Sha256::digest(csr.public_key.der_bytes())))
 }
 
 /// Issues a certificate for the key of a CSR. Everything else in the CSR is ignored.
 pub fn sign_csr(ca_dir: &Path, params: &CertParams<'_>, request: &str) -> Result<String, Error> {
-    let asked = CertificateSigningRequestParams::from_pem(request)?;
-    Ok(params.to_rcgen()?.signed_by(&asked.public_key, &load_issuer(ca_dir)?)?.pem())
+    let csr = CertificateSigningRequestParams::from_pem(request)?;
+    Ok(params.to_rcgen()?.signed_by(&csr.public_key, &load_issuer(ca_dir)?)?.pem())
 }
 
 fn load_issuer(ca_dir: &Path) -> Result<Issuer<'static, KeyPair>, Error> {
@@ -209,16 +217,16 @@ fn read_text(file: &Path) -> Result<String, Error> {
 }
 
 fn write_new(file: &Path, content: &[u8], mode: u32) -> Result<(), Error> {
-    let failed = |source| Error::File { what: "write", file: file.to_owned(), source };
+    let write_error = |source| Error::File { what: "write", file: file.to_owned(), source };
     let mut handle = match fs::OpenOptions::new().write(true).create_new(true).mode(mode).open(file)
     {
         Ok(handle) => handle,
         Err(e) if e.kind() == std::io::ErrorKind::AlreadyExists => {
             return Err(Error::Exists(file.to_owned()));
         }
-        Err(e) => return Err(failed(e)),
+        Err(e) => return Err(write_error(e)),
     };
-    handle.write_all(content).and_then(|()| handle.sync_all()).map_err(failed)
+    handle.write_all(content).and_then(|()| handle.sync_all()).map_err(write_error)
 }
 
 /// The prefix of a URI name that authorizes a host agent for a cluster.
@@ -245,7 +253,8 @@ pub enum Identity {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum IdentityError {
     #[error(
-        "the peer showed no client certificate: point GRAYFIN_CERT and GRAYFIN_KEY at one made by `grayfin pki`"
+        "the peer showed no client certificate: point GRAYFIN_CERT and GRAYFIN_KEY at one made by \
+         `grayfin pki`"
     )]
     NoCertificate,
     #[error("the certificate carries no Grayfin identity (URI name `urn:grayfin:…`): {0}")]
@@ -269,15 +278,15 @@ impl std::str::FromStr for Identity {
     type Err = IdentityError;
 
     fn from_str(uri: &str) -> Result<Self, IdentityError> {
-        let bad = || IdentityError::NotOurs(uri.chars().take(200).collect());
+        let invalid = || IdentityError::NotOurs(uri.chars().take(200).collect());
         let parts: Vec<&str> = uri.split(':').collect();
         match parts.as_slice() {
             ["urn", "grayfin", "coordinator", id] => {
-                id.parse().map(Self::Coordinator).map_err(|_| bad())
+                id.parse().map(Self::Coordinator).map_err(|_| invalid())
             }
             ["urn", "grayfin", "agent", host, generation] => Ok(Self::HostAgent {
-                host: host.parse().map_err(|_| bad())?,
-                generation: Generation(generation.parse().map_err(|_| bad())?),
+                host: host.parse().map_err(|_| invalid())?,
+                generation: Generation(generation.parse().map_err(|_| invalid())?),
             }),
             ["urn", "grayfin", "operator", name] if !name.is_empty() => {
                 Ok(Self::Operator((*name).to_owned()))
@@ -285,7 +294,7 @@ impl std::str::FromStr for Identity {
             ["urn", "grayfin", "viewer", name] if !name.is_empty() => {
                 Ok(Self::Viewer((*name).to_owned()))
             }
-            _ => Err(bad()),
+            _ => Err(invalid()),
         }
     }
 }
@@ -299,8 +308,8 @@ pub fn peer_identity<T>(request: &tonic::Request<T>) -> Result<Identity, Identit
 /// Reads the serial number of a request's peer's certificate, as tools print it; empty without one.
 pub fn peer_serial<T>(request: &tonic::Request<T>) -> String {
     let certificates = request.peer_certs();
-    let first = certificates.as_ref().and_then(|all| all.first());
-    first.map(|der| serial_from_der(der)).unwrap_or_default()
+    let leaf = certificates.as_ref().and_then(|chain| chain.first());
+    leaf.map(|der| serial_from_der(der)).unwrap_or_default()
 }
 
 /// Empty if the bytes are not a certificate.
@@ -310,28 +319,29 @@ pub fn serial_from_der(der: &[u8]) -> String {
     text.ok().and_then(|text| normalize_serial(&text)).unwrap_or_default()
 }
 
-/// Normalizes a serial number for comparison, however a tool has printed it: `3F:2A`, `0x3f2a`, `003f2a`.
+/// Normalizes a serial number for comparison, however a tool has printed it: `3F:2A`, `0x3f2a`,
+/// `003f2a`.
 pub fn normalize_serial(text: &str) -> Option<String> {
     let text = text.trim().to_ascii_lowercase();
     let digits: String = text.trim_start_matches("0x").chars().filter(|c| *c != ':').collect();
     let digits = digits.trim_start_matches('0');
-    let fine =
+    let is_valid =
         !digits.is_empty() && digits.len() <= 40 && digits.chars().all(|c| c.is_ascii_hexdigit());
-    fine.then(|| digits.to_owned())
+    is_valid.then(|| digits.to_owned())
 }
 
-/// Reads the clusters that a host agent's certificate was issued for. Empty if it names none, as with older
-/// certificates.
+/// Reads the clusters that a host agent's certificate was issued for. Empty if it names none, as
+/// with older certificates.
 pub fn peer_clusters<T>(request: &tonic::Request<T>) -> Vec<String> {
     let certificates = request.peer_certs();
-    let first = certificates.as_ref().and_then(|all| all.first());
-    first.map(|der| clusters_from_der(der)).unwrap_or_default()
+    let leaf = certificates.as_ref().and_then(|chain| chain.first());
+    leaf.map(|der| clusters_from_der(der)).unwrap_or_default()
 }
 
 /// Reads the clusters that a DER certificate was issued for.
 pub fn clusters_from_der(der: &[u8]) -> Vec<String> {
-    let named = |uri: &str| uri.strip_prefix(CLUSTER).map(str::to_owned);
-    uri_names(der).unwrap_or_default().iter().filter_map(|uri| named(uri)).collect()
+    let cluster_name = |uri: &str| uri.strip_prefix(CLUSTER).map(str::to_owned);
+    uri_names(der).unwrap_or_default().iter().filter_map(|uri| cluster_name(uri)).collect()
 }
 
 pub fn identity_from_der(der: &[u8]) -> Result<Identity, IdentityError> {

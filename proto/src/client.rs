@@ -1,8 +1,8 @@
-//! The gRPC client: mTLS channels to coordinators, with keepalive. It rejects a coordinator whose certificate is
-//! revoked.
+//! The gRPC client: mTLS channels to coordinators, with keepalive. It rejects a coordinator whose
+//! certificate is revoked.
 //!
-//! A connection is not used until the coordinator has sent its first bytes: only then is the client certificate known
-//! to be accepted. Any earlier failure is a [`ConnectError`] with the reason.
+//! A connection is not used until the coordinator has sent its first bytes: only then is the client
+//! certificate known to be accepted. Any earlier failure is a [`ConnectError`] with the reason.
 
 mod address;
 
@@ -40,12 +40,13 @@ use crate::{
 /// The timeout for connect and handshake, after name resolution.
 const CONNECT_MAX: Duration = Duration::from_secs(2);
 
-/// An ALPN protocol that the CLI offers next to `h2`, and that is never selected. A coordinator whose certificate is
-/// rejected never sees the client's, so it uses this to distinguish a user from a host agent.
+/// An ALPN protocol that the CLI offers next to `h2`, and that is never selected. A coordinator
+/// whose certificate is rejected never sees the client's, so it uses this to distinguish a user
+/// from a host agent.
 pub(crate) const PERSON: &[u8] = b"grayfin-person";
 
-/// The timeout for the coordinator's first bytes, which it sends right after the handshake. After the timeout the
-/// connection is used anyway.
+/// The timeout for the coordinator's first bytes, which it sends right after the handshake. After
+/// the timeout the connection is used anyway.
 const FIRST_WORD_MAX: Duration = Duration::from_millis(500);
 
 /// A TLS stream that the server accepted. The buffer keeps the bytes read while checking that.
@@ -54,7 +55,8 @@ type AcceptedStream = BufReader<TlsStream<TcpStream>>;
 /// `TCP_USER_TIMEOUT` for connections with infrequent pings.
 const ACKNOWLEDGED_MAX_MS: u32 = 5_000;
 
-/// Connects to coordinators over mTLS. It holds a snapshot of the TLS files: later changes do not affect it.
+/// Connects to coordinators over mTLS. It holds a snapshot of the TLS files: later changes do not
+/// affect it.
 #[derive(Debug, Clone)]
 pub struct Connector {
     config: Arc<rustls::ClientConfig>,
@@ -65,34 +67,37 @@ pub struct Connector {
 }
 
 impl Connector {
-    /// Sets the keepalive ping interval, if `time` is longer than the default. A dead machine or link is still detected
-    /// when it does not acknowledge what is sent.
+    /// Sets the keepalive ping interval, if `time` is longer than the default. A dead machine or
+    /// link is still detected when it does not acknowledge what is sent.
     #[must_use]
     pub fn with_keepalive(self, time: Duration) -> Self {
         Self { ping_after: time.max(KEEPALIVE_INTERVAL), ..self }
     }
 
-    /// Creates a lazily connecting channel to a coordinator at `address` (host:port). A coordinator whose certificate's
-    /// serial number is in `revoked` is refused.
+    /// Creates a lazily connecting channel to a coordinator at `address` (host:port). A coordinator
+    /// whose certificate's serial number is in `revoked` is refused.
     pub fn channel_with_revoked(
         &self,
         address: &str,
         revoked: Arc<BTreeSet<String>>,
     ) -> Result<Channel, Error> {
         let endpoint = base_endpoint(address)?.http2_keep_alive_interval(self.ping_after);
-        let told = Arc::new(ConnectErrorContext {
+        let error_context = Arc::new(ConnectErrorContext {
             address: address.to_owned(),
             ca: self.ca.clone(),
             cert: self.cert.clone(),
             ends_ms: self.ends_ms,
         });
-        let (config, is_seldom) = (Arc::clone(&self.config), self.ping_after > KEEPALIVE_INTERVAL);
+        let config = Arc::clone(&self.config);
+        let has_rare_pings = self.ping_after > KEEPALIVE_INTERVAL;
+
         Ok(endpoint.connect_with_connector_lazy(tower::service_fn(move |_: Uri| {
-            let (config, told) = (Arc::clone(&config), Arc::clone(&told));
+            let config = Arc::clone(&config);
+            let error_context = Arc::clone(&error_context);
             let revoked = Arc::clone(&revoked);
             async move {
-                let stream = dial(config, &told, &revoked).await?;
-                if is_seldom {
+                let stream = dial(config, &error_context, &revoked).await?;
+                if has_rare_pings {
                     // If this fails, the pings still detect a dead peer, only later.
                     set_tcp_user_timeout(stream.get_ref().get_ref().0, ACKNOWLEDGED_MAX_MS).ok();
                 }
@@ -129,14 +134,15 @@ impl TlsFiles {
     }
 
     pub(crate) fn client_config(&self) -> Result<rustls::ClientConfig, Error> {
-        let setup = |e: rustls::Error| Error::Setup(e.to_string());
+        let setup_error = |e: rustls::Error| Error::Setup(e.to_string());
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let mut config = rustls::ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
-            .map_err(setup)?
+            .map_err(setup_error)?
             .with_root_certificates(self.root_store()?)
             .with_client_auth_cert(self.read_chain()?, self.private_key()?)
-            .map_err(setup)?;
+            .map_err(setup_error)?;
+
         config.alpn_protocols = vec![b"h2".to_vec()];
         if let Ok(Identity::Operator(_) | Identity::Viewer(_)) = self.own_identity() {
             config.alpn_protocols.push(PERSON.to_vec());
@@ -147,8 +153,8 @@ impl TlsFiles {
     }
 }
 
-/// The settings that all channels share. The connector does the TLS, so to the layers above the connection is plain
-/// HTTP.
+/// The settings that all channels share. The connector does the TLS, so to the layers above the
+/// connection is plain HTTP.
 pub(crate) fn base_endpoint(address: &str) -> Result<Endpoint, Error> {
     let endpoint = Endpoint::from_shared(format!("http://{address}"))
         .map_err(|_| Error::Address { address: address.to_owned() })?;
@@ -161,57 +167,65 @@ pub(crate) fn base_endpoint(address: &str) -> Result<Endpoint, Error> {
 /// Connects, and waits until the other side has accepted the connection.
 pub(crate) async fn dial(
     config: Arc<rustls::ClientConfig>,
-    told: &ConnectErrorContext,
+    context: &ConnectErrorContext,
     revoked: &BTreeSet<String>,
 ) -> Result<AcceptedStream, ConnectError> {
-    let places = resolve_address(&told.address).await.map_err(|error| {
-        let may_pass = error.kind() == io::ErrorKind::TimedOut;
-        if may_pass { told.unreachable_error(&error.to_string()) } else { told.dns_error(&error) }
+    let addresses = resolve_address(&context.address).await.map_err(|error| {
+        let is_transient = error.kind() == io::ErrorKind::TimedOut;
+        if is_transient {
+            context.unreachable_error(&error.to_string())
+        } else {
+            context.dns_error(&error)
+        }
     })?;
-    let shaken = timeout(CONNECT_MAX, tls_handshake(config, told, &places)).await;
-    let stream = shaken.map_err(|_| told.connection_error(&connect_timeout_error()))??;
+    let handshake = timeout(CONNECT_MAX, tls_handshake(config, context, &addresses)).await;
+    let stream = handshake.map_err(|_| context.connection_error(&connect_timeout_error()))??;
+
     let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default();
     let serial = certificates.first().map(|der| certificates::serial_from_der(der));
     if serial.is_some_and(|serial| revoked.contains(&serial)) {
-        return Err(ConnectError::Revoked { address: told.address.clone() });
+        return Err(ConnectError::Revoked { address: context.address.clone() });
     }
+
     let mut stream = BufReader::new(stream);
-    let speaks = match timeout(FIRST_WORD_MAX, stream.fill_buf()).await {
-        Ok(first) => first.map(|bytes| !bytes.is_empty()).map_err(|e| told.handshake_error(&e))?,
+    let is_accepted = match timeout(FIRST_WORD_MAX, stream.fill_buf()).await {
+        Ok(first_read) => {
+            first_read.map(|bytes| !bytes.is_empty()).map_err(|e| context.handshake_error(&e))?
+        }
         Err(_) => true,
     };
-    if speaks { Ok(stream) } else { Err(told.closed_error()) }
+    if is_accepted { Ok(stream) } else { Err(context.closed_error()) }
 }
 
 async fn tls_handshake(
     config: Arc<rustls::ClientConfig>,
-    told: &ConnectErrorContext,
-    places: &[SocketAddr],
+    context: &ConnectErrorContext,
+    addresses: &[SocketAddr],
 ) -> Result<TlsStream<TcpStream>, ConnectError> {
-    let silent = |why: &dyn std::fmt::Display| told.unreachable_error(&why.to_string());
-    let name = ServerName::try_from(crate::COORDINATOR_NAME).map_err(|e| silent(&e))?;
-    let stream = connect_any(places).await.map_err(|error| told.connection_error(&error))?;
-    stream.set_nodelay(true).map_err(|e| silent(&e))?;
+    let unreachable = |why: &dyn std::fmt::Display| context.unreachable_error(&why.to_string());
+    let name = ServerName::try_from(crate::COORDINATOR_NAME).map_err(|e| unreachable(&e))?;
+    let stream = connect_any(addresses).await.map_err(|error| context.connection_error(&error))?;
+    stream.set_nodelay(true).map_err(|e| unreachable(&e))?;
     let connecting = TlsConnector::from(config).connect(name, stream);
-    connecting.await.map_err(|e| told.handshake_error(&e))
+    connecting.await.map_err(|e| context.handshake_error(&e))
 }
 
-/// Connects to the first address that responds. Each gets a share of the remaining time: a server has addresses in
-/// several networks, and a firewall may drop the packets to one of them.
-async fn connect_any(places: &[SocketAddr]) -> io::Result<TcpStream> {
-    let ends = Instant::now() + CONNECT_MAX;
-    let mut left = u32::try_from(places.len()).unwrap_or(u32::MAX);
-    let mut failed = io::Error::new(io::ErrorKind::NotFound, "its name has no address");
-    for place in places {
-        let share = ends.saturating_duration_since(Instant::now()) / left;
-        left -= 1;
-        match timeout(share, dial::connect(place)).await {
+/// Connects to the first address that responds. Each gets a share of the remaining time: a server
+/// has addresses in several networks, and a firewall may drop the packets to one of them.
+async fn connect_any(addresses: &[SocketAddr]) -> io::Result<TcpStream> {
+    let deadline = Instant::now() + CONNECT_MAX;
+    let mut remaining = u32::try_from(addresses.len()).unwrap_or(u32::MAX);
+    let mut last_error = io::Error::new(io::ErrorKind::NotFound, "its name has no address");
+    for address in addresses {
+        let share = deadline.saturating_duration_since(Instant::now()) / remaining;
+        remaining -= 1;
+        match timeout(share, dial::connect(address)).await {
             Ok(Ok(stream)) => return Ok(stream),
-            Ok(Err(error)) => failed = error,
-            Err(_) => failed = connect_timeout_error(),
+            Ok(Err(error)) => last_error = error,
+            Err(_) => last_error = connect_timeout_error(),
         }
     }
-    Err(failed)
+    Err(last_error)
 }
 
 fn connect_timeout_error() -> io::Error {
@@ -221,8 +235,9 @@ fn connect_timeout_error() -> io::Error {
 
 // Connection errors, with messages that say what to fix.
 //
-// TLS gives each side different information: the side that rejects knows why, and the other only gets an alert code.
-// Both are turned into messages here, so that the user reads the same wherever it fails.
+// TLS gives each side different information: the side that rejects knows why, and the other only
+// gets an alert code. Both are turned into messages here, so that the user reads the same wherever
+// it fails.
 
 /// Why a connection to a coordinator failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -256,7 +271,8 @@ pub enum ConnectError {
         ca: String,
     },
     #[error(
-        "the certificate of the coordinator at `{address}` has ended, or the clock of this machine is wrong"
+        "the certificate of the coordinator at `{address}` has ended, or the clock of this \
+         machine is wrong"
     )]
     CoordinatorExpired {
         /// The coordinator's address, as dialed.
@@ -277,7 +293,8 @@ pub enum ConnectError {
         why: CertRejection,
     },
     #[error(
-        "`{address}` lets nobody join: its `grayfin` is older, or `issuer_dir` is not set in its coordinator.toml"
+        "`{address}` lets nobody join: its `grayfin` is older, or `issuer_dir` is not set in its \
+         coordinator.toml"
     )]
     Closed {
         /// The coordinator's address, as dialed.
@@ -315,8 +332,8 @@ impl ConnectError {
     pub fn find_in_chain<'a>(error: &'a (dyn StdError + 'static)) -> Option<&'a Self> {
         let mut next = Some(error);
         while let Some(error) = next {
-            if let Some(found) = error.downcast_ref::<Self>() {
-                return Some(found);
+            if let Some(connect_error) = error.downcast_ref::<Self>() {
+                return Some(connect_error);
             }
             next = error.source();
         }
@@ -384,6 +401,7 @@ impl ConnectErrorContext {
         let address = self.address.clone();
         let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<TlsError>());
         let Some(inner) = inner else { return self.unreachable_error(&error.to_string()) };
+
         if let TlsError::AlertReceived(alert) = inner {
             return self.alert_error(*alert);
         }
@@ -406,6 +424,7 @@ impl ConnectErrorContext {
         if alert == AlertDescription::NoApplicationProtocol {
             return ConnectError::Closed { address: self.address.clone() };
         }
+
         let why = if alert == AlertDescription::CertificateExpired {
             CertRejection::Expired(certificate_files::format_day(self.ends_ms))
         } else if alert == AlertDescription::CertificateRevoked {
@@ -419,8 +438,9 @@ impl ConnectErrorContext {
     }
 }
 
-/// The DNS timeout for a name that was never resolved: if the first DNS server is dead, the next one is queried after
-/// five seconds. Callers give up after eight, and should learn before then that resolution is the problem.
+/// The DNS timeout for a name that was never resolved: if the first DNS server is dead, the next
+/// one is queried after five seconds. Callers give up after eight, and should learn before then
+/// that resolution is the problem.
 const FIRST_MAX: Duration = Duration::from_secs(7);
 
 /// The DNS timeout for a name that was resolved before: its cached addresses are the fallback.
@@ -435,25 +455,27 @@ fn dns_cache() -> MutexGuard<'static, BTreeMap<String, Vec<SocketAddr>>> {
 
 /// Resolves `host:port`. Falls back to the cached addresses if the lookup fails or times out.
 async fn resolve_address(address: &str) -> io::Result<Vec<SocketAddr>> {
-    let before = dns_cache().get(address).cloned();
-    let patience = if before.is_some() { AGAIN_MAX } else { FIRST_MAX };
+    let cached = dns_cache().get(address).cloned();
+    let time_limit = if cached.is_some() { AGAIN_MAX } else { FIRST_MAX };
+
     // The lookup continues after the timeout, so that the next call has its result.
-    let asking = tokio::spawn(lookup_and_cache(address.to_owned()));
-    let found = match timeout(patience, asking).await {
-        Ok(Ok(found)) => found,
+    let lookup = tokio::spawn(lookup_and_cache(address.to_owned()));
+    let result = match timeout(time_limit, lookup).await {
+        Ok(Ok(result)) => result,
         Ok(Err(panic)) => Err(io::Error::other(panic)),
         Err(_) => Err(io::Error::new(
             io::ErrorKind::TimedOut,
-            "its name is still being looked up; see whether the DNS servers in /etc/resolv.conf answer",
+            "its name is still being looked up; see whether the DNS servers in /etc/resolv.conf \
+             answer",
         )),
     };
-    found.or_else(|error| before.ok_or(error))
+    result.or_else(|error| cached.ok_or(error))
 }
 
 async fn lookup_and_cache(address: String) -> io::Result<Vec<SocketAddr>> {
-    let found: Vec<SocketAddr> = tokio::net::lookup_host(&address).await?.collect();
-    dns_cache().insert(address, found.clone());
-    Ok(found)
+    let addresses: Vec<SocketAddr> = tokio::net::lookup_host(&address).await?.collect();
+    dns_cache().insert(address, addresses.clone());
+    Ok(addresses)
 }
 
 #[cfg(test)]

@@ -1,4 +1,5 @@
-//! The wall clock, for display and for maintenance windows. Ages and deadlines use monotonic clocks.
+//! The wall clock, for display and for maintenance windows. Ages and deadlines use monotonic
+//! clocks.
 
 use std::{
     fs,
@@ -9,8 +10,8 @@ use std::{
 
 use grayfin_types::{rule::TestSwitch, text::millis};
 
-/// The clock skew that a test injects ([`TestSwitch::ClockOffset`]): milliseconds, or the path of a file that holds
-/// them and may change at any time.
+/// The clock skew that a test injects ([`TestSwitch::ClockOffset`]): milliseconds, or the path of a
+/// file that holds them and may change at any time.
 #[derive(Debug)]
 enum ClockOffset {
     Fixed(i64),
@@ -22,14 +23,15 @@ pub fn wall_ms() -> u64 {
     system_ms().saturating_add_signed(offset_ms())
 }
 
-/// Unix milliseconds by the real system clock, which certificates are checked against and no test skews.
+/// Unix milliseconds by the real system clock, which certificates are checked against and no test
+/// skews.
 pub fn system_ms() -> u64 {
     millis(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default())
 }
 
 fn offset_ms() -> i64 {
     static WRONG: OnceLock<ClockOffset> = OnceLock::new();
-    let wrong = WRONG.get_or_init(|| {
+    let skew = WRONG.get_or_init(|| {
         let text = TestSwitch::ClockOffset.value().unwrap_or_default();
         if text.starts_with('/') {
             ClockOffset::File(PathBuf::from(text))
@@ -37,7 +39,8 @@ fn offset_ms() -> i64 {
             ClockOffset::Fixed(text.parse().unwrap_or(0))
         }
     });
-    match wrong {
+
+    match skew {
         ClockOffset::Fixed(offset) => *offset,
         ClockOffset::File(file) => {
             let text = fs::read_to_string(file).unwrap_or_default();

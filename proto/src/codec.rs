@@ -1,5 +1,6 @@
-//! Protobuf with small buffers. A stream holds two of them for its lifetime, and each host agent has two streams: at
-//! tonic's default size they would be a third of the coordinator's memory per host agent.
+//! Protobuf with small buffers. A stream holds two of them for its lifetime, and each host agent
+//! has two streams: at tonic's default size they would be a third of the coordinator's memory per
+//! host agent.
 
 use std::marker::PhantomData;
 

@@ -29,7 +29,8 @@ pub const OUTPUT_HEADING: &str = "Output";
 /// The language that somebody wishes for.
 #[derive(Debug, Clone, Copy, Default, Args)]
 pub struct LanguageOption {
-    /// The language of screens, `en` or `zh` (中文); if not given, a terminal gets that of the locale
+    /// The language of screens, `en` or `zh` (中文); if not given, a terminal gets that of the
+    /// locale
     #[arg(long, global = true, env = LANGUAGE, value_name = "en|zh", help_heading = OUTPUT_HEADING)]
     pub lang: Option<Language>,
 }
@@ -37,12 +38,13 @@ pub struct LanguageOption {
 impl LanguageOption {
     /// Sets the language of this process, and prints a warning if it is not the requested one.
     pub fn apply(self) {
-        let chosen = Language::choose(self.lang, &locale(), io::stdout().is_terminal());
-        if self.lang.is_some_and(|language_option| language_option != chosen) {
-            let why = "This locale is not UTF-8, so the language is English. For Chinese, set the terminal to UTF-8, and `export LC_ALL=zh_CN.UTF-8`.";
+        let language = Language::choose(self.lang, &locale(), io::stdout().is_terminal());
+        if self.lang.is_some_and(|requested| requested != language) {
+            let why = "This locale is not UTF-8, so the language is English. For Chinese, set the \
+                       terminal to UTF-8, and `export LC_ALL=zh_CN.UTF-8`.";
             drop(writeln!(io::stderr(), "{}", format_for_stderr(why)));
         }
-        chosen.set_language();
+        language.set_language();
     }
 }
 
@@ -66,7 +68,8 @@ pub const TOKEN: &str = "GRAYFIN_TOKEN";
 #[derive(Debug, thiserror::Error)]
 pub enum TokenInputError {
     #[error(
-        "no join token was given, and there is no terminal to ask on: set `{TOKEN}` (`sudo` does not pass it on), or use `--token-file`"
+        "no join token was given, and there is no terminal to ask on: set `{TOKEN}` (`sudo` does \
+         not pass it on), or use `--token-file`"
     )]
     Missing,
     #[error("read the join token from `{}`: {source}", file.display())]
@@ -90,8 +93,8 @@ pub fn is_interactive() -> bool {
 /// Reads a token from the file, or the environment, or else by prompting at the terminal.
 pub fn read_token(file: Option<&Path>) -> Result<JoinToken, TokenInputError> {
     if let Some(file) = file {
-        let failed = |source| TokenInputError::File { file: file.to_owned(), source };
-        return Ok(crate::documents::read_text_file(file).map_err(failed)?.parse()?);
+        let file_error = |source| TokenInputError::File { file: file.to_owned(), source };
+        return Ok(crate::documents::read_text_file(file).map_err(file_error)?.parse()?);
     }
     if let Some(text) = env::var(TOKEN).ok().filter(|text| !text.trim().is_empty()) {
         return Ok(text.parse()?);
@@ -105,33 +108,38 @@ pub fn read_token(file: Option<&Path>) -> Result<JoinToken, TokenInputError> {
 /// Prompts for input with echo turned off.
 pub fn prompt_secret(question: &str) -> io::Result<String> {
     let mut stderr = io::stderr().lock();
-    let before = tcgetattr(io::stdin())?;
-    let mut silent = before.clone();
-    silent.local_modes.remove(LocalModes::ECHO);
-    silent.local_modes.insert(LocalModes::ECHONL);
-    // Before the prompt is printed: earlier input is discarded, and a script may answer immediately.
-    tcsetattr(io::stdin(), OptionalActions::Flush, &silent)?;
+    let original = tcgetattr(io::stdin())?;
+    let mut no_echo = original.clone();
+    no_echo.local_modes.remove(LocalModes::ECHO);
+    no_echo.local_modes.insert(LocalModes::ECHONL);
+    // Before the prompt is printed: earlier input is discarded, and a script may answer
+    // immediately.
+    tcsetattr(io::stdin(), OptionalActions::Flush, &no_echo)?;
+
     write!(stderr, "{}", sanitize(&translate(question)))?;
     stderr.flush()?;
     let mut answer = String::new();
-    let read = io::stdin().read_line(&mut answer);
-    tcsetattr(io::stdin(), OptionalActions::Drain, &before)?;
-    read?;
+    let result = io::stdin().read_line(&mut answer);
+
+    tcsetattr(io::stdin(), OptionalActions::Drain, &original)?;
+    result?;
     Ok(answer.trim_end_matches(['\r', '\n']).to_owned())
 }
 
-/// Prompts for a line; an empty answer means `offered`.
-pub fn prompt_with_default(question: &str, offered: &str) -> io::Result<String> {
+/// Prompts for a line; an empty answer means `default_answer`.
+pub fn prompt_with_default(question: &str, default_answer: &str) -> io::Result<String> {
     let mut stderr = io::stderr().lock();
-    let offer = if offered.is_empty() { String::new() } else { format!(" [{offered}]") };
-    write!(stderr, "{}: ", sanitize(&format!("{}{offer}", translate(question))))?;
+    let hint =
+        if default_answer.is_empty() { String::new() } else { format!(" [{default_answer}]") };
+    write!(stderr, "{}: ", sanitize(&format!("{}{hint}", translate(question))))?;
     stderr.flush()?;
+
     let mut answer = String::new();
     if io::stdin().read_line(&mut answer)? == 0 {
         return Err(io::ErrorKind::UnexpectedEof.into());
     }
     let answer = answer.trim();
-    Ok(if answer.is_empty() { offered } else { answer }.to_owned())
+    Ok(if answer.is_empty() { default_answer } else { answer }.to_owned())
 }
 
 #[cfg(test)]

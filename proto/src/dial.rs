@@ -1,9 +1,9 @@
 //! Outgoing connections whose source ports avoid the ports of DolphinDB's nodes.
 //!
-//! The kernel gives an outgoing connection any free port of its ephemeral range, and on some sites the nodes' ports are
-//! in that range. While a node is down its port is free. A connection that got it, and lives for days, would keep the
-//! node from starting. So on such sites the host agent chooses source ports itself, and never binds a node's port, not
-//! even briefly.
+//! The kernel gives an outgoing connection any free port of its ephemeral range, and on some sites
+//! the nodes' ports are in that range. While a node is down its port is free. A connection that got
+//! it, and lives for days, would keep the node from starting. So on such sites the host agent
+//! chooses source ports itself, and never binds a node's port, not even briefly.
 
 use std::{
     collections::BTreeSet,
@@ -22,7 +22,8 @@ use tokio::{
     time::timeout,
 };
 
-/// The kernel's ephemeral port range (two numbers), and the ports reserved from it (comma-separated ranges).
+/// The kernel's ephemeral port range (two numbers), and the ports reserved from it (comma-separated
+/// ranges).
 const RANGE: &str = "/proc/sys/net/ipv4/ip_local_port_range";
 const RESERVED: &str = "/proc/sys/net/ipv4/ip_local_reserved_ports";
 
@@ -34,48 +35,50 @@ static NODES: RwLock<BTreeSet<u16>> = RwLock::new(BTreeSet::new());
 
 /// Makes all later connections of this process avoid these source ports.
 pub fn avoid_ports(ports: impl IntoIterator<Item = u16>) {
-    let new: Vec<u16> = {
-        let known = NODES.read();
-        ports.into_iter().filter(|port| !known.contains(port)).collect()
+    let new_ports: Vec<u16> = {
+        let avoided = NODES.read();
+        ports.into_iter().filter(|port| !avoided.contains(port)).collect()
     };
-    if !new.is_empty() {
-        NODES.write().extend(new);
+    if !new_ports.is_empty() {
+        NODES.write().extend(new_ports);
     }
 }
 
-/// The delay before the next address is tried concurrently: a server may have an unroutable IPv6 address, and healthy
-/// nodes would seem unresponsive.
+/// The delay before the next address is tried concurrently: a server may have an unroutable IPv6
+/// address, and healthy nodes would seem unresponsive.
 const ALONE: Duration = Duration::from_millis(250);
 
-/// Connects to the first address that accepts, from a source port that belongs to no node. The caller must set a
-/// timeout.
+/// Connects to the first address that accepts, from a source port that belongs to no node. The
+/// caller must set a timeout.
 ///
 /// # Errors
 /// The error of the last address that failed.
-pub async fn connect(to: impl ToSocketAddrs) -> io::Result<TcpStream> {
-    let mut failed = io::Error::new(io::ErrorKind::NotFound, "its name has no address");
-    let places: Vec<SocketAddr> = lookup_host(to).await?.collect();
-    let (mut left, mut trying) = (places.into_iter(), JoinSet::new());
+pub async fn connect(target: impl ToSocketAddrs) -> io::Result<TcpStream> {
+    let mut last_error = io::Error::new(io::ErrorKind::NotFound, "its name has no address");
+    let addresses: Vec<SocketAddr> = lookup_host(target).await?.collect();
+    let mut untried = addresses.into_iter();
+    let mut attempts = JoinSet::new();
+
     loop {
-        let next = left.next();
-        if let Some(place) = next {
-            trying.spawn(connect_one(place));
+        let next = untried.next();
+        if let Some(address) = next {
+            attempts.spawn(connect_one(address));
         }
-        let patience = if left.len() == 0 { Duration::MAX } else { ALONE };
-        match timeout(patience, trying.join_next()).await {
+        let time_limit = if untried.len() == 0 { Duration::MAX } else { ALONE };
+        match timeout(time_limit, attempts.join_next()).await {
             Ok(Some(Ok(Ok(stream)))) => return Ok(stream),
-            Ok(Some(Ok(Err(error)))) => failed = error,
-            Ok(Some(Err(panic))) => failed = io::Error::other(panic),
-            Ok(None) if next.is_none() => return Err(failed),
+            Ok(Some(Ok(Err(error)))) => last_error = error,
+            Ok(Some(Err(panic))) => last_error = io::Error::other(panic),
+            Ok(None) if next.is_none() => return Err(last_error),
             Ok(None) | Err(_) => {}
         }
     }
 }
 
-async fn connect_one(place: SocketAddr) -> io::Result<TcpStream> {
+async fn connect_one(address: SocketAddr) -> io::Result<TcpStream> {
     match SourcePorts::from_kernel() {
-        Some(free) => free.connect(place).await,
-        None => TcpStream::connect(place).await,
+        Some(source_ports) => source_ports.connect(address).await,
+        None => TcpStream::connect(address).await,
     }
 }
 
@@ -83,7 +86,7 @@ async fn connect_one(place: SocketAddr) -> io::Result<TcpStream> {
 #[derive(Debug)]
 struct SourcePorts {
     range: RangeInclusive<u16>,
-    not: Vec<RangeInclusive<u16>>,
+    excluded: Vec<RangeInclusive<u16>>,
 }
 
 impl SourcePorts {
@@ -98,47 +101,55 @@ impl SourcePorts {
     }
 
     fn parse(nodes: &BTreeSet<u16>, range: &str, reserved: &str) -> Option<Self> {
-        let mut ends = range.split_ascii_whitespace().map(str::parse::<u16>);
-        let (Some(Ok(first)), Some(Ok(last))) = (ends.next(), ends.next()) else { return None };
+        let mut bounds = range.split_ascii_whitespace().map(str::parse::<u16>);
+        let (Some(Ok(first)), Some(Ok(last))) = (bounds.next(), bounds.next()) else { return None };
         let range = first..=last;
-        let mut not: Vec<RangeInclusive<u16>> =
+        let mut excluded: Vec<RangeInclusive<u16>> =
             reserved.trim().split(',').filter_map(parse_port_range).collect();
-        let given = |port: &&u16| range.contains(port) && !not.iter().any(|it| it.contains(port));
-        let own: Vec<u16> = nodes.iter().filter(given).copied().collect();
-        if own.is_empty() {
+
+        let is_assignable =
+            |port: &&u16| range.contains(port) && !excluded.iter().any(|it| it.contains(port));
+        let exposed_ports: Vec<u16> = nodes.iter().filter(is_assignable).copied().collect();
+        if exposed_ports.is_empty() {
             return None;
         }
-        not.extend(own.into_iter().map(|port| port..=port));
-        Some(Self { range, not })
+        excluded.extend(exposed_ports.into_iter().map(|port| port..=port));
+        Some(Self { range, excluded })
     }
 
-    /// The usable ports, from a random offset: those at the start of the range would soon be used up.
+    /// The usable ports, from a random offset: those at the start of the range would soon be used
+    /// up.
     fn candidates(&self) -> impl Iterator<Item = u16> {
         let count = self.range.clone().count().max(1);
-        let anywhere = usize::try_from(RandomState::new().hash_one(0) >> 33).unwrap_or(0) % count;
-        let all = self.range.clone().chain(self.range.clone()).skip(anywhere).take(count);
-        all.filter(|port| !self.not.iter().any(|it| it.contains(port)))
+        let offset = usize::try_from(RandomState::new().hash_one(0) >> 33).unwrap_or(0) % count;
+        let ports = self.range.clone().chain(self.range.clone()).skip(offset).take(count);
+        ports.filter(|port| !self.excluded.iter().any(|it| it.contains(port)))
     }
 
-    async fn connect(&self, to: SocketAddr) -> io::Result<TcpStream> {
-        let any: IpAddr =
-            if to.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    async fn connect(&self, target: SocketAddr) -> io::Result<TcpStream> {
+        let wildcard: IpAddr = if target.is_ipv4() {
+            Ipv4Addr::UNSPECIFIED.into()
+        } else {
+            Ipv6Addr::UNSPECIFIED.into()
+        };
         let is_used = |error: &io::Error| {
             matches!(error.kind(), io::ErrorKind::AddrInUse | io::ErrorKind::AddrNotAvailable)
         };
+
         for port in self.candidates().take(TRIES) {
-            let socket = if to.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
+            let socket = if target.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
             // Leftovers of an earlier connection must not block the port.
             socket.set_reuseaddr(true)?;
-            let made = match socket.bind(SocketAddr::new(any, port)) {
-                Ok(()) => socket.connect(to).await,
+            let result = match socket.bind(SocketAddr::new(wildcard, port)) {
+                Ok(()) => socket.connect(target).await,
                 Err(error) => Err(error),
             };
-            match made {
+            match result {
                 Err(error) if is_used(&error) => {}
-                made => return made,
+                result => return result,
             }
         }
+
         let text = "no port is free for it but those of DolphinDB's nodes";
         Err(io::Error::new(io::ErrorKind::AddrNotAvailable, text))
     }
@@ -169,7 +180,8 @@ mod tests {
         assert_eq!(ports, [8918, 8919, 8922, 8924]);
     }
 
-    /// Accepts nothing, and has no room for anybody who waits: as an address behind which nobody is.
+    /// Accepts nothing, and has no room for anybody who waits: as an address behind which nobody
+    /// is.
     async fn silent_place() -> (Vec<TcpStream>, TcpListener, SocketAddr) {
         let socket = TcpSocket::new_v4().unwrap();
         socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
@@ -201,13 +213,16 @@ mod tests {
     async fn a_connection_never_has_a_nodes_port() {
         let server = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let to = server.local_addr().unwrap();
-        // Two ports that are free, and the first is a node's. Somebody else may have the second: others are tried then.
+        // Two ports that are free, and the first is a node's. Somebody else may have the second:
+        // others are tried then.
         let mut made = 0;
         let mut first = 0;
         for _ in 0..1_000 {
             first = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap().port();
-            let free =
-                SourcePorts { range: first..=first.saturating_add(1), not: vec![first..=first] };
+            let free = SourcePorts {
+                range: first..=first.saturating_add(1),
+                excluded: vec![first..=first],
+            };
             let Ok(stream) = free.connect(to).await else { continue };
             assert_eq!(stream.local_addr().unwrap().port(), first + 1);
             made += 1;
@@ -216,7 +231,7 @@ mod tests {
             }
         }
         assert_eq!(made, 20);
-        let none = SourcePorts { range: first..=first, not: vec![first..=first] };
+        let none = SourcePorts { range: first..=first, excluded: vec![first..=first] };
         let error = none.connect(to).await.unwrap_err();
         assert!(error.to_string().contains("DolphinDB's nodes"), "{error}");
         assert!(connect(to).await.is_ok());

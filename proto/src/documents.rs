@@ -69,54 +69,59 @@ pub fn plan_document(plan: &Plan) -> Document {
     Document { schema: plan.schema(), ..to_document(plan) }
 }
 
-/// Serializes a value, and adds to each of its reasons the placeholder values of the reason's texts.
+/// Serializes a value, and adds to each of its reasons the placeholder values of the reason's
+/// texts.
 pub fn to_document_with_facts<T: Serialize + HasReasons>(mut value: T) -> Document {
     for reason in value.reasons_mut() {
         let facts =
             grayfin_language::placeholder_values([reason.evidence.as_str(), &reason.remedy])
                 .into_iter();
-        reason.facts = Some(facts.map(|(name, it)| (name.to_owned(), it.to_owned())).collect());
+        reason.facts =
+            Some(facts.map(|(name, value)| (name.to_owned(), value.to_owned())).collect());
     }
     to_document(&value)
 }
 
 /// Deserializes a required document.
 pub fn read<T: DeserializeOwned>(
-    what: &'static str,
+    type_name: &'static str,
     document: Option<&Document>,
 ) -> Result<T, Error> {
-    let document = document.ok_or(Error::Missing(what))?;
+    let document = document.ok_or(Error::Missing(type_name))?;
     let known = grayfin_types::SCHEMA_MAX;
     if document.schema > known {
-        return Err(Error::Newer { what, found: document.schema, known });
+        return Err(Error::Newer { what: type_name, found: document.schema, known });
     }
-    serde_json::from_slice(&document.json).map_err(|source| Error::Malformed { what, source })
+    serde_json::from_slice(&document.json)
+        .map_err(|source| Error::Malformed { what: type_name, source })
 }
 
-/// Deserializes a request. An unknown key is refused: its sender expects it to have an effect, as with `dry_run`.
+/// Deserializes a request. An unknown key is refused: its sender expects it to have an effect, as
+/// with `dry_run`.
 pub fn read_request<T: DeserializeOwned>(
-    what: &'static str,
+    type_name: &'static str,
     document: Option<&Document>,
 ) -> Result<T, Error> {
-    let mut unknown = None;
-    let json: serde_json::Value = read(what, document)?;
+    let mut unknown_key = None;
+    let json: serde_json::Value = read(type_name, document)?;
     let request = serde_ignored::deserialize(json, |path| {
-        unknown.get_or_insert_with(|| {
+        unknown_key.get_or_insert_with(|| {
             grayfin_types::text::truncate_foreign(&path.to_string()).to_string()
         });
     });
-    match unknown {
+    match unknown_key {
         // Reported first, because a misspelt key is also a missing one.
-        Some(key) => Err(Error::UnknownKey { what, key }),
-        None => request.map_err(|source| Error::Malformed { what, source }),
+        Some(key) => Err(Error::UnknownKey { what: type_name, key }),
+        None => request.map_err(|source| Error::Malformed { what: type_name, source }),
     }
 }
 
-/// The maximum size of a request, in bytes. Settings of thousands of clusters fit, and so does any plan's request.
+/// The maximum size of a request, in bytes. Settings of thousands of clusters fit, and so does any
+/// plan's request.
 pub const REQUEST_MAX: usize = 1 << 20;
 
-/// The chunk size of an operator's package upload, in bytes. On a slow link a larger chunk would delay the pings behind
-/// it, and the connection would be dropped.
+/// The chunk size of an operator's package upload, in bytes. On a slow link a larger chunk would
+/// delay the pings behind it, and the connection would be dropped.
 pub const PIECE_SENT: usize = 256 << 10;
 
 /// The size of a request on the wire, in bytes.

@@ -1,5 +1,5 @@
-//! Delta encoding of host facts. Thousands of host agents report the same facts every few seconds, and parsing all of
-//! them would be most of a coordinator's load.
+//! Delta encoding of host facts. Thousands of host agents report the same facts every few seconds,
+//! and parsing all of them would be most of a coordinator's load.
 
 use std::collections::BTreeMap;
 
@@ -25,24 +25,28 @@ impl SentFacts {
 
     /// Encodes a probe's facts, in full or as a delta. Every message must be sent, in this order.
     pub fn encode(&mut self, facts: HostFacts) -> Message {
-        let known = self.newest.get_mut(&facts.cluster);
-        if !self.takes_looked_again || known.as_ref().is_some_and(|known| known.look > facts.look) {
+        let previous = self.newest.get_mut(&facts.cluster);
+        if !self.takes_looked_again
+            || previous.as_ref().is_some_and(|previous| previous.look > facts.look)
+        {
             return Message::HostFacts(documents::to_document(&facts));
         }
-        if let Some(known) = known {
-            let again = LookedAgain {
+
+        if let Some(previous) = previous {
+            let delta = LookedAgain {
                 cluster: facts.cluster.to_string(),
-                same_as: known.look,
+                same_as: previous.look,
                 look: facts.look,
                 asked_ms: facts.asked_ms,
                 wall_ms: facts.standing.wall_ms,
                 free_bytes: facts.volumes.iter().map(|volume| volume.free_bytes).collect(),
             };
-            again.apply_to(known);
-            if *known == facts {
-                return Message::LookedAgain(again);
+            delta.apply_to(previous);
+            if *previous == facts {
+                return Message::LookedAgain(delta);
             }
         }
+
         let message = Message::HostFacts(documents::to_document(&facts));
         self.newest.insert(facts.cluster.clone(), facts);
         message

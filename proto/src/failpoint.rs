@@ -1,9 +1,10 @@
 //! Fail points: named places where a test can kill or suspend the process.
 //!
-//! Debug builds only; release builds contain none. `GRAYFIN_FAILPOINT=NAME[:N],…` makes the process exit with code
-//! `EXIT_CODE` when it hits one of the points NAME for the N-th time (1 by default). `GRAYFIN_STOPPOINTS=NAME,NAME,…`
-//! suspends the process (SIGSTOP) when it first hits each of these points, so that a test can do something meanwhile
-//! and then resume it (SIGCONT). Coordinator and host agent each list their points: `fail-points` prints them.
+//! Debug builds only; release builds contain none. `GRAYFIN_FAILPOINT=NAME[:N],…` makes the process
+//! exit with code `EXIT_CODE` when it hits one of the points NAME for the N-th time (1 by default).
+//! `GRAYFIN_STOPPOINTS=NAME,NAME,…` suspends the process (SIGSTOP) when it first hits each of these
+//! points, so that a test can do something meanwhile and then resume it (SIGCONT). Coordinator and
+//! host agent each list their points: `fail-points` prints them.
 
 use std::{
     sync::{
@@ -34,16 +35,16 @@ const STOPS_WITHIN: Duration = Duration::from_millis(500);
 /// A fail point that a test has enabled, with the hits left until it fires.
 struct ArmedFailPoint {
     name: String,
-    left: AtomicU32,
+    hits_left: AtomicU32,
 }
 
 impl ArmedFailPoint {
     /// Parses `NAME[:N],…`.
     fn parse_list(text: &str) -> Vec<Self> {
-        let arm = |place: &str| {
-            let (name, times) = place.rsplit_once(':').unwrap_or((place, "1"));
-            let left = AtomicU32::new(times.parse().unwrap_or(1));
-            Self { name: name.to_owned(), left }
+        let arm = |spec: &str| {
+            let (name, times) = spec.rsplit_once(':').unwrap_or((spec, "1"));
+            let hits_left = AtomicU32::new(times.parse().unwrap_or(1));
+            Self { name: name.to_owned(), hits_left }
         };
         text.split(',').filter(|it| !it.is_empty()).map(arm).collect()
     }
@@ -51,7 +52,7 @@ impl ArmedFailPoint {
     /// Counts a hit if `parts` name this fail point. True on the N-th hit.
     fn record_hit(&self, parts: &[&str]) -> bool {
         self.name.split('.').eq(parts.iter().flat_map(|part| part.split('.')))
-            && self.left.fetch_sub(1, Ordering::SeqCst) == 1
+            && self.hits_left.fetch_sub(1, Ordering::SeqCst) == 1
     }
 }
 
@@ -62,7 +63,8 @@ fn armed_fail_points() -> &'static [ArmedFailPoint] {
     })
 }
 
-/// Counts a hit of the fail point named by `parts`, and returns whether the process should exit now.
+/// Counts a hit of the fail point named by `parts`, and returns whether the process should exit
+/// now.
 pub fn should_fail_at(parts: &[&str]) -> bool {
     if cfg!(debug_assertions) {
         // For tests that check which fail points a run hits.
@@ -74,14 +76,14 @@ pub fn should_fail_at(parts: &[&str]) -> bool {
 /// Removes the point from the pending stop points, and returns whether it was one.
 fn take_stop_point(parts: &[&str]) -> bool {
     static LEFT: OnceLock<Mutex<Vec<String>>> = OnceLock::new();
-    let left = LEFT.get_or_init(|| {
+    let pending = LEFT.get_or_init(|| {
         let text = TestSwitch::StopPoints.value();
         let names = text.as_deref().unwrap_or_default().split(',').filter(|name| !name.is_empty());
         Mutex::new(names.map(str::to_owned).collect())
     });
-    let mut left = left.lock();
-    let place = left.iter().position(|name| *name == parts.join("."));
-    place.map(|place| left.remove(place)).is_some()
+    let mut pending = pending.lock();
+    let index = pending.iter().position(|name| *name == parts.join("."));
+    index.map(|index| pending.remove(index)).is_some()
 }
 
 #[expect(clippy::disallowed_methods, reason = "nothing may run while it is stopped")]
@@ -89,19 +91,19 @@ fn wait_for_stop() {
     std::thread::sleep(STOPS_WITHIN);
 }
 
-/// Suspends the process until SIGCONT. Another thread may take the signal, so this one must not continue until the
-/// whole process has stopped.
+/// Suspends the process until SIGCONT. Another thread may take the signal, so this one must not
+/// continue until the whole process has stopped.
 fn suspend_process(place: &str) {
     tracing::warn!(target: TARGET, place, "stop point reached");
-    let own = rustix::process::getpid();
-    if let Err(error) = rustix::process::kill_process(own, rustix::process::Signal::STOP) {
+    let pid = rustix::process::getpid();
+    if let Err(error) = rustix::process::kill_process(pid, rustix::process::Signal::STOP) {
         tracing::error!(target: TARGET, place, %error, "the process cannot stand still");
     }
     wait_for_stop();
 }
 
-/// Suspends or exits the process if a test has armed this point. Steps may have their own points, named
-/// `step.NAME.WHAT`.
+/// Suspends or exits the process if a test has armed this point. Steps may have their own points,
+/// named `step.NAME.WHAT`.
 pub fn hit_fail_point(parts: &[&str]) {
     if take_stop_point(parts) {
         suspend_process(&parts.join("."));

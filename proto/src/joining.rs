@@ -1,9 +1,10 @@
 //! Joining: the one call that a party without a certificate makes to a coordinator.
 //!
-//! A joining client is recognized by the ALPN protocol in its TLS hello, before anything else is read from it. The
-//! coordinator then requests no client certificate, presents its CA along with its own certificate, and hands the
-//! connection to a server that offers only `Joining.Join`. The client sends nothing until it has verified that the
-//! coordinator's certificate is from the CA that the token names.
+//! A joining client is recognized by the ALPN protocol in its TLS hello, before anything else is
+//! read from it. The coordinator then requests no client certificate, presents its CA along with
+//! its own certificate, and hands the connection to a server that offers only `Joining.Join`. The
+//! client sends nothing until it has verified that the coordinator's certificate is from the CA
+//! that the token names.
 
 use std::{collections::BTreeSet, fmt, str::FromStr, sync::Arc, time::Duration};
 
@@ -36,7 +37,8 @@ use crate::{
 /// The ALPN protocol of a joining client; a coordinator that accepts no joins does not support it.
 pub(crate) const PROTOCOL: &[u8] = b"grayfin-join/1";
 
-/// The timeout for a response: a quorum of the coordinators records the join, and a certificate is issued.
+/// The timeout for a response: a quorum of the coordinators records the join, and a certificate is
+/// issued.
 const ANSWER_MAX: Duration = Duration::from_secs(15);
 
 /// The TLS configuration for clients without a certificate.
@@ -44,13 +46,15 @@ pub(crate) fn server_config(
     resolver: &Arc<Reloadable>,
 ) -> Result<rustls::ServerConfig, certificate_files::Error> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let shows =
-        ChainResolver { own: Arc::clone(resolver), authorities: resolver.files.ca_certificates()? };
+    let chain_resolver = ChainResolver {
+        certificate: Arc::clone(resolver),
+        authorities: resolver.files.ca_certificates()?,
+    };
     let mut config = rustls::ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .map_err(|e| certificate_files::Error::Setup(e.to_string()))?
         .with_no_client_auth()
-        .with_cert_resolver(Arc::new(shows));
+        .with_cert_resolver(Arc::new(chain_resolver));
     config.alpn_protocols = vec![PROTOCOL.to_vec()];
     Ok(config)
 }
@@ -58,15 +62,15 @@ pub(crate) fn server_config(
 /// Sends the CA's certificates with the server's own: a joining client knows only their hash.
 #[derive(Debug)]
 struct ChainResolver {
-    own: Arc<Reloadable>,
+    certificate: Arc<Reloadable>,
     authorities: Vec<CertificateDer<'static>>,
 }
 
 impl ResolvesServerCert for ChainResolver {
     fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        let own = self.own.current.load_full();
-        let chain = own.cert.iter().chain(&self.authorities).cloned().collect();
-        Some(Arc::new(CertifiedKey::new(chain, Arc::clone(&own.key))))
+        let current = self.certificate.current.load_full();
+        let chain = current.cert.iter().chain(&self.authorities).cloned().collect();
+        Some(Arc::new(CertifiedKey::new(chain, Arc::clone(&current.key))))
     }
 }
 
@@ -86,14 +90,15 @@ pub enum JoinError {
     Failed { address: String, why: String },
 }
 
-fn format_errors(troubles: &[JoinError]) -> String {
-    if troubles.is_empty() {
+fn format_errors(errors: &[JoinError]) -> String {
+    if errors.is_empty() {
         return "the join token names no coordinator, and none was given".to_owned();
     }
-    troubles.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")
+    errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")
 }
 
-/// Sends a join request to the leader. Tries `first`, if given, then the coordinators that the token names.
+/// Sends a join request to the leader. Tries `first`, if given, then the coordinators that the
+/// token names.
 pub async fn request_join(
     token: &JoinToken,
     first: Option<&str>,
@@ -101,7 +106,9 @@ pub async fn request_join(
 ) -> Result<JoinAnswer, UnreachableCoordinators> {
     let mut queue: Vec<String> = first.map(str::to_owned).into_iter().collect();
     queue.extend(token.addresses.iter().filter(|it| Some(it.as_str()) != first).cloned());
-    let (mut troubles, mut tried) = (Vec::new(), BTreeSet::new());
+
+    let mut errors = Vec::new();
+    let mut tried = BTreeSet::new();
     while !queue.is_empty() {
         let address = queue.remove(0);
         if !tried.insert(address.clone()) {
@@ -110,13 +117,13 @@ pub async fn request_join(
         match request_join_at(token, &address, request).await {
             Ok(answer) if answer.leader.is_empty() => return Ok(answer),
             Ok(answer) => {
-                troubles.push(JoinError::NotLeader { address, leader: answer.leader.clone() });
+                errors.push(JoinError::NotLeader { address, leader: answer.leader.clone() });
                 queue.insert(0, answer.leader);
             }
-            Err(trouble) => troubles.push(trouble),
+            Err(error) => errors.push(error),
         }
     }
-    Err(UnreachableCoordinators(troubles))
+    Err(UnreachableCoordinators(errors))
 }
 
 async fn request_join_at(
@@ -124,43 +131,50 @@ async fn request_join_at(
     address: &str,
     request: &JoinRequest,
 ) -> Result<JoinAnswer, JoinError> {
-    let failed = |why: &dyn fmt::Display| JoinError::Failed {
+    let join_error = |why: &dyn fmt::Display| JoinError::Failed {
         address: address.to_owned(),
         why: why.to_string(),
     };
     let channel = connect_pinned(&token.ca, address).await?;
     let call = async { JoiningClient::new(channel).join(Request::new(request.clone())).await };
     match tokio::time::timeout(ANSWER_MAX, call).await {
-        Ok(answer) => answer.map(Response::into_inner).map_err(|status| failed(&status.message())),
-        Err(_) => Err(failed(&format!("no answer in {} s", ANSWER_MAX.as_secs()))),
+        Ok(answer) => {
+            answer.map(Response::into_inner).map_err(|status| join_error(&status.message()))
+        }
+        Err(_) => Err(join_error(&format!("no answer in {} s", ANSWER_MAX.as_secs()))),
     }
 }
 
-/// Connects without a client certificate, and verifies that the coordinator's certificate is from this CA.
+/// Connects without a client certificate, and verifies that the coordinator's certificate is from
+/// this CA.
 pub async fn connect_pinned(ca: &Fingerprint, address: &str) -> Result<Channel, JoinError> {
-    let failed = |why: &dyn fmt::Display| JoinError::Failed {
+    let join_error = |why: &dyn fmt::Display| JoinError::Failed {
         address: address.to_owned(),
         why: why.to_string(),
     };
+
     let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let known = Arc::new(PinnedCaVerifier { ca: ca.clone(), provider: Arc::clone(&provider) });
+    let verifier = Arc::new(PinnedCaVerifier { ca: ca.clone(), provider: Arc::clone(&provider) });
     let mut config = rustls::ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
-        .map_err(|e| failed(&e))?
+        .map_err(|e| join_error(&e))?
         .dangerous()
-        .with_custom_certificate_verifier(known)
+        .with_custom_certificate_verifier(verifier)
         .with_no_client_auth();
     config.alpn_protocols = vec![PROTOCOL.to_vec()];
-    let (config, told) = (Arc::new(config), Arc::new(error_context(address)));
-    let endpoint = base_endpoint(address).map_err(|e| failed(&e))?;
+
+    let config = Arc::new(config);
+    let context = Arc::new(error_context(address));
+    let endpoint = base_endpoint(address).map_err(|e| join_error(&e))?;
     let connector = tower::service_fn(move |_: Uri| {
-        let (config, told) = (Arc::clone(&config), Arc::clone(&told));
-        async move { dial(config, &told, &BTreeSet::new()).await.map(TokioIo::new) }
+        let config = Arc::clone(&config);
+        let context = Arc::clone(&context);
+        async move { dial(config, &context, &BTreeSet::new()).await.map(TokioIo::new) }
     });
     endpoint.connect_with_connector(connector).await.map_err(|error| {
         ConnectError::find_in_chain(&error)
             .cloned()
-            .map_or_else(|| failed(&error), JoinError::Connect)
+            .map_or_else(|| join_error(&error), JoinError::Connect)
     })
 }
 
@@ -183,23 +197,24 @@ struct PinnedCaVerifier {
 impl ServerCertVerifier for PinnedCaVerifier {
     fn verify_server_cert(
         &self,
-        own: &CertificateDer<'_>,
-        shown: &[CertificateDer<'_>],
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
         name: &ServerName<'_>,
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        let other = || rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer);
-        let ca = shown
+        let unknown_issuer = || rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer);
+        let ca = intermediates
             .iter()
             .find(|ca| Fingerprint::from_certificate(ca) == self.ca)
-            .ok_or_else(other)?;
+            .ok_or_else(unknown_issuer)?;
+
         let mut roots = rustls::RootCertStore::empty();
         roots.add(ca.clone().into_owned())?;
         let provider = Arc::clone(&self.provider);
         let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider);
-        let verifier = verifier.build().map_err(|_| other())?;
-        verifier.verify_server_cert(own, shown, name, ocsp, now)
+        let verifier = verifier.build().map_err(|_| unknown_issuer())?;
+        verifier.verify_server_cert(leaf, intermediates, name, ocsp, now)
     }
 
     fn verify_tls12_signature(
@@ -229,8 +244,8 @@ impl ServerCertVerifier for PinnedCaVerifier {
 
 // Join tokens: one short text for a party that has no certificate yet.
 //
-// A token says where the coordinators are and how to authenticate them, and carries a secret that is valid for one
-// party. The coordinators store only a hash of the secret.
+// A token says where the coordinators are and how to authenticate them, and carries a secret that
+// is valid for one party. The coordinators store only a hash of the secret.
 
 /// The prefix of every token, so that a password pasted by mistake is not taken for one.
 const PREFIX: &str = "GFJ";
@@ -328,9 +343,9 @@ impl JoinToken {
     pub fn encode(&self) -> String {
         let id = BASE32_NOPAD.decode(self.id.to_ascii_uppercase().as_bytes()).unwrap_or_default();
         let host = self.host.as_ref().map(HostId::as_str).unwrap_or_default();
-        let named = format!("{}\n{host}", self.addresses.join(","));
+        let names = format!("{}\n{host}", self.addresses.join(","));
         let mut bytes = vec![FORM];
-        for part in [&id, &self.secret, &self.ca.0, named.as_bytes()] {
+        for part in [&id, &self.secret, &self.ca.0, names.as_bytes()] {
             bytes.extend_from_slice(part);
         }
         bytes.extend(token_checksum(&bytes));
@@ -359,24 +374,27 @@ impl FromStr for JoinToken {
         if text.len() > TEXT_MAX {
             return Err(Error::NoToken);
         }
+
         let text: String = text.split_whitespace().collect();
         let text = text.to_ascii_uppercase();
-        let inner = text.strip_prefix(PREFIX).ok_or(Error::NoToken)?;
-        let bytes = BASE32_NOPAD.decode(inner.as_bytes()).map_err(|_| Error::Damaged)?;
+        let encoded = text.strip_prefix(PREFIX).ok_or(Error::NoToken)?;
+        let bytes = BASE32_NOPAD.decode(encoded.as_bytes()).map_err(|_| Error::Damaged)?;
         let split = bytes.len().checked_sub(CHECK).ok_or(Error::Damaged)?;
-        let (bytes, seen) = bytes.split_at(split);
-        if token_checksum(bytes) != seen {
+        let (bytes, checksum) = bytes.split_at(split);
+        if token_checksum(bytes) != checksum {
             return Err(Error::Damaged);
         }
-        let (form, rest) = bytes.split_first().ok_or(Error::Damaged)?;
-        if *form != FORM {
+
+        let (version, rest) = bytes.split_first().ok_or(Error::Damaged)?;
+        if *version != FORM {
             return Err(Error::Newer);
         }
         let (id, rest) = rest.split_at_checked(ID).ok_or(Error::Damaged)?;
         let (secret, rest) = rest.split_at_checked(SECRET).ok_or(Error::Damaged)?;
         let (ca, rest) = rest.split_at_checked(FINGERPRINT).ok_or(Error::Damaged)?;
-        let named = std::str::from_utf8(rest).map_err(|_| Error::Damaged)?;
-        let (addresses, host) = named.split_once('\n').ok_or(Error::Damaged)?;
+
+        let names = std::str::from_utf8(rest).map_err(|_| Error::Damaged)?;
+        let (addresses, host) = names.split_once('\n').ok_or(Error::Damaged)?;
         let host = match host {
             "" => None,
             name => Some(HostId::new(name).map_err(|_| Error::Damaged)?),

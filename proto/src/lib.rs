@@ -1,5 +1,5 @@
-//! The wire contract: generated messages and services, documents, and what else both ends share: the
-//! TLS set-up, the clock, logging, fail points and manual pages.
+//! The wire contract: generated messages and services, documents, and what else both ends share:
+//! the TLS set-up, the clock, logging, fail points and manual pages.
 
 pub mod atomic_file;
 pub mod backoff;

@@ -5,7 +5,8 @@ use std::io::Write;
 use grayfin_types::rule::TestSwitch;
 use tracing_subscriber::{EnvFilter, fmt, layer::SubscriberExt, util::SubscriberInitExt};
 
-/// Our own `info` logs are state changes; those of libraries are about single connections, votes and entries.
+/// Our own `info` logs are state changes; those of libraries are about single connections, votes
+/// and entries.
 const DEFAULT_FILTER: &str = "info,openraft=warn,h2=warn,hyper=warn,tower=warn,rustls=warn";
 
 fn is_json_format() -> bool {

@@ -1,7 +1,7 @@
 //! Signing and verifying the operator's act that raises a group's incarnation (S2).
 //!
-//! The signature is made with the key of an operator's certificate, so that a host agent needs only the CA's
-//! certificate to distinguish an operator's act from a copied state directory.
+//! The signature is made with the key of an operator's certificate, so that a host agent needs only
+//! the CA's certificate to distinguish an operator's act from a copied state directory.
 
 use std::{collections::BTreeSet, path::Path, sync::Arc, time::Duration};
 
@@ -51,9 +51,10 @@ pub fn sign(
     files: &TlsFiles,
     recovery_act: &RecoveryAct,
 ) -> Result<(SignedRecoveryAct, String), Error> {
-    let Identity::Operator(by) = files.own_identity()? else {
+    let Identity::Operator(operator) = files.own_identity()? else {
         return Err(Error::NotOperator(files.own_identity()?));
     };
+
     let text = serde_json::to_string(recovery_act).map_err(invalid)?;
     let certified = files.certified_key()?;
     let signer = certified
@@ -61,6 +62,7 @@ pub fn sign(
         .choose_scheme(&SCHEMES)
         .ok_or_else(|| invalid("the operator's key is of a kind that cannot sign this"))?;
     let signature = signer.sign(text.as_bytes()).map_err(invalid)?;
+
     let certificate = certified.end_entity_cert().map_err(invalid)?;
     Ok((
         SignedRecoveryAct {
@@ -68,26 +70,27 @@ pub fn sign(
             certificate: HEXLOWER.encode(certificate),
             signature: HEXLOWER.encode(&signature),
         },
-        by,
+        operator,
     ))
 }
 
-/// Verifies that an operator of this CA signed an act, with a certificate whose serial number is not in `revoked`.
-/// Returns the act with the operator's name.
+/// Verifies that an operator of this CA signed an act, with a certificate whose serial number is
+/// not in `revoked`. Returns the act with the operator's name.
 pub fn verify(
     ca: &Path,
     revoked: &BTreeSet<String>,
     signed: &SignedRecoveryAct,
 ) -> Result<(RecoveryAct, String), Error> {
-    let (act, by) = verify_at(ca, signed, UnixTime::now())?;
+    let (act, operator) = verify_at(ca, signed, UnixTime::now())?;
     let der = HEXLOWER.decode(signed.certificate.as_bytes()).map_err(invalid)?;
     if revoked.contains(&certificates::serial_from_der(&der)) {
-        return Err(Error::Revoked(by));
+        return Err(Error::Revoked(operator));
     }
-    Ok((act, by))
+    Ok((act, operator))
 }
 
-/// The certificate may have expired since signing: a host that was offline gets the act when it returns.
+/// The certificate may have expired since signing: a host that was offline gets the act when it
+/// returns.
 fn verify_at(
     ca: &Path,
     signed: &SignedRecoveryAct,
@@ -104,31 +107,35 @@ fn verify_at(
         WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider))
             .build()
             .map_err(invalid)?;
+
     let der = HEXLOWER
         .decode(signed.certificate.as_bytes())
         .map_err(|_| invalid("a certificate that is no hex"))?;
     let certificate = CertificateDer::from(der);
     let act: RecoveryAct = serde_json::from_slice(signed.text.as_bytes()).map_err(invalid)?;
     let signed_at = Duration::from_millis(act.at_ms);
-    let is_valid = |at| verifier.verify_client_cert(&certificate, &[], at);
-    is_valid(now).or_else(|_| is_valid(UnixTime::since_unix_epoch(signed_at))).map_err(|e| {
-        invalid(format!("the signer's certificate, on the day of the signature: {e}"))
-    })?;
-    let Identity::Operator(by) = certificates::identity_from_der(&certificate)? else {
+    let verify_certificate = |at| verifier.verify_client_cert(&certificate, &[], at);
+    verify_certificate(now)
+        .or_else(|_| verify_certificate(UnixTime::since_unix_epoch(signed_at)))
+        .map_err(|e| {
+            invalid(format!("the signer's certificate, on the day of the signature: {e}"))
+        })?;
+    let Identity::Operator(operator) = certificates::identity_from_der(&certificate)? else {
         return Err(Error::NotOperator(certificates::identity_from_der(&certificate)?));
     };
+
     let (_, parsed) = x509_parser::parse_x509_certificate(&certificate).map_err(invalid)?;
     let key = &parsed.public_key().subject_public_key.data;
     let signature = HEXLOWER
         .decode(signed.signature.as_bytes())
         .map_err(|_| invalid("a signature that is no hex"))?;
-    let good = provider.signature_verification_algorithms.all.iter().any(|algorithm| {
+    let is_authentic = provider.signature_verification_algorithms.all.iter().any(|algorithm| {
         algorithm.verify_signature(key, signed.text.as_bytes(), &signature).is_ok()
     });
-    if !good {
+    if !is_authentic {
         return Err(invalid("the signature does not match"));
     }
-    Ok((act, by))
+    Ok((act, operator))
 }
 
 #[cfg(test)]

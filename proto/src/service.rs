@@ -1,7 +1,8 @@
-//! Runs our own binaries as services: under systemd, or through the scripts that a package has installed in
-//! `/etc/init.d`.
+//! Runs our own binaries as services: under systemd, or through the scripts that a package has
+//! installed in `/etc/init.d`.
 //!
-//! Nothing here needs more than systemd 219. An existing unit, from a package or written by hand, is used as it is.
+//! Nothing here needs more than systemd 219. An existing unit, from a package or written by hand,
+//! is used as it is.
 
 use std::{
     fs, io,
@@ -86,8 +87,8 @@ impl Service {
 
     /// The unit's file, whoever installed it; `None` without systemd.
     pub fn unit_file(&self) -> Option<PathBuf> {
-        let all = std::iter::once(&OWN).chain(&OTHERS);
-        all.map(|folder| Path::new(folder).join(self.unit)).find(|file| file.exists())
+        let folders = std::iter::once(&OWN).chain(&OTHERS);
+        folders.map(|folder| Path::new(folder).join(self.unit)).find(|file| file.exists())
     }
 
     /// Creates the systemd unit for a binary, unless a unit or an init script exists.
@@ -96,15 +97,15 @@ impl Service {
             return Ok(());
         }
         let file = Path::new(OWN).join(self.unit);
-        let failed = |source| Error::File { action: "write", file: file.clone(), source };
-        fs::write(&file, self.unit_text(program)).map_err(failed)
+        let file_error = |source| Error::File { action: "write", file: file.clone(), source };
+        fs::write(&file, self.unit_text(program)).map_err(file_error)
     }
 
     /// The shipped unit, with the binary's actual directory.
     fn unit_text(&self, program: &Path) -> String {
         let folder = program.parent().unwrap_or_else(|| Path::new("/"));
-        let place = format!("{}/", folder.display().to_string().trim_end_matches('/'));
-        format!("{MARK}\n{}", self.shipped.replace(SHIPPED, &place))
+        let prefix = format!("{}/", folder.display().to_string().trim_end_matches('/'));
+        format!("{MARK}\n{}", self.shipped.replace(SHIPPED, &prefix))
     }
 
     pub fn is_active(&self) -> bool {
@@ -144,8 +145,8 @@ impl Service {
         if !fs::read_to_string(&file).is_ok_and(|text| text.starts_with(MARK)) {
             return Ok(());
         }
-        let failed = |source| Error::File { action: "remove", file: file.clone(), source };
-        fs::remove_file(&file).map_err(failed)?;
+        let file_error = |source| Error::File { action: "remove", file: file.clone(), source };
+        fs::remove_file(&file).map_err(file_error)?;
         systemctl(&["daemon-reload"])
     }
 
@@ -184,19 +185,21 @@ fn systemctl(arguments: &[&str]) -> Result<(), Error> {
 }
 
 fn run(program: &Path, arguments: &[&str]) -> Result<(), Error> {
-    let refused = |why: String| {
+    let command_error = |why: String| {
         let command = format!("{} {}", program.display(), arguments.join(" "));
         Error::Refused { command, why }
     };
+
     let mut command = Command::new(program);
     command.args(arguments).env("LC_ALL", "C").stdin(Stdio::null());
-    let done = command.output().map_err(|e| refused(e.to_string()))?;
-    if done.status.success() {
+    let output = command.output().map_err(|e| command_error(e.to_string()))?;
+    if output.status.success() {
         return Ok(());
     }
-    let said = String::from_utf8_lossy(&done.stderr);
-    let said = said.lines().next().unwrap_or_default().trim().to_owned();
-    Err(refused(if said.is_empty() { done.status.to_string() } else { said }))
+
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    let message = stderr.lines().next().unwrap_or_default().trim().to_owned();
+    Err(command_error(if message.is_empty() { output.status.to_string() } else { message }))
 }
 
 #[cfg(test)]

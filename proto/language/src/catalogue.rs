@@ -1,4 +1,5 @@
-//! The message catalogue: each English text of the source as a template, with its Chinese translation.
+//! The message catalogue: each English text of the source as a template, with its Chinese
+//! translation.
 //!
 //! The header of `zh/amounts.toml` explains the format. `tidy` reports missing and unused entries.
 
@@ -68,28 +69,28 @@ pub enum TemplateSegment {
 
 /// Splits a template, or a `format!` string, at its braces.
 pub fn parse_template(template: &str) -> Vec<TemplateSegment> {
-    let mut pieces = Vec::new();
-    let mut letters = template.chars().peekable();
-    while let Some(letter) = letters.next() {
-        let is_doubled = matches!(letter, '{' | '}') && letters.next_if_eq(&letter).is_some();
-        if letter == '{' && !is_doubled {
-            let kind = match letters.next_if(|mark| matches!(mark, '#' | '+' | '_')) {
+    let mut segments = Vec::new();
+    let mut chars = template.chars().peekable();
+    while let Some(ch) = chars.next() {
+        let is_doubled = matches!(ch, '{' | '}') && chars.next_if_eq(&ch).is_some();
+        if ch == '{' && !is_doubled {
+            let kind = match chars.next_if(|mark| matches!(mark, '#' | '+' | '_')) {
                 Some('#') => PlaceholderKind::Number,
                 Some('+') => PlaceholderKind::Nested,
                 Some(_) => PlaceholderKind::Grammar,
                 None => PlaceholderKind::Verbatim,
             };
-            pieces.push(TemplateSegment::Placeholder(
+            segments.push(TemplateSegment::Placeholder(
                 kind,
-                letters.by_ref().take_while(|it| *it != '}').collect(),
+                chars.by_ref().take_while(|it| *it != '}').collect(),
             ));
-        } else if let Some(TemplateSegment::Literal(last)) = pieces.last_mut() {
-            last.push(letter);
+        } else if let Some(TemplateSegment::Literal(last)) = segments.last_mut() {
+            last.push(ch);
         } else {
-            pieces.push(TemplateSegment::Literal(letter.to_string()));
+            segments.push(TemplateSegment::Literal(ch.to_string()));
         }
     }
-    pieces
+    segments
 }
 
 /// A text in both languages.
@@ -105,21 +106,21 @@ pub(crate) struct Template {
 
 impl Template {
     fn literals(&self) -> impl Iterator<Item = &str> {
-        self.english.iter().filter_map(|piece| match piece {
-            TemplateSegment::Literal(letters) => Some(letters.as_str()),
+        self.english.iter().filter_map(|segment| match segment {
+            TemplateSegment::Literal(literal) => Some(literal.as_str()),
             TemplateSegment::Placeholder(..) => None,
         })
     }
 
-    /// Its longest word that is not adjacent to a placeholder: every text formatted from the template contains this
-    /// word.
+    /// Its longest word that is not adjacent to a placeholder: every text formatted from the
+    /// template contains this word.
     fn index_word(&self) -> String {
-        let whole = self.english.iter().map(|piece| match piece {
-            TemplateSegment::Literal(letters) => letters.as_str(),
+        let parts = self.english.iter().map(|segment| match segment {
+            TemplateSegment::Literal(literal) => literal.as_str(),
             TemplateSegment::Placeholder(..) => "§",
         });
-        let whole = whole.collect::<String>().to_ascii_lowercase();
-        let words = whole.split(|letter: char| !letter.is_ascii_alphabetic() && letter != '§');
+        let text = parts.collect::<String>().to_ascii_lowercase();
+        let words = text.split(|letter: char| !letter.is_ascii_alphabetic() && letter != '§');
         let words = words.filter(|word| !word.contains('§'));
         words.max_by_key(|word| word.len()).unwrap_or_default().to_owned()
     }
@@ -144,7 +145,8 @@ thread_local! {
     static NAMES: RefCell<HashSet<String>> = RefCell::default();
 }
 
-/// Every word that is a template by itself, in lower case. Only a name among these could be translated.
+/// Every word that is a template by itself, in lower case. Only a name among these could be
+/// translated.
 pub static LONE_WORDS: LazyLock<HashSet<String>> =
     LazyLock::new(|| TEMPLATES.values().flatten().filter_map(|it| it.only_word.clone()).collect());
 
@@ -175,20 +177,22 @@ static TEMPLATES: LazyLock<HashMap<String, Vec<Template>>> = LazyLock::new(|| {
     all
 });
 
-/// Returns the templates that parts of a text may have been formatted from; of two that explain equally much, the first
-/// wins.
+/// Returns the templates that parts of a text may have been formatted from; of two that explain
+/// equally much, the first wins.
 pub(crate) fn candidate_templates(text: &str) -> Vec<&'static Template> {
-    let small = text.to_ascii_lowercase();
+    let lowercase = text.to_ascii_lowercase();
     let mut words: Vec<&str> =
-        small.split(|it: char| !it.is_ascii_alphabetic()).chain([""]).collect();
+        lowercase.split(|it: char| !it.is_ascii_alphabetic()).chain([""]).collect();
     words.sort_unstable();
     words.dedup();
-    let all = words.into_iter().filter_map(|word| TEMPLATES.get(word)).flatten();
-    let is_there = |letters: &str| small.contains(&letters.to_ascii_lowercase());
-    let mut found: Vec<&Template> = all.filter(|it| it.literals().all(is_there)).collect();
+
+    let templates = words.into_iter().filter_map(|word| TEMPLATES.get(word)).flatten();
+    let is_in_text = |literal: &str| lowercase.contains(&literal.to_ascii_lowercase());
+    let mut candidates: Vec<&Template> =
+        templates.filter(|it| it.literals().all(is_in_text)).collect();
     NAMES.with_borrow(|names| {
-        found.retain(|it| it.only_word.as_ref().is_none_or(|word| !names.contains(word)));
+        candidates.retain(|it| it.only_word.as_ref().is_none_or(|word| !names.contains(word)));
     });
-    found.sort_by_key(|it| Reverse(it.weight));
-    found
+    candidates.sort_by_key(|it| Reverse(it.weight));
+    candidates
 }

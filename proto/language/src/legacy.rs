@@ -12,12 +12,12 @@ const ENDS: [&str; 5] = ["; ", " (", ")", "`", "  "];
 ///
 /// Needed up to format 11.
 pub(crate) fn find_unmarked(line: &str, masks: &Range<char>) -> Option<Range<usize>> {
-    let behind =
+    let offsets_after =
         |opening: &'static &str| line.match_indices(*opening).map(|(at, _)| at + opening.len());
-    let quotes = OPENINGS.iter().flat_map(behind).filter_map(|begin| {
-        let from = line.get(begin..)?;
-        let length = ENDS.iter().filter_map(|end| from.find(end)).min().unwrap_or(from.len());
-        let quote = from.get(..length)?;
+    let quotes = OPENINGS.iter().flat_map(offsets_after).filter_map(|begin| {
+        let rest = line.get(begin..)?;
+        let length = ENDS.iter().filter_map(|end| rest.find(end)).min().unwrap_or(rest.len());
+        let quote = rest.get(..length)?;
         // A single word may be ours: `nothing`.
         (quote.contains(' ') && !quote.contains(|it| masks.contains(&it)))
             .then_some(begin..begin + length)

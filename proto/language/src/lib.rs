@@ -1,9 +1,10 @@
 //! Translates Grayfin's messages into the reader's language.
 //!
-//! Everything that is decided, stored, logged or sent is in English. Only for display, [`translate`] finds the
-//! catalogue templates (`zh/*.toml`) that a text was formatted from, extracts the placeholder values by name, and fills
-//! them into the other language's templates. So it also works for texts stored long ago, and for those of older builds.
-//! Unknown text is left unchanged.
+//! Everything that is decided, stored, logged or sent is in English. Only for display,
+//! [`translate`] finds the catalogue templates (`zh/*.toml`) that a text was formatted from,
+//! extracts the placeholder values by name, and fills them into the other language's templates. So
+//! it also works for texts stored long ago, and for those of older builds. Unknown text is left
+//! unchanged.
 
 pub mod catalogue;
 mod legacy;
@@ -53,11 +54,13 @@ impl Language {
         }
     }
 
-    /// Chooses the language for a command. Unless it is requested, only a terminal gets Chinese: scripts read English.
-    /// `locale` is what [`locale`] returns. A GBK or GB18030 terminal would garble UTF-8, so it gets English.
+    /// Chooses the language for a command. Unless it is requested, only a terminal gets Chinese:
+    /// scripts read English. `locale` is what [`locale`] returns. A GBK or GB18030 terminal
+    /// would garble UTF-8, so it gets English.
     pub fn choose(requested: Option<Self>, locale: &str, is_terminal: bool) -> Self {
         let locale = locale.to_ascii_lowercase().replace('-', "");
-        let (is_chinese, is_utf8) = (locale.starts_with("zh"), locale.contains(".utf8"));
+        let is_chinese = locale.starts_with("zh");
+        let is_utf8 = locale.contains(".utf8");
         match requested {
             _ if is_chinese && !is_utf8 && is_terminal => Self::English,
             Some(requested) => requested,
@@ -80,7 +83,7 @@ impl Language {
                 OF_THREAD.set(self.0);
             }
         }
-        let _before = LanguageGuard(OF_THREAD.replace(Some(self)));
+        let _guard = LanguageGuard(OF_THREAD.replace(Some(self)));
         draw()
     }
 
@@ -96,20 +99,22 @@ impl FromStr for Language {
     /// Also takes the name of a locale, such as `zh_CN.UTF-8`.
     fn from_str(text: &str) -> Result<Self, String> {
         let code = text.split(['_', '-', '.']).next().unwrap_or(text);
-        let mut all = [Self::English, Self::Chinese].into_iter();
-        all.find(|it| it.code().eq_ignore_ascii_case(code))
+        let mut languages = [Self::English, Self::Chinese].into_iter();
+        languages
+            .find(|it| it.code().eq_ignore_ascii_case(code))
             .ok_or_else(|| "Grayfin speaks `en` (English) and `zh` (中文)".to_owned())
     }
 }
 
 /// Returns the message locale, resolved as the C library does.
 pub fn locale() -> String {
-    let set = ["LC_ALL", "LC_MESSAGES", "LANG"].into_iter().filter_map(|it| std::env::var(it).ok());
-    set.into_iter().find(|value| !value.is_empty()).unwrap_or_default()
+    let values =
+        ["LC_ALL", "LC_MESSAGES", "LANG"].into_iter().filter_map(|it| std::env::var(it).ok());
+    values.into_iter().find(|value| !value.is_empty()).unwrap_or_default()
 }
 
-/// Keeps names from being translated on this thread: a cluster may be called `backup`. Where Grayfin itself uses such a
-/// word alone, it stays English too.
+/// Keeps names from being translated on this thread: a cluster may be called `backup`. Where
+/// Grayfin itself uses such a word alone, it stays English too.
 pub fn keep_names<'a>(names: impl IntoIterator<Item = &'a str>) {
     if Language::current_language() != Language::English {
         names.into_iter().for_each(catalogue::keep_name);
@@ -121,16 +126,16 @@ pub fn translate(text: &str) -> Cow<'_, str> {
     Language::current_language().translate(text)
 }
 
-/// Returns the placeholder values that the texts were formatted from, by name. For a duplicate name the first value
-/// wins.
+/// Returns the placeholder values that the texts were formatted from, by name. For a duplicate name
+/// the first value wins.
 pub fn placeholder_values<'a>(
     texts: impl IntoIterator<Item = &'a str>,
 ) -> BTreeMap<&'static str, &'a str> {
-    let mut all = BTreeMap::new();
+    let mut values = BTreeMap::new();
     for (name, value) in texts.into_iter().flat_map(parser::extract_values) {
-        all.entry(name).or_insert(value);
+        values.entry(name).or_insert(value);
     }
-    all
+    values
 }
 
 #[cfg(test)]
@@ -158,8 +163,10 @@ mod tests {
             ),
             ("process 2311 (datanode)", "进程 2311（数据节点）"),
             (
-                "no maintenance window is open; the next one that fits opens Sat 2027-01-02 18:00 (Asia/Shanghai)",
-                "当前没有开启的变更窗口；下一个时长足够的窗口于 2027-01-02 18:00（周六，Asia/Shanghai）开启",
+                "no maintenance window is open; the next one that fits opens Sat 2027-01-02 18:00 \
+                 (Asia/Shanghai)",
+                "当前没有开启的变更窗口；下一个时长足够的窗口于 2027-01-02 \
+                 18:00（周六，Asia/Shanghai）开启",
             ),
         ] {
             assert_eq!(Chinese.translate(english), chinese);
@@ -224,7 +231,8 @@ mod tests {
     #[test]
     fn a_quote_stays_whole_whichever_words_of_ours_it_has() {
         for quote in [
-            "2026-12-26 15:38:52.116269 <ERROR> :The fault refuse_start_version keeps 2.00.8.12 from starting.",
+            "2026-12-26 15:38:52.116269 <ERROR> :The fault refuse_start_version keeps 2.00.8.12 \
+             from starting.",
             "db1: a node is down, 节点 stopped",
         ] {
             for (before, after) in [

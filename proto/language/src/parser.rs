@@ -1,7 +1,8 @@
 //! Parses an English line back into the templates and values that it was formatted from.
 //!
-//! Of all possible parses, the one in which the templates' literal text explains most wins. A sentence is translated as
-//! a whole or left unchanged, never word by word: messages from DolphinDB or the system must stay searchable.
+//! Of all possible parses, the one in which the templates' literal text explains most wins. A
+//! sentence is translated as a whole or left unchanged, never word by word: messages from DolphinDB
+//! or the system must stay searchable.
 
 use std::{cmp::Reverse, collections::HashMap, rc::Rc};
 
@@ -17,8 +18,8 @@ const DEPTH_MAX: usize = 60;
 /// After this many attempts on one line, the rest of it is left untranslated.
 const TRIES_MAX: usize = 200_000;
 
-/// A template with less literal text, such as `{done} of {all}`, also matches foreign sentences. It accepts only
-/// placeholder values that are plain values, or that match templates themselves.
+/// A template with less literal text, such as `{done} of {all}`, also matches foreign sentences. It
+/// accepts only placeholder values that are plain values, or that match templates themselves.
 const WEIGHT_SURE: usize = 12;
 
 /// Punctuation between texts or at the end of one, with its full-width form.
@@ -33,8 +34,8 @@ const WIDE_MARKS: &str = "，；：。、？！（）“”";
 /// One candidate parse of a part of a line.
 #[derive(Debug, Clone, Default)]
 struct Parse<'a> {
-    said: String,
-    facts: Vec<(&'static str, &'a str)>,
+    translation: String,
+    values: Vec<(&'static str, &'a str)>,
     /// Characters that templates explain.
     explained: usize,
     /// Spaces in the text that was left untranslated.
@@ -49,7 +50,12 @@ impl Parse<'_> {
         let spaces =
             collapse_backticks(text).as_bytes().windows(3).filter(|it| is_word_gap(it)).count();
         let foreign = if is_command(text) && !text.contains([',', ';']) { 0 } else { spaces };
-        Self { said: text.to_owned(), foreign, is_understood: foreign == 0, ..Self::default() }
+        Self {
+            translation: text.to_owned(),
+            foreign,
+            is_understood: foreign == 0,
+            ..Self::default()
+        }
     }
 
     const fn score(&self) -> (usize, Reverse<usize>) {
@@ -68,17 +74,17 @@ impl Parse<'_> {
         }
     }
 
-    fn joined_with(&self, joint: &str, next: &Self) -> Self {
-        let mut said = self.said.clone();
-        if joint.starts_with("  ") || joint.contains('·') {
-            said.extend([joint, &next.said]);
+    fn joined_with(&self, separator: &str, next: &Self) -> Self {
+        let mut translation = self.translation.clone();
+        if separator.starts_with("  ") || separator.contains('·') {
+            translation.extend([separator, &next.translation]);
         } else {
-            append_spaced(&mut said, joint);
-            append_spaced(&mut said, &next.said);
+            append_spaced(&mut translation, separator);
+            append_spaced(&mut translation, &next.translation);
         }
         Self {
-            said,
-            facts: [&self.facts[..], &next.facts[..]].concat(),
+            translation,
+            values: [&self.values[..], &next.values[..]].concat(),
             explained: self.explained + next.explained,
             foreign: self.foreign + next.foreign + usize::from(!self.is_understood),
             is_understood: self.is_understood && next.is_understood,
@@ -86,21 +92,23 @@ impl Parse<'_> {
     }
 }
 
-/// Appends text with Chinese spacing: a space between Chinese and Latin characters, and none elsewhere.
-fn append_spaced(said: &mut String, more: &str) {
-    let (before, after) = (said.trim_end(), more.trim_start());
+/// Appends text with Chinese spacing: a space between Chinese and Latin characters, and none
+/// elsewhere.
+fn append_spaced(text: &mut String, addition: &str) {
+    let (before, after) = (text.trim_end(), addition.trim_start());
     let (Some(last), Some(first)) = (before.chars().next_back(), after.chars().next()) else {
-        return said.push_str(more);
+        return text.push_str(addition);
     };
     if last.is_ascii() && first.is_ascii() {
-        return said.push_str(more);
+        return text.push_str(addition);
     }
-    let is_marked = WIDE_MARKS.contains(last) || WIDE_MARKS.contains(first);
-    let space = if last.is_ascii() != first.is_ascii() && !is_marked { " " } else { "" };
+
+    let has_wide_mark = WIDE_MARKS.contains(last) || WIDE_MARKS.contains(first);
+    let space = if last.is_ascii() != first.is_ascii() && !has_wide_mark { " " } else { "" };
     // A template may already end with the separator's punctuation.
     let after =
         after.strip_prefix(['。', '：']).filter(|_| "。？！：".contains(last)).unwrap_or(after);
-    *said = format!("{before}{space}{after}");
+    *text = format!("{before}{space}{after}");
 }
 
 /// Replaces each part in backticks with a single backtick.
@@ -109,9 +117,9 @@ fn collapse_backticks(text: &str) -> String {
 }
 
 /// Whether three bytes are a space between two words.
-fn is_word_gap(three: &[u8]) -> bool {
-    !matches!(three, [b',', b' ', _] | [b'0'..=b'9', b' ', b'0'..=b'9' | b'+' | b'-'])
-        && three.get(1) == Some(&b' ')
+fn is_word_gap(bytes: &[u8]) -> bool {
+    !matches!(bytes, [b',', b' ', _] | [b'0'..=b'9', b' ', b'0'..=b'9' | b'+' | b'-'])
+        && bytes.get(1) == Some(&b' ')
 }
 
 fn is_command(text: &str) -> bool {
@@ -122,10 +130,11 @@ fn full_width(mark: char) -> Option<&'static str> {
     MARKS.iter().find(|(narrow, _)| *narrow == mark).map(|(_, wide)| *wide)
 }
 
-/// Strips the prefix `letters`, ignoring the case of its first character: a sentence may have been capitalized.
-fn strip_literal<'a>(text: &'a str, letters: &str) -> Option<&'a str> {
-    let (head, rest) = text.split_at_checked(letters.len())?;
-    let is_same = head.eq_ignore_ascii_case(letters) && head.get(1..) == letters.get(1..);
+/// Strips the prefix `literal`, ignoring the case of its first character: a sentence may have been
+/// capitalized.
+fn strip_literal<'a>(text: &'a str, literal: &str) -> Option<&'a str> {
+    let (head, rest) = text.split_at_checked(literal.len())?;
+    let is_same = head.eq_ignore_ascii_case(literal) && head.get(1..) == literal.get(1..);
     is_same.then_some(rest)
 }
 
@@ -136,7 +145,7 @@ type Conjunction<'a> = (&'a str, &'a str, &'a str);
 struct LineParser<'a> {
     templates: Vec<&'static Template>,
     /// Memoized parses, by text and by whether it was parsed as a sequence or as one sentence.
-    known: HashMap<(&'a str, bool), Rc<Parse<'a>>>,
+    cache: HashMap<(&'a str, bool), Rc<Parse<'a>>>,
     tries: usize,
     depth: usize,
 }
@@ -145,14 +154,15 @@ impl<'a> LineParser<'a> {
     fn parse_line(line: &'a str) -> Rc<Parse<'a>> {
         let templates =
             if line.len() > LINE_MAX { Vec::new() } else { catalogue::candidate_templates(line) };
-        Self { templates, known: HashMap::new(), tries: 0, depth: 0 }.parse_part(line, true)
+        Self { templates, cache: HashMap::new(), tries: 0, depth: 0 }.parse_part(line, true)
     }
 
     fn parse_part(&mut self, text: &'a str, is_sequence: bool) -> Rc<Parse<'a>> {
         let text = text.trim_matches(' ');
-        if let Some(known) = self.known.get(&(text, is_sequence)) {
-            return Rc::clone(known);
+        if let Some(cached) = self.cache.get(&(text, is_sequence)) {
+            return Rc::clone(cached);
         }
+
         let mut best = Parse::verbatim(text);
         if !self.templates.is_empty() && self.tries < TRIES_MAX && self.depth < DEPTH_MAX {
             self.depth += 1;
@@ -163,28 +173,30 @@ impl<'a> LineParser<'a> {
             }
             self.depth -= 1;
         }
+
         let best = Rc::new(best);
-        self.known.insert((text, is_sequence), Rc::clone(&best));
+        self.cache.insert((text, is_sequence), Rc::clone(&best));
         best
     }
 
     /// Parses texts with punctuation between them, and at the ends.
     fn parse_sequence(&mut self, text: &'a str, best: &mut Parse<'a>) {
-        let nothing = Parse::verbatim("");
-        let mut letters = text.chars();
-        if let Some(mark) = letters.next().and_then(full_width)
-            && letters.as_str().starts_with(' ')
+        let empty = Parse::verbatim("");
+        let mut chars = text.chars();
+        if let Some(mark) = chars.next().and_then(full_width)
+            && chars.as_str().starts_with(' ')
         {
             return best.replace_if_better(
-                nothing.joined_with(mark, &self.parse_part(letters.as_str(), true)),
+                empty.joined_with(mark, &self.parse_part(chars.as_str(), true)),
             );
         }
-        let mut letters = text.chars();
-        if let Some(mark) = letters.next_back().and_then(full_width) {
+        let mut chars = text.chars();
+        if let Some(mark) = chars.next_back().and_then(full_width) {
             return best.replace_if_better(
-                self.parse_part(letters.as_str(), true).joined_with(mark, &nothing),
+                self.parse_part(chars.as_str(), true).joined_with(mark, &empty),
             );
         }
+
         best.replace_if_better((*self.parse_part(text, false)).clone());
         if best.foreign == 0 && best.explained == 0 {
             // `controller, data` may be words, but `db1, backup` are names.
@@ -193,56 +205,63 @@ impl<'a> LineParser<'a> {
                 return;
             }
         }
-        let mut joints = self.find_separators(text);
+
+        let mut splits = self.find_separators(text);
         // The subject in front of a colon may be any name.
-        let is_name = |(before, joint, _): &Conjunction<'_>| {
-            matches!(*joint, "：" | " ") && Parse::verbatim(before).is_understood
+        let is_name = |(before, separator, _): &Conjunction<'_>| {
+            matches!(*separator, "：" | " ") && Parse::verbatim(before).is_understood
         };
-        joints.drain(..joints.iter().position(|it| it.1 == "：" && is_name(it)).unwrap_or(0));
-        for whole @ (before, joint, after) in joints.into_iter().rev() {
+        splits.drain(..splits.iter().position(|it| it.1 == "：" && is_name(it)).unwrap_or(0));
+        for split @ (before, separator, after) in splits.into_iter().rev() {
             self.tries += 1 + text.len() / 50;
             if self.tries >= TRIES_MAX {
                 return;
             }
-            let first = if is_name(&whole) {
+
+            let first = if is_name(&split) {
                 Rc::new(Parse::verbatim(before))
             } else {
                 self.parse_part(before, false)
             };
-            if joint == " " && first.foreign > 0 {
+            if separator == " " && first.foreign > 0 {
                 continue;
             }
+
             let mut rest = self.parse_part(after, true);
             // A few words after foreign text are foreign too.
-            if first.foreign > 0 && rest.explained < WEIGHT_SURE && joint != "；" {
+            if first.foreign > 0 && rest.explained < WEIGHT_SURE && separator != "；" {
                 rest =
                     Rc::new(Parse { foreign: after.len(), ..Parse::verbatim(after.trim_start()) });
             }
             // With only a space between them, each part must match on its own.
             let is_whole = rest.is_understood && rest.explained > 0 && after.contains(' ');
-            if joint == " " && !is_whole && rest.explained < WEIGHT_SURE {
+            if separator == " " && !is_whole && rest.explained < WEIGHT_SURE {
                 continue;
             }
-            // Appended text is not part of the last placeholder value. After a comma a list may continue.
-            let is_added = rest.explained > 0
-                && joint != " "
-                && (joint != "，" || self.is_template_start(after));
-            let both = first.joined_with(joint, &rest);
-            if is_added && first.explained > 0 {
-                best.replace_unless_worse(both);
+
+            // Appended text is not part of the last placeholder value. After a comma a list may
+            // continue.
+            let is_appended = rest.explained > 0
+                && separator != " "
+                && (separator != "，" || self.is_template_start(after));
+            let joined = first.joined_with(separator, &rest);
+            if is_appended && first.explained > 0 {
+                best.replace_unless_worse(joined);
             } else {
-                best.replace_if_better(both);
+                best.replace_if_better(joined);
             }
         }
     }
 
     /// Finds where one text may end and the next begin: not in backticks or parentheses.
     fn find_separators(&self, text: &'a str) -> Vec<Conjunction<'a>> {
-        let (mut joints, mut depth, mut is_quoted) = (Vec::new(), 0_usize, false);
-        for (at, letter) in text.char_indices() {
-            let (before, rest) = text.split_at(at);
-            let after = rest.get(letter.len_utf8()..).unwrap_or_default();
-            match letter {
+        let mut splits = Vec::new();
+        let mut depth = 0_usize;
+        let mut is_quoted = false;
+        for (offset, ch) in text.char_indices() {
+            let (before, rest) = text.split_at(offset);
+            let after = rest.get(ch.len_utf8()..).unwrap_or_default();
+            match ch {
                 '`' => is_quoted = !is_quoted,
                 _ if is_quoted => {}
                 '(' => depth += 1,
@@ -250,30 +269,31 @@ impl<'a> LineParser<'a> {
                 _ if depth > 0 || before.is_empty() || before.ends_with(' ') => {}
                 ' ' if after.starts_with([' ', '·']) => {
                     let after = rest.trim_start_matches([' ', '·']);
-                    joints.push((before, rest.split_at(rest.len() - after.len()).0, after));
+                    splits.push((before, rest.split_at(rest.len() - after.len()).0, after));
                 }
-                ' ' if self.is_separating_space(before, after) => joints.push((before, " ", after)),
+                ' ' if self.is_separating_space(before, after) => splits.push((before, " ", after)),
                 _ if after.starts_with(' ') && !after.starts_with("  ") => {
-                    joints.extend(full_width(letter).map(|mark| (before, mark, after)));
+                    splits.extend(full_width(ch).map(|mark| (before, mark, after)));
                 }
                 _ => {}
             }
         }
-        joints
+        splits
     }
 
     /// Whether a text begins with the first words of a template.
     fn is_template_start(&self, text: &str) -> bool {
         let text = text.trim_start();
         self.templates.iter().any(|template| match template.english.first() {
-            Some(TemplateSegment::Literal(letters)) => {
-                letters.contains(' ') && strip_literal(text, letters).is_some()
+            Some(TemplateSegment::Literal(literal)) => {
+                literal.contains(' ') && strip_literal(text, literal).is_some()
             }
             Some(TemplateSegment::Placeholder(..)) | None => false,
         })
     }
 
-    /// Whether a space alone may separate two texts: after a time, a code or a parenthesis, or before a template.
+    /// Whether a space alone may separate two texts: after a time, a code or a parenthesis, or
+    /// before a template.
     fn is_separating_space(&self, before: &str, after: &str) -> bool {
         let is_value = |last: char| last.is_ascii_digit() || matches!(last, '?' | ')' | '`');
         !before.ends_with(MARKS.map(|(mark, _)| mark))
@@ -286,59 +306,65 @@ impl<'a> LineParser<'a> {
         for template in self.templates.clone().into_iter().filter(|_| !is_command(text)) {
             self.match_segments(template, &template.english, text, &mut Vec::new(), best);
         }
-        let Some(open) = text.strip_suffix(')') else { return };
-        for (at, _) in open.match_indices('(') {
-            let (before, inside) = open.split_at(at);
+
+        let Some(unclosed) = text.strip_suffix(')') else { return };
+        for (offset, _) in unclosed.match_indices('(') {
+            let (before, inside) = unclosed.split_at(offset);
             let inside = inside.get(1..).unwrap_or_default();
-            let is_whole = inside.matches('(').count() == inside.matches(')').count();
-            if is_whole && (before.is_empty() || before.ends_with(' ')) {
-                let both = self
+            let is_balanced = inside.matches('(').count() == inside.matches(')').count();
+            if is_balanced && (before.is_empty() || before.ends_with(' ')) {
+                let joined = self
                     .parse_part(before, false)
                     .joined_with("（", &self.parse_part(inside, true));
-                best.replace_unless_worse(Parse { said: format!("{}）", both.said), ..both });
+                best.replace_unless_worse(Parse {
+                    translation: format!("{}）", joined.translation),
+                    ..joined
+                });
             }
         }
     }
 
-    /// Tries every match of a text against the remaining segments of a template. `taken` holds the placeholder values
-    /// so far.
+    /// Tries every match of a text against the remaining segments of a template. `captures` holds
+    /// the placeholder values so far.
     fn match_segments(
         &mut self,
         template: &'static Template,
-        pieces: &'static [TemplateSegment],
+        segments: &'static [TemplateSegment],
         text: &'a str,
-        taken: &mut Vec<(PlaceholderKind, &'static str, &'a str)>,
+        captures: &mut Vec<(PlaceholderKind, &'static str, &'a str)>,
         best: &mut Parse<'a>,
     ) {
-        match pieces {
+        match segments {
             _ if self.tries >= TRIES_MAX => {}
             [] if text.is_empty() => {
-                best.replace_if_better(self.fill_template(template, taken).unwrap_or_default());
+                best.replace_if_better(self.fill_template(template, captures).unwrap_or_default());
             }
             [] => {}
-            [TemplateSegment::Literal(letters), more @ ..] => {
-                if let Some(rest) = strip_literal(text, letters) {
-                    self.match_segments(template, more, rest, taken, best);
+            [TemplateSegment::Literal(literal), remaining @ ..] => {
+                if let Some(rest) = strip_literal(text, literal) {
+                    self.match_segments(template, remaining, rest, captures, best);
                 }
             }
-            [TemplateSegment::Placeholder(kind, name), more @ ..] => {
-                let mut before = template.english.iter().rev().skip(pieces.len());
-                let is_word = |it: &TemplateSegment| matches!(it, TemplateSegment::Literal(it) if it.contains(char::is_alphabetic));
-                // Nested text that comes first in both languages stays in place, whatever it captures.
-                let stays = *kind == PlaceholderKind::Nested
-                    && taken.is_empty()
+            [TemplateSegment::Placeholder(kind, name), remaining @ ..] => {
+                let mut before = template.english.iter().rev().skip(segments.len());
+                let is_word = |segment: &TemplateSegment| matches!(segment, TemplateSegment::Literal(segment) if segment.contains(char::is_alphabetic));
+                // Nested text that comes first in both languages stays in place, whatever it
+                // captures.
+                let stays_first = *kind == PlaceholderKind::Nested
+                    && captures.is_empty()
                     && matches!(template.chinese.first(), Some(TemplateSegment::Placeholder(_, it)) if it == name);
-                let is_first = !before.any(is_word) && !stays;
+                let is_first = !before.any(is_word) && !stays_first;
+
                 self.tries += 1 + text.len() / 50;
-                for (value, rest) in self.value_splits(text, more.first()) {
-                    let differs = taken.iter().any(|it| it.1 == name && it.2 != value);
+                for (value, rest) in self.value_splits(text, remaining.first()) {
+                    let has_conflict = captures.iter().any(|it| it.1 == name && it.2 != value);
                     if is_valid_value(*kind, value)
                         && !(is_first && has_separator(value))
-                        && (*kind == PlaceholderKind::Grammar || !differs)
+                        && (*kind == PlaceholderKind::Grammar || !has_conflict)
                     {
-                        taken.push((*kind, name, value));
-                        self.match_segments(template, more, rest, taken, best);
-                        taken.pop();
+                        captures.push((*kind, name, value));
+                        self.match_segments(template, remaining, rest, captures, best);
+                        captures.pop();
                     }
                 }
             }
@@ -351,9 +377,10 @@ impl<'a> LineParser<'a> {
         text: &'a str,
         next: Option<&TemplateSegment>,
     ) -> Vec<(&'a str, &'a str)> {
-        let places = text.char_indices().map(|(at, _)| at).chain([text.len()]);
-        let all = places.map(|at| text.split_at(at));
-        // Between two placeholders there is punctuation, or the second value begins like a template.
+        let offsets = text.char_indices().map(|(at, _)| at).chain([text.len()]);
+        let splits = offsets.map(|at| text.split_at(at));
+        // Between two placeholders there is punctuation, or the second value begins like a
+        // template.
         let may_end = |(value, rest): &(&str, &str)| {
             let is_marked = rest.starts_with(MARKS.map(|it| it.0)) && rest.get(1..2) == Some(" ");
             let is_spaced = rest.starts_with(' ') || value.ends_with(' ');
@@ -368,13 +395,14 @@ impl<'a> LineParser<'a> {
                 || value.ends_with(": ")
                 || is_spaced && is_apart()
         };
+
         match next {
             None => vec![(text, "")],
-            Some(TemplateSegment::Literal(letters)) => {
-                all.filter(|it| it.1.starts_with(letters.as_str())).collect()
+            Some(TemplateSegment::Literal(literal)) => {
+                splits.filter(|it| it.1.starts_with(literal.as_str())).collect()
             }
             // The second one is the one that may be empty.
-            Some(TemplateSegment::Placeholder(..)) => all.rev().filter(may_end).collect(),
+            Some(TemplateSegment::Placeholder(..)) => splits.rev().filter(may_end).collect(),
         }
     }
 
@@ -382,15 +410,17 @@ impl<'a> LineParser<'a> {
     fn fill_template(
         &mut self,
         template: &'static Template,
-        taken: &[(PlaceholderKind, &'static str, &'a str)],
+        captures: &[(PlaceholderKind, &'static str, &'a str)],
     ) -> Option<Parse<'a>> {
-        let mut all = Parse { explained: template.weight, is_understood: true, ..Parse::default() };
+        let mut parse =
+            Parse { explained: template.weight, is_understood: true, ..Parse::default() };
         // A plural `s` counts as the template's own text.
-        all.explained +=
-            taken.iter().filter(|it| it.0 == PlaceholderKind::Grammar && it.2 == "s").count();
-        let mut said = HashMap::new();
+        parse.explained +=
+            captures.iter().filter(|it| it.0 == PlaceholderKind::Grammar && it.2 == "s").count();
+
+        let mut translations = HashMap::new();
         for (kind, name, value) in
-            taken.iter().copied().filter(|it| it.0 != PlaceholderKind::Grammar)
+            captures.iter().copied().filter(|it| it.0 != PlaceholderKind::Grammar)
         {
             // No name is like `3 hosts`.
             let is_amount = value
@@ -399,39 +429,44 @@ impl<'a> LineParser<'a> {
             if is_fraction(template) && !value.starts_with(|it: char| it.is_ascii_digit()) {
                 return None;
             }
+
             let kind = if is_amount { PlaceholderKind::Nested } else { kind };
-            let read = if kind == PlaceholderKind::Nested {
+            let value_parse = if kind == PlaceholderKind::Nested {
                 self.parse_part(value, true)
             } else {
                 Rc::new(Parse::verbatim(value))
             };
-            if !read.is_understood && template.weight < WEIGHT_SURE && !is_delimited(template, name)
+            if !value_parse.is_understood
+                && template.weight < WEIGHT_SURE
+                && !is_delimited(template, name)
             {
                 return None;
             }
-            all.explained += read.explained;
-            all.foreign += read.foreign;
-            all.facts.extend((!value.is_empty()).then_some((name, value.trim_matches(' '))));
-            all.facts.extend(&read.facts);
-            let text = if read.explained == 0 { value } else { &read.said };
-            said.insert(name, (kind, text.to_owned()));
+
+            parse.explained += value_parse.explained;
+            parse.foreign += value_parse.foreign;
+            parse.values.extend((!value.is_empty()).then_some((name, value.trim_matches(' '))));
+            parse.values.extend(&value_parse.values);
+            let text = if value_parse.explained == 0 { value } else { &value_parse.translation };
+            translations.insert(name, (kind, text.to_owned()));
         }
-        let mut follows_words = false;
-        for piece in &template.chinese {
-            let (is_words, text) = match piece {
-                TemplateSegment::Literal(letters) => (false, letters),
-                TemplateSegment::Placeholder(_, name) => {
-                    said.get(name.as_str()).map(|it| (it.0 == PlaceholderKind::Nested, &it.1))?
-                }
+
+        let mut follows_nested = false;
+        for segment in &template.chinese {
+            let (is_nested, text) = match segment {
+                TemplateSegment::Literal(literal) => (false, literal),
+                TemplateSegment::Placeholder(_, name) => translations
+                    .get(name.as_str())
+                    .map(|it| (it.0 == PlaceholderKind::Nested, &it.1))?,
             };
-            if is_words || follows_words {
-                append_spaced(&mut all.said, text);
+            if is_nested || follows_nested {
+                append_spaced(&mut parse.translation, text);
             } else {
-                all.said.push_str(text);
+                parse.translation.push_str(text);
             }
-            follows_words = is_words;
+            follows_nested = is_nested;
         }
-        Some(all)
+        Some(parse)
     }
 }
 
@@ -443,8 +478,8 @@ fn is_fraction(template: &Template) -> bool {
 /// Whether a placeholder follows a colon or is in quotes, where any value is allowed.
 fn is_delimited(template: &Template, name: &str) -> bool {
     template.english.windows(2).any(|pair| match pair {
-        [TemplateSegment::Literal(before), TemplateSegment::Placeholder(_, it)] => {
-            it == name && (before.ends_with(": ") || before.ends_with(['`', '"']))
+        [TemplateSegment::Literal(before), TemplateSegment::Placeholder(_, placeholder)] => {
+            placeholder == name && (before.ends_with(": ") || before.ends_with(['`', '"']))
         }
         _ => false,
     })
@@ -458,21 +493,22 @@ fn has_separator(value: &str) -> bool {
             value.rsplit_once(' ').is_some_and(|it| is_valid_value(PlaceholderKind::Number, it.1));
         Parse::verbatim(value).is_understood && !ends_with_count
     };
-    [": ", "; ", ". ", "  "].iter().any(|joint| outside.trim_start().contains(joint))
+    [": ", "; ", ". ", "  "].iter().any(|separator| outside.trim_start().contains(separator))
         || outside.contains(", ") && !is_list()
 }
 
 fn is_valid_value(kind: PlaceholderKind, value: &str) -> bool {
-    let deeper = |depth: usize, letter| match letter {
+    let track_depth = |depth: usize, letter| match letter {
         '(' => Some(depth + 1),
         ')' => depth.checked_sub(1),
         _ => Some(depth),
     };
+
     match kind {
         // The value must not close a quote or parenthesis that was opened before it.
         PlaceholderKind::Verbatim | PlaceholderKind::Nested => {
             value.matches('`').count().is_multiple_of(2)
-                && value.chars().try_fold(0, deeper).is_some()
+                && value.chars().try_fold(0, track_depth).is_some()
         }
         PlaceholderKind::Number => {
             value.ends_with(|it: char| it.is_ascii_digit())
@@ -486,26 +522,27 @@ fn is_valid_value(kind: PlaceholderKind, value: &str) -> bool {
 /// Translates a line into Chinese.
 pub(crate) fn translate_line(line: &str) -> String {
     let text = line.trim_start_matches(' ');
-    let Some(covered) = MaskedLine::from_line(text) else { return line.to_owned() };
-    let reading = LineParser::parse_line(&covered.line);
-    if reading.explained == 0 {
+    let Some(masked) = MaskedLine::from_line(text) else { return line.to_owned() };
+    let parse = LineParser::parse_line(&masked.line);
+    if parse.explained == 0 {
         return line.to_owned();
     }
+
     let (indent, _) = line.split_at(line.len() - text.len());
-    let (_, behind) = text.split_at(covered.line.trim_end_matches(' ').len());
-    let is_closed = reading.said.ends_with(|last| WIDE_MARKS.contains(last));
-    let behind = if is_closed { "" } else { behind };
-    covered.unmask(format!("{indent}{}{behind}", reading.said.trim()))
+    let (_, trailing) = text.split_at(masked.line.trim_end_matches(' ').len());
+    let is_closed = parse.translation.ends_with(|last| WIDE_MARKS.contains(last));
+    let trailing = if is_closed { "" } else { trailing };
+    masked.unmask(format!("{indent}{}{trailing}", parse.translation.trim()))
 }
 
 /// Returns the placeholder values of a line, in order.
 pub(crate) fn extract_values(line: &str) -> Vec<(&'static str, &str)> {
-    let Some(MaskedLine { line: covered, .. }) = MaskedLine::from_line(line) else {
+    let Some(MaskedLine { line: masked, .. }) = MaskedLine::from_line(line) else {
         return Vec::new();
     };
-    let uncovered = |(name, value): &(&'static str, &str)| {
-        let at = covered.find(value)?;
-        Some((*name, line.get(at..at + value.len())?))
+    let unmask = |(name, value): &(&'static str, &str)| {
+        let offset = masked.find(value)?;
+        Some((*name, line.get(offset..offset + value.len())?))
     };
-    LineParser::parse_line(&covered).facts.iter().filter_map(uncovered).collect()
+    LineParser::parse_line(&masked).values.iter().filter_map(unmask).collect()
 }

@@ -1,5 +1,5 @@
-//! Quoted text: an operator's reason, or the output of a log, a node or a script. It is masked while a line is parsed,
-//! so that none of it is mistaken for Grayfin's own text.
+//! Quoted text: an operator's reason, or the output of a log, a node or a script. It is masked
+//! while a line is parsed, so that none of it is mistaken for Grayfin's own text.
 //!
 //! A quote stands in `«…»`.
 
@@ -24,10 +24,10 @@ pub(crate) fn is_quote(part: &str) -> bool {
 /// Finds the first marked quote. One that is not closed, as after truncation, runs to the end.
 fn find_marked(line: &str) -> Option<Range<usize>> {
     let begin = line.find('«')?;
-    let mut letters = line.char_indices().skip_while(|(at, _)| *at < begin).peekable();
-    while let Some((at, letter)) = letters.next() {
-        if letter == '»' && letters.next_if(|(_, next)| *next == '»').is_none() {
-            return Some(begin..at + letter.len_utf8());
+    let mut chars = line.char_indices().skip_while(|(at, _)| *at < begin).peekable();
+    while let Some((offset, ch)) = chars.next() {
+        if ch == '»' && chars.next_if(|(_, next)| *next == '»').is_none() {
+            return Some(begin..offset + ch.len_utf8());
         }
     }
     Some(begin..line.len())
@@ -36,19 +36,20 @@ fn find_marked(line: &str) -> Option<Range<usize>> {
 impl MaskedLine {
     /// `None` if the line has more quotes than can be masked.
     pub(crate) fn from_line(line: &str) -> Option<Self> {
-        let (mut masked, mut covers) = (Self { line: line.to_owned(), quotes: Vec::new() }, COVERS);
+        let mut masked = Self { line: line.to_owned(), quotes: Vec::new() };
+        let mut masks = COVERS;
         for find in [find_marked, |line: &str| find_unmarked(line, &COVERS)] {
-            while let Some(place) = find(&masked.line) {
-                let cover = covers.next()?.to_string().repeat(place.len());
-                masked.quotes.push((cover.clone(), masked.line.get(place.clone())?.to_owned()));
-                masked.line.replace_range(place, &cover);
+            while let Some(range) = find(&masked.line) {
+                let mask = masks.next()?.to_string().repeat(range.len());
+                masked.quotes.push((mask.clone(), masked.line.get(range.clone())?.to_owned()));
+                masked.line.replace_range(range, &mask);
             }
         }
         Some(masked)
     }
 
     /// Restores the quotes in the translated line.
-    pub(crate) fn unmask(&self, said: String) -> String {
-        self.quotes.iter().fold(said, |said, (cover, quote)| said.replace(cover, quote))
+    pub(crate) fn unmask(&self, translation: String) -> String {
+        self.quotes.iter().fold(translation, |text, (mask, quote)| text.replace(mask, quote))
     }
 }

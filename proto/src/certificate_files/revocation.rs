@@ -33,38 +33,43 @@ impl RevocationFile {
     /// Fails while the file cannot be read: no peer can be trusted then.
     pub fn revoked_names(&self) -> io::Result<Arc<BTreeSet<String>>> {
         let mut names = self.names.lock();
-        if let Some(known) = &*names {
-            return Ok(Arc::clone(known));
+        if let Some(cached) = &*names {
+            return Ok(Arc::clone(cached));
         }
+
         let text = match fs::read_to_string(&self.file) {
             Ok(text) => text,
             // There is no file before the first one is revoked.
             Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
             Err(error) => {
                 let why = format!(
-                    "cannot read which certificates were revoked, from `{}`: {error}; if the file is damaged, remove it: the coordinators send the list again",
+                    "cannot read which certificates were revoked, from `{}`: {error}; if the file \
+                     is damaged, remove it: the coordinators send the list again",
                     self.file.display()
                 );
                 return Err(io::Error::new(error.kind(), why));
             }
         };
-        let read: Arc<BTreeSet<String>> = Arc::new(text.lines().map(str::to_owned).collect());
-        *names = Some(Arc::clone(&read));
-        Ok(read)
+
+        let revoked: Arc<BTreeSet<String>> = Arc::new(text.lines().map(str::to_owned).collect());
+        *names = Some(Arc::clone(&revoked));
+        Ok(revoked)
     }
 
-    /// Adds the revocations that a coordinator reports. None is ever removed: a shorter list proves nothing. If the
-    /// file cannot be written, they still take effect, and the next call retries the write.
-    pub fn merge(&self, told: &[String]) -> io::Result<()> {
+    /// Adds the revocations that a coordinator reports. None is ever removed: a shorter list proves
+    /// nothing. If the file cannot be written, they still take effect, and the next call
+    /// retries the write.
+    pub fn merge(&self, reported: &[String]) -> io::Result<()> {
         let mut unsaved = self.unsaved.lock();
-        let known = self.revoked_names()?;
-        *unsaved |= told.iter().any(|name| !known.contains(name));
+        let current = self.revoked_names()?;
+        *unsaved |= reported.iter().any(|name| !current.contains(name));
         if !*unsaved {
             return Ok(());
         }
-        let all: BTreeSet<String> = known.iter().chain(told).cloned().collect();
-        let text: String = all.iter().map(|name| format!("{name}\n")).collect();
-        *self.names.lock() = Some(Arc::new(all));
+
+        let merged: BTreeSet<String> = current.iter().chain(reported).cloned().collect();
+        let text: String = merged.iter().map(|name| format!("{name}\n")).collect();
+        *self.names.lock() = Some(Arc::new(merged));
         crate::atomic_file::write(&self.file, text.as_bytes(), 0o644)?;
         *unsaved = false;
         Ok(())

@@ -12,16 +12,18 @@ pub const PORT: u16 = 7430;
 #[error("{0}")]
 pub struct AddressError(String);
 
-/// Parses an address: `db1:7430`, `db1`, `10.0.0.1:7430`, `[fd00::1]:7430`. The default port is [`PORT`].
+/// Parses an address: `db1:7430`, `db1`, `10.0.0.1:7430`, `[fd00::1]:7430`. The default port is
+/// [`PORT`].
 pub fn parse_address(text: &str) -> Result<String, AddressError> {
-    let typed = text::replace_lookalikes(text);
-    let text = typed.trim();
+    let normalized = text::replace_lookalikes(text);
+    let text = normalized.trim();
     if let Some((_, rest)) = text.split_once("://") {
         let rest = rest.trim_end_matches('/');
         let rest = if rest.is_empty() { "db1:7430" } else { rest };
         return Err(AddressError(format!("write the address as `{rest}`, without `https://`")));
     }
-    let bad = || AddressError(format!("`{text}` is not an address: write it as `db1:7430`"));
+
+    let invalid = || AddressError(format!("`{text}` is not an address: write it as `db1:7430`"));
     let (host, port) = if text.parse::<Ipv6Addr>().is_ok() {
         return Ok(format!("[{text}]:{PORT}"));
     } else if text.ends_with(']') {
@@ -29,16 +31,17 @@ pub fn parse_address(text: &str) -> Result<String, AddressError> {
     } else {
         text.rsplit_once(':').map_or((text, None), |(host, port)| (host, Some(port)))
     };
-    let plain = |c: char| c.is_ascii_alphanumeric() || ".-_".contains(c);
+
+    let is_host_char = |c: char| c.is_ascii_alphanumeric() || ".-_".contains(c);
     let inner = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
-    let named = match inner {
+    let is_valid_host = match inner {
         Some(inner) => inner.parse::<Ipv6Addr>().is_ok(),
-        None => !host.is_empty() && host.chars().all(plain),
+        None => !host.is_empty() && host.chars().all(is_host_char),
     };
     let port = port.map_or(Ok(PORT), str::parse::<u16>).ok().filter(|port| *port != 0);
     match port {
-        Some(port) if named => Ok(format!("{host}:{port}")),
-        Some(_) | None => Err(bad()),
+        Some(port) if is_valid_host => Ok(format!("{host}:{port}")),
+        Some(_) | None => Err(invalid()),
     }
 }
 

@@ -18,18 +18,20 @@ const CLOSING: &str = "，。、；：！？）》」』】”’";
 /// Characters that must not end a line of Chinese.
 const OPENING: &str = "（《「『【“‘";
 
-/// The width in columns, if `place` is a terminal.
-pub fn terminal_width(place: impl AsFd + IsTerminal) -> Option<usize> {
-    let size = if place.is_terminal() { rustix::termios::tcgetwinsize(place).ok() } else { None };
+/// The width in columns, if `stream` is a terminal.
+pub fn terminal_width(stream: impl AsFd + IsTerminal) -> Option<usize> {
+    let size = if stream.is_terminal() { rustix::termios::tcgetwinsize(stream).ok() } else { None };
     size.map(|size| usize::from(size.ws_col)).filter(|columns| *columns >= COLUMNS_MIN)
 }
 
-/// Prepares a text for stderr: translated, free of control characters, and wrapped if stderr is a terminal.
+/// Prepares a text for stderr: translated, free of control characters, and wrapped if stderr is a
+/// terminal.
 pub fn format_for_stderr(text: &str) -> String {
     format_for_display(text, terminal_width(io::stderr()))
 }
 
-/// Prepares a text for stdout: translated, free of control characters, and wrapped if stdout is a terminal.
+/// Prepares a text for stdout: translated, free of control characters, and wrapped if stdout is a
+/// terminal.
 pub fn format_for_stdout(text: &str) -> String {
     format_for_display(text, terminal_width(io::stdout()))
 }
@@ -42,18 +44,18 @@ fn format_for_display(text: &str, columns: Option<usize>) -> String {
     }
 }
 
-/// Whether a terminal would act on a character instead of showing it, or reorder other characters. File names and
-/// foreign text may contain such characters, and could hide or spoof a line.
+/// Whether a terminal would act on a character instead of showing it, or reorder other characters.
+/// File names and foreign text may contain such characters, and could hide or spoof a line.
 pub(super) fn is_terminal_control(letter: char) -> bool {
-    let orders = ['\u{200e}'..='\u{200f}', '\u{2028}'..='\u{202e}', '\u{2066}'..='\u{2069}'];
-    letter.is_control() || orders.iter().any(|range| range.contains(&letter))
+    let bidi_controls = ['\u{200e}'..='\u{200f}', '\u{2028}'..='\u{202e}', '\u{2066}'..='\u{2069}'];
+    letter.is_control() || bidi_controls.iter().any(|range| range.contains(&letter))
 }
 
 /// Replaces control characters, except for newlines and tabs.
 pub fn sanitize(text: &str) -> Cow<'_, str> {
-    let obeyed = |letter: char| is_terminal_control(letter) && !matches!(letter, '\n' | '\t');
-    if text.contains(obeyed) {
-        Cow::Owned(text.replace(obeyed, "\u{fffd}"))
+    let is_unsafe = |letter: char| is_terminal_control(letter) && !matches!(letter, '\n' | '\t');
+    if text.contains(is_unsafe) {
+        Cow::Owned(text.replace(is_unsafe, "\u{fffd}"))
     } else {
         Cow::Borrowed(text)
     }
@@ -67,19 +69,20 @@ pub fn sanitize_line(text: &str) -> Cow<'_, str> {
     }
 }
 
-/// Rewrites the control characters in a JSON document as Unicode escapes, which parse to the same value.
+/// Rewrites the control characters in a JSON document as Unicode escapes, which parse to the same
+/// value.
 pub fn sanitize_json(document: &str) -> Cow<'_, str> {
     if !document.contains(is_terminal_control) {
         return Cow::Borrowed(document);
     }
-    let escaped = |letter: char| {
+    let escape = |letter: char| {
         if is_terminal_control(letter) {
             format!("\\u{:04x}", u32::from(letter))
         } else {
             letter.to_string()
         }
     };
-    Cow::Owned(document.chars().map(escaped).collect())
+    Cow::Owned(document.chars().map(escape).collect())
 }
 
 /// Filters out control characters, so that foreign text cannot drive the terminal.
@@ -99,32 +102,34 @@ impl<W: Write> Write for SanitizingWriter<W> {
 
 /// Wraps the lines that are too long. Continuation lines keep the line's indentation.
 pub fn wrap_long_lines(text: &str, columns: usize) -> String {
-    let mut out = String::new();
+    let mut wrapped = String::new();
     for line in text.split_inclusive('\n') {
-        let words = line.trim_start_matches(' ');
+        let content = line.trim_start_matches(' ');
         if line.trim_end().width() <= columns {
-            out.push_str(line);
+            wrapped.push_str(line);
             continue;
         }
-        let indent = " ".repeat(line.len() - words.len());
-        let parts = wrap(words, columns.saturating_sub(indent.len()));
+
+        let indent = " ".repeat(line.len() - content.len());
+        let parts = wrap(content, columns.saturating_sub(indent.len()));
         let parts: Vec<String> = parts.iter().map(|part| format!("{indent}{part}")).collect();
-        out.push_str(&parts.join("\n"));
+        wrapped.push_str(&parts.join("\n"));
         if line.ends_with('\n') {
-            out.push('\n');
+            wrapped.push('\n');
         }
     }
-    out
+    wrapped
 }
 
-/// Wraps text at spaces, and Chinese between characters, into lines of at most `width` columns. A longer word gets its
-/// own line, and so does a longer command in backticks: a line break would cut it in two when it is pasted.
+/// Wraps text at spaces, and Chinese between characters, into lines of at most `width` columns. A
+/// longer word gets its own line, and so does a longer command in backticks: a line break would cut
+/// it in two when it is pasted.
 pub fn wrap(text: &str, width: usize) -> Vec<String> {
     let mut lines = Vec::new();
     let mut line = String::new();
     for word in split_words(text) {
-        for (at, part) in split_at_breaks(&word).into_iter().enumerate() {
-            let space = usize::from(at == 0 && !line.is_empty());
+        for (index, part) in split_at_breaks(&word).into_iter().enumerate() {
+            let space = usize::from(index == 0 && !line.is_empty());
             if !line.is_empty() && line.width() + space + part.width() > width {
                 lines.push(std::mem::take(&mut line));
             } else if space > 0 {
@@ -137,15 +142,17 @@ pub fn wrap(text: &str, width: usize) -> Vec<String> {
     lines
 }
 
-/// Splits text at spaces, except for those between backticks. Backticks in a quotation are not ours.
+/// Splits text at spaces, except for those between backticks. Backticks in a quotation are not
+/// ours.
 fn split_words(text: &str) -> Vec<String> {
     let mut words = vec![String::new()];
-    let (mut in_command, mut in_quotation) = (false, false);
+    let mut in_command = false;
+    let mut in_quotation = false;
     let last_backtick = text.rfind('`');
-    for (at, letter) in text.char_indices() {
+    for (offset, letter) in text.char_indices() {
         match letter {
             '«' | '»' if !in_command => in_quotation = letter == '«' && text.contains('»'),
-            '`' if !in_quotation => in_command = !in_command && Some(at) != last_backtick,
+            '`' if !in_quotation => in_command = !in_command && Some(offset) != last_backtick,
             _ => {}
         }
         match words.last_mut() {
@@ -153,22 +160,28 @@ fn split_words(text: &str) -> Vec<String> {
             Some(_) | None => words.push(String::new()),
         }
     }
+
     words.retain(|word| !word.is_empty());
     words
 }
 
-/// Splits a word at its line break opportunities: next to double-width characters, but not in backticks.
+/// Splits a word at its line break opportunities: next to double-width characters, but not in
+/// backticks.
 fn split_at_breaks(word: &str) -> Vec<String> {
     let is_wide = |letter: char| letter.width() == Some(2);
     let mut parts: Vec<String> = Vec::new();
-    let (is_closed, mut is_quoted) = (word.matches('`').count().is_multiple_of(2), false);
+    let has_paired_backticks = word.matches('`').count().is_multiple_of(2);
+    let mut is_quoted = false;
     for letter in word.chars() {
         let last = parts.last().map_or("", String::as_str);
         let is_open = is_quoted || last.ends_with(|it| OPENING.contains(it));
-        is_quoted ^= is_closed && letter == '`';
-        let is_beside = last.chars().next_back().is_none_or(|it| is_wide(it) || is_wide(letter));
+        is_quoted ^= has_paired_backticks && letter == '`';
+        let is_next_to_wide =
+            last.chars().next_back().is_none_or(|it| is_wide(it) || is_wide(letter));
         match parts.last_mut() {
-            Some(last) if is_open || !is_beside || CLOSING.contains(letter) => last.push(letter),
+            Some(last) if is_open || !is_next_to_wide || CLOSING.contains(letter) => {
+                last.push(letter);
+            }
             Some(_) | None => parts.push(letter.to_string()),
         }
     }

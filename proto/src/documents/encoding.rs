@@ -1,8 +1,8 @@
 //! The one place that decodes hand-written text files.
 //!
-//! Configuration files, scripts and plugin descriptions come from editors on Linux and Windows. A byte-order mark gives
-//! their encoding. Without one they are UTF-8 or, if the bytes are not valid UTF-8, GBK, which most of the database's
-//! users write their comments in.
+//! Configuration files, scripts and plugin descriptions come from editors on Linux and Windows. A
+//! byte-order mark gives their encoding. Without one they are UTF-8 or, if the bytes are not valid
+//! UTF-8, GBK, which most of the database's users write their comments in.
 
 use encoding_rs::{Encoding, GB18030, UTF_16BE, UTF_16LE};
 
@@ -25,24 +25,25 @@ pub fn decode(bytes: &[u8]) -> DecodedText {
     decoded
 }
 
-/// A few Chinese characters in GBK may also be valid UTF-8, and then read as a jumble of Latin and Cyrillic signs.
-/// Returns the Chinese reading of such a text.
+/// A few Chinese characters in GBK may also be valid UTF-8, and then read as a jumble of Latin and
+/// Cyrillic signs. Returns the Chinese reading of such a text.
 pub fn misread_gbk(text: &str) -> Option<String> {
     let is_jumble = !text.is_empty() && text.chars().all(|it| it.len_utf8() == 2);
-    let (meant, damaged) = GB18030.decode_without_bom_handling(text.as_bytes());
+    let (chinese, has_errors) = GB18030.decode_without_bom_handling(text.as_bytes());
     // GB2312, the common characters, has both bytes above 0xa0.
     let is_common = text.bytes().all(|byte| byte > 0xa0);
-    (is_jumble && is_common && !damaged).then(|| meant.into_owned())
+    (is_jumble && is_common && !has_errors).then(|| chinese.into_owned())
 }
 
 fn detect_and_decode(bytes: &[u8]) -> DecodedText {
-    let marked = Encoding::for_bom(bytes);
-    let unmarked = || sniff_utf16(bytes).map(|encoding| (encoding, 0));
-    if let Some((encoding, mark)) = marked.or_else(unmarked) {
-        let bytes = bytes.get(mark..).unwrap_or_default();
-        let (text, damaged) = encoding.decode_without_bom_handling(bytes);
-        return DecodedText { text: text.into_owned(), guessed: damaged };
+    let from_bom = Encoding::for_bom(bytes);
+    let sniff = || sniff_utf16(bytes).map(|encoding| (encoding, 0));
+    if let Some((encoding, bom_length)) = from_bom.or_else(sniff) {
+        let bytes = bytes.get(bom_length..).unwrap_or_default();
+        let (text, has_errors) = encoding.decode_without_bom_handling(bytes);
+        return DecodedText { text: text.into_owned(), guessed: has_errors };
     }
+
     match std::str::from_utf8(bytes) {
         Ok(text) => DecodedText { text: text.to_owned(), guessed: false },
         // A superset of GBK.
@@ -53,10 +54,13 @@ fn detect_and_decode(bytes: &[u8]) -> DecodedText {
     }
 }
 
-/// Detects UTF-16 without a byte-order mark: keys and addresses are ASCII, so every other byte is mostly zero.
+/// Detects UTF-16 without a byte-order mark: keys and addresses are ASCII, so every other byte is
+/// mostly zero.
 fn sniff_utf16(bytes: &[u8]) -> Option<&'static Encoding> {
-    let zeros = |first: usize| bytes.iter().skip(first).step_by(2).filter(|b| **b == 0).count();
-    let (even, odd) = (zeros(0), zeros(1));
-    let mostly = |these: usize, others: usize| these > bytes.len() / 8 + 1 && others <= these / 8;
-    if mostly(odd, even) { Some(UTF_16LE) } else { mostly(even, odd).then_some(UTF_16BE) }
+    let count_zeros =
+        |first: usize| bytes.iter().skip(first).step_by(2).filter(|b| **b == 0).count();
+    let (even, odd) = (count_zeros(0), count_zeros(1));
+    let dominates =
+        |count: usize, other_count: usize| count > bytes.len() / 8 + 1 && other_count <= count / 8;
+    if dominates(odd, even) { Some(UTF_16LE) } else { dominates(even, odd).then_some(UTF_16BE) }
 }

@@ -1,5 +1,5 @@
-//! The one reader of files that people give us: configurations, fleet files, calendars, credentials, tokens and
-//! certificates.
+//! The one reader of files that people give us: configurations, fleet files, calendars,
+//! credentials, tokens and certificates.
 
 use std::{
     fs::File,
@@ -14,7 +14,8 @@ use crate::documents::decode;
 /// A larger file is the wrong one: `cluster.nodes` of 10,000 nodes has half a MiB.
 pub const FILE_MAX: u64 = 8 << 20;
 
-/// Reads an open file of at most `bytes_max` bytes. A larger one is refused by its size; a pipe, once it has given more.
+/// Reads an open file of at most `bytes_max` bytes. A larger one is refused by its size; a pipe,
+/// once it has given more.
 pub fn read_limited(file: File, bytes_max: u64) -> io::Result<Vec<u8>> {
     let too_large = || {
         let why = format!("it has more than {}: is it the right file?", format_bytes(bytes_max));
@@ -23,6 +24,7 @@ pub fn read_limited(file: File, bytes_max: u64) -> io::Result<Vec<u8>> {
     if file.metadata()?.len() > bytes_max {
         return Err(too_large());
     }
+
     let mut bytes = Vec::new();
     let length = file.take(bytes_max.saturating_add(1)).read_to_end(&mut bytes)?;
     if length as u64 > bytes_max { Err(too_large()) } else { Ok(bytes) }
@@ -38,10 +40,11 @@ pub fn read_text_file(path: &Path) -> io::Result<String> {
     read_file(path).map(|bytes| decode(&bytes).text)
 }
 
-/// Names the likely cause of a TOML parser's message about a line, to append to it; empty if none is known.
+/// Names the likely cause of a TOML parser's message about a line, to append to it; empty if none
+/// is known.
 pub fn toml_hint(message: &str, text: &str, line: usize) -> String {
-    let typed = text.lines().nth(line.saturating_sub(1)).unwrap_or_default().trim();
-    let is_table = typed.starts_with('[') && !typed.starts_with("[[");
+    let source_line = text.lines().nth(line.saturating_sub(1)).unwrap_or_default().trim();
+    let is_table = source_line.starts_with('[') && !source_line.starts_with("[[");
     if is_table && message.contains("expected a sequence") {
         return "; there may be several of these, so write the name in double brackets, `[[…]]`"
             .to_owned();

@@ -7,7 +7,8 @@ use grayfin_types::{
     windows::Selector,
 };
 
-/// Cleans a label's name or value: full-width letters and digits become ASCII. Case and punctuation stay as typed.
+/// Cleans a label's name or value: full-width letters and digits become ASCII. Case and punctuation
+/// stay as typed.
 pub fn parse_label(text: &str) -> String {
     let clean = |letter: char| {
         let ascii = replace_lookalikes(&letter.to_string()).chars().next();
@@ -39,18 +40,18 @@ pub fn parse_selector(text: &str) -> Result<Selector, String> {
     parts.join(",").parse().map_err(|error: grayfin_types::windows::BadSelector| error.to_string())
 }
 
-/// Spells a selector as the clusters' labels are spelt, where they differ only in width or letter case. Selectors
-/// match exactly, so a label that is spelt in several ways stays as typed.
+/// Spells a selector as the clusters' labels are spelt, where they differ only in width or letter
+/// case. Selectors match exactly, so a label that is spelt in several ways stays as typed.
 pub fn respell<'a>(
     selector: &Selector,
     clusters: impl Iterator<Item = &'a BTreeMap<String, String>>,
 ) -> Selector {
-    let known: BTreeSet<(&String, &String)> = clusters.flatten().collect();
+    let labels: BTreeSet<(&String, &String)> = clusters.flatten().collect();
     let spell = |(name, value): (&String, &String)| {
-        let typed = (fold(name), fold(value));
-        let alike: Vec<_> =
-            known.iter().filter(|(name, value)| (fold(name), fold(value)) == typed).collect();
-        match alike.as_slice() {
+        let folded = (fold(name), fold(value));
+        let spellings: Vec<_> =
+            labels.iter().filter(|(name, value)| (fold(name), fold(value)) == folded).collect();
+        match spellings.as_slice() {
             [(name, value)] => format!("{name}={value}"),
             _ => format!("{name}={value}"),
         }

@@ -1,8 +1,9 @@
-//! Reads what people type, in options, files and prompts: durations, dates, times, selectors, labels, yes and no.
+//! Reads what people type, in options, files and prompts: durations, dates, times, selectors,
+//! labels, yes and no.
 //!
-//! Full-width characters, either letter case, and whatever Grayfin prints give the result of the clean form. What is
-//! ambiguous is refused with its cause. Stored state does not come through here: it keeps the strict readers of
-//! `grayfin_types`.
+//! Full-width characters, either letter case, and whatever Grayfin prints give the result of the
+//! clean form. What is ambiguous is refused with its cause. Stored state does not come through
+//! here: it keeps the strict readers of `grayfin_types`.
 
 mod labels;
 mod time;
@@ -21,7 +22,8 @@ pub fn normalize(text: &str) -> String {
     replace_lookalikes(text).trim().to_owned()
 }
 
-/// Also takes `V3.00.5`, and a pasted answer of `version()`. What is no version is left for its parser to refuse.
+/// Also takes `V3.00.5`, and a pasted answer of `version()`. What is no version is left for its
+/// parser to refuse.
 pub fn normalize_version(text: &str) -> String {
     let text = normalize(text);
     let text = text.trim_matches(['"', '\'']);
@@ -47,7 +49,8 @@ pub fn parse_yes_no(text: &str) -> Option<bool> {
     }
 }
 
-/// Asks until the answer is yes or no. `ask` gets the question, and turns an empty answer into its default.
+/// Asks until the answer is yes or no. `ask` gets the question, and turns an empty answer into its
+/// default.
 pub fn ask_yes_no<E>(
     question: &str,
     mut ask: impl FnMut(&str) -> Result<String, E>,

@@ -36,9 +36,13 @@ const CHINESE_UNITS: [(&str, &str); 9] = [
 impl Duration {
     /// What to tell somebody who typed a bare number.
     pub fn warning(self) -> Option<String> {
-        let (number, meant) = (self.ms / 1_000, format_duration(self.ms));
+        let number = self.ms / 1_000;
+        let formatted = format_duration(self.ms);
         (self.lacks_unit && number > 0).then(|| {
-            format!("`{number}` has no unit, so it means {meant}: write `{number}s`, `{number}m` or `{number}h`")
+            format!(
+                "`{number}` has no unit, so it means {formatted}: write `{number}s`, `{number}m` \
+                 or `{number}h`"
+            )
         })
     }
 }
@@ -48,13 +52,14 @@ impl FromStr for Duration {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let refuse = |why: &str| format!("`{}` is not a duration: {why}", truncate_foreign(text));
-        let bad = || refuse("write for example `500ms`, `90s`, `2m` or `1h30m`");
+        let invalid = || refuse("write for example `500ms`, `90s`, `2m` or `1h30m`");
         let clean =
             CHINESE_UNITS.iter().fold(fold(text), |text, (unit, short)| text.replace(unit, short));
         if !clean.is_empty() && clean.bytes().all(|it| it.is_ascii_digit()) {
             let ms = clean.parse().ok().and_then(|seconds: u64| seconds.checked_mul(1_000));
-            return ms.map(|ms| Self { ms, lacks_unit: true }).ok_or_else(bad);
+            return ms.map(|ms| Self { ms, lacks_unit: true }).ok_or_else(invalid);
         }
+
         if clean.matches(':').count() == 1 {
             return Err(refuse("it may begin with hours or minutes; write `1h30m` or `1m30s`"));
         }
@@ -63,12 +68,14 @@ impl FromStr for Duration {
                 "the comma may separate thousands or decimals; write `1500ms` or `1.5s`",
             ));
         }
-        let span: Span = clean.parse().map_err(|_| bad())?;
+
+        let span: Span = clean.parse().map_err(|_| invalid())?;
         if span.get_years() != 0 || span.get_months() != 0 {
             return Err(refuse("months and years differ in length; write days, such as `30d`"));
         }
-        let length = span.to_duration(SpanRelativeTo::days_are_24_hours()).map_err(|_| bad())?;
-        let ms = u64::try_from(length.as_millis()).map_err(|_| bad())?;
+        let length =
+            span.to_duration(SpanRelativeTo::days_are_24_hours()).map_err(|_| invalid())?;
+        let ms = u64::try_from(length.as_millis()).map_err(|_| invalid())?;
         Ok(Self { ms, lacks_unit: false })
     }
 }
@@ -79,7 +86,8 @@ fn split_digits(text: &str) -> (&str, &str) {
     (text.strip_suffix(rest).unwrap_or_default(), rest)
 }
 
-/// Splits off a leading date: `2026-12-31`, `2026.12.31`, `2027/1/4`, `20261231` or `2026年12月31日`.
+/// Splits off a leading date: `2026-12-31`, `2026.12.31`, `2027/1/4`, `20261231` or
+/// `2026年12月31日`.
 fn split_date(text: &str) -> Option<(Date, &str)> {
     let (year, rest) = split_digits(text);
     if year.len() == "20261231".len() {
@@ -97,7 +105,8 @@ fn split_date(text: &str) -> Option<(Date, &str)> {
     Some((date.ok()?, rest.trim_start().trim_start_matches(['日', '号'])))
 }
 
-/// Whether a date has three parts, of which the first is no year: the order of the others is then a guess.
+/// Whether a date has three parts, of which the first is no year: the order of the others is then a
+/// guess.
 fn lacks_leading_year(text: &str) -> bool {
     let parts: Vec<&str> =
         text.split(' ').next().unwrap_or_default().split(['-', '.', '/']).collect();
@@ -117,7 +126,8 @@ pub fn parse_date(text: &str) -> Result<Date, String> {
     })
 }
 
-/// Rewrites a leading time of day, such as `8:30`, `8点30分` or DolphinDB's `08:30m`, to `08:30`. The rest stays.
+/// Rewrites a leading time of day, such as `8:30`, `8点30分` or DolphinDB's `08:30m`, to `08:30`.
+/// The rest stays.
 fn iso_time(text: &str) -> String {
     let text = text.replace("点半", ":30").replace(['点', '时', '分'], ":").replace('秒', "");
     let (time, rest) = text
@@ -175,12 +185,14 @@ pub fn parse_day(text: &str) -> Result<Day, String> {
     match fold(text).as_str() {
         "trading" | "交易日" => Ok(Day::Trading),
         "closed" | "非交易日" | "休市日" => Ok(Day::Closed),
-        clean => weekday_offset(clean).and_then(|at| Some(WEEKDAYS.get(at)?.0)).ok_or_else(|| {
-            format!(
-                "`{}` is not a day: use `mon` to `sun`, `trading` or `closed`",
-                truncate_foreign(text)
-            )
-        }),
+        clean => {
+            weekday_offset(clean).and_then(|index| Some(WEEKDAYS.get(index)?.0)).ok_or_else(|| {
+                format!(
+                    "`{}` is not a day: use `mon` to `sun`, `trading` or `closed`",
+                    truncate_foreign(text)
+                )
+            })
+        }
     }
 }
 
@@ -192,17 +204,19 @@ pub enum Moment {
     At(Timestamp),
 }
 
-/// Reads `now`, a date, or a date with a time and perhaps an offset or a zone. Without those, the zone is that of `now`.
+/// Reads `now`, a date, or a date with a time and perhaps an offset or a zone. Without those, the
+/// zone is that of `now`.
 pub fn parse_moment(text: &str, now: &Zoned) -> Result<Moment, String> {
     let refuse = |why: &str| format!("`{}` is not a time: {why}", truncate_foreign(text));
     let clean = normalize(text);
     if ["now", "现在"].contains(&clean.to_lowercase().as_str()) {
         return Ok(Moment::At(now.timestamp()));
     }
-    let named =
+
+    let weekday =
         clean.split_once(' ').and_then(|(first, rest)| Some((weekday_offset(first)?, rest)));
-    let clean = named.map_or(clean.as_str(), |(_, rest)| rest);
-    let at = |text: &str| {
+    let clean = weekday.map_or(clean.as_str(), |(_, rest)| rest);
+    let parse_timestamp = |text: &str| {
         let local = || text.parse::<DateTime>().ok()?.to_zoned(now.time_zone().clone()).ok();
         let zoned = text.parse::<Zoned>().ok().map(|it| it.timestamp());
         // A zone that is not known must not be ignored.
@@ -211,9 +225,10 @@ pub fn parse_moment(text: &str, now: &Zoned) -> Result<Moment, String> {
         };
         zoned.or_else(unzoned).map(Moment::At)
     };
+
     let moment = match split_date(clean).or_else(|| split_printed_date(clean, now.date())) {
         Some((date, _))
-            if named.is_some_and(|(offset, _)| {
+            if weekday.is_some_and(|(offset, _)| {
                 usize::try_from(date.weekday().to_monday_zero_offset()) != Ok(offset)
             }) =>
         {
@@ -222,12 +237,13 @@ pub fn parse_moment(text: &str, now: &Zoned) -> Result<Moment, String> {
         Some((date, "")) => Some(Moment::Day(date)),
         Some((date, time)) => {
             let time = iso_time(time.trim_start_matches([' ', 'T', 't'])).replace(' ', "");
-            at(&format!("{date}T{}", time.replace('(', "[").replace(')', "]")))
-                .or_else(|| at(clean))
+            parse_timestamp(&format!("{date}T{}", time.replace('(', "[").replace(')', "]")))
+                .or_else(|| parse_timestamp(clean))
         }
         None if lacks_leading_year(clean) => return Err(refuse(YEAR_FIRST)),
-        None => at(clean),
+        None => parse_timestamp(clean),
     };
+
     moment.ok_or_else(|| {
         refuse("write `now`, `2026-12-24`, `2026-12-24T18:00` or `2026-12-24T18:00+08:00`")
     })

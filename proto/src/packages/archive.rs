@@ -1,7 +1,8 @@
 //! A package's zip, validated by the same code in `grayfin package add` and in the host agent.
 //!
-//! People repack the vendor's zip before they pass it on. So `server/` may be at any depth, names may be GBK or have
-//! backslashes, and everything outside `server/` is skipped. A name or link that could escape the directory is refused.
+//! People repack the vendor's zip before they pass it on. So `server/` may be at any depth, names
+//! may be GBK or have backslashes, and everything outside `server/` is skipped. A name or link that
+//! could escape the directory is refused.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -45,7 +46,8 @@ const TEXT_BYTES_MAX: u64 = 1 << 20;
 /// Entries are read in chunks of this size.
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// Junk that the file managers of macOS and Windows leave in directories. Names that begin with `._` are junk too.
+/// Junk that the file managers of macOS and Windows leave in directories. Names that begin with
+/// `._` are junk too.
 const LITTER: [&str; 5] = ["__MACOSX", ".DS_Store", "Icon\r", "Thumbs.db", "desktop.ini"];
 
 /// The file type's bits in a Unix mode, and their values.
@@ -116,7 +118,8 @@ pub struct ArchiveEntry {
     pub path: PathBuf,
     /// Its type.
     pub kind: EntryKind,
-    /// Permission bits, without set-uid and without write access for group and others; none if the zip has none.
+    /// Permission bits, without set-uid and without write access for group and others; none if the
+    /// zip has none.
     pub mode: Option<u32>,
     /// Its size unpacked.
     pub bytes: u64,
@@ -131,7 +134,7 @@ pub struct Archive {
     zip: ZipArchive<File>,
     entries: Vec<ArchiveEntry>,
     /// The files outside `server/`, by their full names, if the zip [is plain](Self::is_plain).
-    beside: Option<Vec<ArchiveEntry>>,
+    outside: Option<Vec<ArchiveEntry>>,
     buffer: Vec<u8>,
 }
 
@@ -154,7 +157,8 @@ impl Archive {
         Ok(archive)
     }
 
-    /// The same for a plugin archive. Its entries are relative to the directory with the plugin's description.
+    /// The same for a plugin archive. Its entries are relative to the directory with the plugin's
+    /// description.
     pub fn open_plugin(file: File, path: &Path) -> Result<Self, InvalidPackage> {
         Self::open_below(file, path, Self::find_plugin_root)
     }
@@ -169,6 +173,7 @@ impl Archive {
                 roots.extend(plugin.and_then(|_| record.path.parent()));
             }
         }
+
         let first = roots
             .first()
             .ok_or("it has no description of a plugin for Linux, such as `PluginODBC.txt`")?;
@@ -184,30 +189,33 @@ impl Archive {
         find_root: impl FnOnce(&mut Self, &[ZipRecord]) -> Result<PathBuf, String>,
     ) -> Result<Self, InvalidPackage> {
         let unusable = |why: String| InvalidPackage::unusable(path, why);
-        let packed = file.metadata().map_err(|e| unusable(e.to_string()))?.len();
+        let packed_bytes = file.metadata().map_err(|e| unusable(e.to_string()))?.len();
         let zip = ZipArchive::new(file);
         let mut zip = zip.map_err(|e| unusable(format!("it is not a readable zip: {e}")))?;
-        let records = read_records(&mut zip, packed).map_err(unusable)?;
+        let records = read_records(&mut zip, packed_bytes).map_err(unusable)?;
+
         let mut archive = Self {
             path: path.to_path_buf(),
             zip,
             entries: Vec::new(),
-            beside: None,
+            outside: None,
             buffer: vec![0; BUFFER_BYTES],
         };
         let root = find_root(&mut archive, &records).map_err(unusable)?;
         let is_plain = root == Path::new(TOP)
             && !archive.zip.has_duplicate_names()
             && records.iter().all(|record| record.is_plain(&root));
-        archive.beside = is_plain.then(Vec::new);
+        archive.outside = is_plain.then(Vec::new);
+
         for record in records.iter().filter(|record| !record.is_junk()) {
-            if let Ok(inside) = record.path.strip_prefix(&root) {
-                let entry = archive.validate(record, inside)?;
+            if let Ok(relative_path) = record.path.strip_prefix(&root) {
+                let entry = archive.validate(record, relative_path)?;
                 archive.entries.push(entry);
-            } else if let Some(beside) = archive.beside.as_mut().filter(|_| !record.is_folder) {
-                beside.push(record.to_entry(&record.path));
+            } else if let Some(outside) = archive.outside.as_mut().filter(|_| !record.is_folder) {
+                outside.push(record.to_entry(&record.path));
             }
         }
+
         check_tree(&archive.entries).map_err(unusable)?;
         Ok(archive)
     }
@@ -222,27 +230,29 @@ impl Archive {
         &self.entries
     }
 
-    /// Whether every `unzip` extracts the same `server/` as we do, which the vendor's upgrade script needs.
+    /// Whether every `unzip` extracts the same `server/` as we do, which the vendor's upgrade
+    /// script needs.
     pub const fn is_plain(&self) -> bool {
-        self.beside.is_some()
+        self.outside.is_some()
     }
 
     /// The files outside `server/` that `unzip` would extract, and fail on if they are corrupt.
     pub(super) fn outside_entries(&self) -> &[ArchiveEntry] {
-        self.beside.as_deref().unwrap_or_default()
+        self.outside.as_deref().unwrap_or_default()
     }
 
     /// Reads an entry chunk by chunk, and checks its checksum and length.
     pub fn read<E: From<InvalidPackage>>(
         &mut self,
         entry: &ArchiveEntry,
-        take: &mut dyn FnMut(&[u8]) -> Result<(), E>,
+        on_chunk: &mut dyn FnMut(&[u8]) -> Result<(), E>,
     ) -> Result<(), E> {
         let name = entry.path.display();
         let damaged = |e: &dyn fmt::Display| {
             InvalidPackage::unusable(&self.path, format!("`{name}` is damaged: {e}"))
         };
         let mut file = self.zip.by_index(entry.index).map_err(|e| damaged(&e))?;
+
         let mut length = 0_u64;
         loop {
             let count = file.read(&mut self.buffer).map_err(|e| damaged(&e))?;
@@ -251,8 +261,9 @@ impl Archive {
             if length > entry.bytes {
                 return Err(damaged(&"it is longer than it says").into());
             }
-            take(bytes)?;
+            on_chunk(bytes)?;
         }
+
         if length != entry.bytes {
             return Err(damaged(&"it is shorter than it says").into());
         }
@@ -261,27 +272,27 @@ impl Archive {
 
     /// Reads a small entry into memory.
     pub fn read_to_vec(&mut self, entry: &ArchiveEntry) -> Result<Vec<u8>, InvalidPackage> {
-        let mut all = Vec::new();
+        let mut content = Vec::new();
         self.read::<InvalidPackage>(entry, &mut |bytes| {
-            all.extend_from_slice(bytes);
+            content.extend_from_slice(bytes);
             Ok(())
         })?;
-        Ok(all)
+        Ok(content)
     }
 
-    /// Validates a record under `server/`; `inside` is its path relative to that.
+    /// Validates a record under `server/`; `relative_path` is its path relative to that.
     fn validate(
         &mut self,
         record: &ZipRecord,
-        inside: &Path,
+        relative_path: &Path,
     ) -> Result<ArchiveEntry, InvalidPackage> {
         let name = display_name(&record.name);
-        let mut entry = record.to_entry(inside);
+        let mut entry = record.to_entry(relative_path);
         let why = if record.is_encrypted {
             format!("`{name}` is encrypted")
         } else if record.name.contains(char::is_control) {
             format!("the name `{name}` has a control character")
-        } else if inside.iter().any(|part| part.len() > COMPONENT_BYTES_MAX) {
+        } else if relative_path.iter().any(|part| part.len() > COMPONENT_BYTES_MAX) {
             format!("a part of the name `{name}…` has more than {COMPONENT_BYTES_MAX} bytes")
         } else if record.is_file_or_dir() {
             return Ok(entry);
@@ -289,7 +300,9 @@ impl Archive {
             format!("`{name}` is neither a file nor a directory")
         } else {
             let target = decode_name(&self.read_to_vec(&entry)?, record.is_gbk);
-            if !target.contains(char::is_control) && is_contained_link(inside, Path::new(&target)) {
+            if !target.contains(char::is_control)
+                && is_contained_link(relative_path, Path::new(&target))
+            {
                 entry.kind = EntryKind::Link(target.into());
                 return Ok(entry);
             }
@@ -302,13 +315,13 @@ impl Archive {
     }
 }
 
-/// Whether a link at a relative path stays inside the tree of that path. Its target may only go up first and then down:
-/// `..` after a name may follow another link, and end anywhere.
+/// Whether a link at a relative path stays inside the tree of that path. Its target may only go up
+/// first and then down: `..` after a name may follow another link, and end anywhere.
 pub fn is_contained_link(link: &Path, target: &Path) -> bool {
     let mut parts = target.components().filter(|part| *part != Component::CurDir).peekable();
-    let up = std::iter::from_fn(|| parts.next_if_eq(&Component::ParentDir)).count();
+    let levels_up = std::iter::from_fn(|| parts.next_if_eq(&Component::ParentDir)).count();
     !target.as_os_str().is_empty()
-        && up < link.components().count()
+        && levels_up < link.components().count()
         && parts.all(|part| matches!(part, Component::Normal(_)))
 }
 
@@ -335,6 +348,7 @@ impl ZipRecord {
         if raw.name_raw().len() > NAME_BYTES_MAX {
             return Err(format!("the name `{}…` is too long", display_name(&name)));
         }
+
         let separators = ['/', '\\'];
         let parts = || name.split(separators).filter(|part| !matches!(*part, "" | "."));
         let has_drive = parts().next().is_some_and(|first| matches!(first.as_bytes(), [_, b':']));
@@ -344,6 +358,7 @@ impl ZipRecord {
                 display_name(&name)
             ));
         }
+
         let is_folder = name.ends_with(separators);
         Ok(Self {
             index,
@@ -400,26 +415,29 @@ impl ZipRecord {
 }
 
 /// Reads the directory, and checks the limits that hold for the whole zip.
-fn read_records(zip: &mut ZipArchive<File>, packed: u64) -> Result<Vec<ZipRecord>, String> {
+fn read_records(zip: &mut ZipArchive<File>, packed_bytes: u64) -> Result<Vec<ZipRecord>, String> {
     if zip.len() > ENTRIES_MAX {
         return Err(format!("it has more than {ENTRIES_MAX} entries"));
     }
-    let limit = packed.saturating_mul(RATIO_MAX).saturating_add(RATIO_FREE_BYTES);
+
+    let limit = packed_bytes.saturating_mul(RATIO_MAX).saturating_add(RATIO_FREE_BYTES);
     let has_gbk_names = has_gbk_names(zip)?;
-    let (mut all, mut total) = (Vec::new(), 0_u64);
+    let mut records = Vec::new();
+    let mut total = 0_u64;
     for index in 0..zip.len() {
         let raw = zip.by_index_raw(index).map_err(|e| e.to_string())?;
         let record = ZipRecord::from_raw(index, &raw, has_gbk_names && !is_marked_utf8(&raw))?;
         total = total.saturating_add(record.bytes);
         if total > limit.min(UNPACKED_BYTES_MAX) {
-            return Err(format!("it would unpack to {total} bytes or more from {packed}"));
+            return Err(format!("it would unpack to {total} bytes or more from {packed_bytes}"));
         }
-        all.push(record);
+        records.push(record);
     }
+
     if zip.has_overlapping_files().map_err(|e| e.to_string())? {
         return Err("its entries overlap".to_owned());
     }
-    Ok(all)
+    Ok(records)
 }
 
 /// Finds `server/` by the binary in it. The error describes what the zip holds instead.
@@ -440,15 +458,16 @@ fn find_server_root(records: &[ZipRecord]) -> Result<PathBuf, String> {
             )),
         };
     }
-    let find = |wanted: &dyn Fn(&Path) -> bool| {
-        files().find(|it| wanted(&it.path)).map(|it| display_name(&it.name))
+
+    let find_name = |is_match: &dyn Fn(&Path) -> bool| {
+        files().find(|it| is_match(&it.path)).map(|it| display_name(&it.name))
     };
     let is_zip = |path: &Path| path.extension().is_some_and(|it| it.eq_ignore_ascii_case("zip"));
-    Err(if let Some(name) = find(&|path| path.ends_with(binary.with_extension("exe"))) {
+    Err(if let Some(name) = find_name(&|path| path.ends_with(binary.with_extension("exe"))) {
         format!("it holds `{name}`, so it is the package for Windows")
-    } else if let Some(name) = find(&|path| path.ends_with(BINARY)) {
+    } else if let Some(name) = find_name(&|path| path.ends_with(BINARY)) {
         format!("it was repacked without the directory `{TOP}/` around `{name}`")
-    } else if let Some(name) = find(&is_zip) {
+    } else if let Some(name) = find_name(&is_zip) {
         format!("it is a zip around the zip `{name}`: unpack it, and use that one")
     } else {
         format!("it has no `{TOP}/{BINARY}`")
@@ -460,8 +479,8 @@ fn check_tree(entries: &[ArchiveEntry]) -> Result<(), String> {
     let mut kinds: BTreeMap<&Path, &EntryKind> = BTreeMap::new();
     let mut dirs = BTreeSet::new();
     for entry in entries {
-        let above = entry.path.ancestors().skip(usize::from(entry.kind != EntryKind::Folder));
-        above.take_while(|dir| dirs.insert(dir.as_os_str())).for_each(drop);
+        let ancestors = entry.path.ancestors().skip(usize::from(entry.kind != EntryKind::Folder));
+        ancestors.take_while(|dir| dirs.insert(dir.as_os_str())).for_each(drop);
         if dirs.len() > DIRS_MAX {
             return Err(format!("it has more than {DIRS_MAX} directories"));
         }
@@ -470,9 +489,11 @@ fn check_tree(entries: &[ArchiveEntry]) -> Result<(), String> {
             return Err(format!("it has `{}` twice", entry.path.display()));
         }
     }
+
     for entry in entries {
-        let mut above = entry.path.ancestors().skip(1).filter_map(|folder| kinds.get(folder));
-        if above.any(|kind| **kind != EntryKind::Folder) {
+        let mut ancestor_kinds =
+            entry.path.ancestors().skip(1).filter_map(|folder| kinds.get(folder));
+        if ancestor_kinds.any(|kind| **kind != EntryKind::Folder) {
             return Err(format!("`{}` is below a file or a link", entry.path.display()));
         }
     }
@@ -483,7 +504,8 @@ fn is_marked_utf8(raw: &ZipFile<'_, File>) -> bool {
     raw.flags().as_u16() & UTF8_FLAG != 0
 }
 
-/// Chinese Windows writes names in GBK without marking them. Some are valid UTF-8 too, so one name decides for all.
+/// Chinese Windows writes names in GBK without marking them. Some are valid UTF-8 too, so one name
+/// decides for all.
 fn has_gbk_names(zip: &mut ZipArchive<File>) -> Result<bool, String> {
     for index in 0..zip.len() {
         let raw = zip.by_index_raw(index).map_err(|e| e.to_string())?;

@@ -1,12 +1,15 @@
 //! Reads a whole package to check that it is intact and matches its name.
 //!
-//! There is no documented way to get the version from the vendor's binary without starting a node, so until step `join`
-//! the version is only *claimed* by the file name. The package's content can refute the claim:
+//! There is no documented way to get the version from the vendor's binary without starting a node,
+//! so until step `join` the version is only *claimed* by the file name. The package's content can
+//! refute the claim:
 //!
-//! - Most plugins name their version. The vendor ships a few with an older number, so one that lags behind proves
-//!   nothing. One of a later release refutes the claim, and so do plugins that are all older.
-//! - The binary is searched for strings that look like a version. If the claimed one is absent, while the plugins of
-//!   that release agree on another version of four numbers that is present, the claim is refuted.
+//! - Most plugins name their version. The vendor ships a few with an older number, so one that lags
+//!   behind proves nothing. One of a later release refutes the claim, and so do plugins that are
+//!   all older.
+//! - The binary is searched for strings that look like a version. If the claimed one is absent,
+//!   while the plugins of that release agree on another version of four numbers that is present,
+//!   the claim is refuted.
 //!
 //! Nothing here proves the claim: `join` does, by querying every node.
 
@@ -40,8 +43,9 @@ impl Archive {
         self.entries().iter().map(|entry| entry.bytes).sum()
     }
 
-    /// Reads every file, and compares the content with the platform and the version in the package's name. `advance`
-    /// gets the size of each chunk, and may abort. Returns the bundled plugins.
+    /// Reads every file, and compares the content with the platform and the version in the
+    /// package's name. `advance` gets the size of each chunk, and may abort. Returns the
+    /// bundled plugins.
     pub fn inspect<E: From<InvalidPackage>>(
         &mut self,
         platform: Platform,
@@ -51,14 +55,16 @@ impl Archive {
         for entry in &self.outside_entries().to_vec() {
             self.read(entry, &mut |bytes| advance(bytes.len() as u64))?;
         }
+
         let mut hints = PackageHints::default();
         for entry in self.entries().to_vec().iter().filter(|it| it.kind == EntryKind::File) {
-            let mut search = (entry.path == Path::new(BINARY)).then(VersionScanner::default);
-            let (mut text, mut head) = (Vec::new(), Vec::new());
+            let mut scanner = (entry.path == Path::new(BINARY)).then(VersionScanner::default);
+            let mut text = Vec::new();
+            let mut head = Vec::new();
             let wants_text = entry.path.starts_with("plugins") && can_be_description(&entry.path);
             self.read(entry, &mut |bytes| {
-                if let Some(search) = &mut search {
-                    search.push(bytes);
+                if let Some(scanner) = &mut scanner {
+                    scanner.push(bytes);
                     head.extend(bytes.iter().take(ELF_HEAD.saturating_sub(head.len())));
                 }
                 if wants_text && (text.len() as u64) < DESCRIPTION_BYTES {
@@ -66,6 +72,7 @@ impl Archive {
                 }
                 advance(bytes.len() as u64)
             })?;
+
             if let Some(why) = architecture_mismatch(&head, platform) {
                 return Err(InvalidPackage::unusable(self.path(), why).into());
             }
@@ -73,12 +80,14 @@ impl Archive {
             hints.plugins.extend(
                 Plugin::parse(&documents::decode(&text).text).map(|it| it.named_after(dir)),
             );
-            if let Some(search) = search {
-                hints.texts = search.finish();
+            if let Some(scanner) = scanner {
+                hints.texts = scanner.finish();
             }
         }
+
         if let Some(evidence) = hints.refute_version(claimed) {
-            let (path, claimed) = (self.path().to_path_buf(), claimed.clone());
+            let path = self.path().to_path_buf();
+            let claimed = claimed.clone();
             return Err(InvalidPackage::WrongVersion { path, claimed, evidence }.into());
         }
         Ok(hints.plugins)
@@ -92,7 +101,9 @@ impl Archive {
     ) -> Result<(), E> {
         let path = self.path().to_path_buf();
         let refuse = |why: String| Err(InvalidPackage::unusable(&path, why).into());
-        let (mut plugins, mut has_library) = (Vec::new(), false);
+
+        let mut plugins = Vec::new();
+        let mut has_library = false;
         for entry in self.entries().to_vec().iter().filter(|it| it.kind == EntryKind::File) {
             let mut head = Vec::new();
             self.read(entry, &mut |bytes| {
@@ -101,6 +112,7 @@ impl Archive {
                 }
                 advance(bytes.len() as u64)
             })?;
+
             if entry.path.parent() != Some(Path::new("")) {
                 continue;
             }
@@ -114,6 +126,7 @@ impl Archive {
                 }
             }
         }
+
         let is_named = |it: &&Plugin| it.name.eq_ignore_ascii_case(&name.plugin);
         // The description of `amdQuote401` says `amdQuote`, and that of `awss3` says `aws`.
         if let Some(plugin) = plugins.iter().find(is_named).or_else(|| plugins.first())
@@ -124,6 +137,7 @@ impl Archive {
             let claimed = name.server.clone();
             return Err(InvalidPackage::WrongVersion { path, claimed, evidence }.into());
         }
+
         if has_library {
             Ok(())
         } else {
@@ -137,22 +151,24 @@ fn architecture_mismatch(head: &[u8], platform: Platform) -> Option<String> {
     let [0x7f, b'E', b'L', b'F', .., low, high] = *head.first_chunk::<ELF_HEAD>()? else {
         return None;
     };
+
     let name = |machine| match machine {
         62 => "x86-64",
         183 => "ARM64",
         258 => "LoongArch",
         _ => "other",
     };
-    let needed = match platform {
+    let expected = match platform {
         Platform::Linux64 => 62,
         Platform::Arm64 => 183,
     };
-    let found = u16::from_le_bytes([low, high]);
-    (found != needed).then(|| {
+    let actual = u16::from_le_bytes([low, high]);
+    (actual != expected).then(|| {
         format!(
-            "its executable is for {} processors, and its name stands for {}: get the vendor's `{}` package, and do not rename it",
-            name(found),
-            name(needed),
+            "its executable is for {} processors, and its name stands for {}: get the vendor's \
+             `{}` package, and do not rename it",
+            name(actual),
+            name(expected),
             platform.name()
         )
     })
@@ -167,19 +183,21 @@ struct PackageHints {
 }
 
 impl PackageHints {
-    /// Explains why the package cannot have the version that its name claims; `None` if nothing contradicts it.
+    /// Explains why the package cannot have the version that its name claims; `None` if nothing
+    /// contradicts it.
     fn refute_version(&self, claimed: &DdbVersion) -> Option<String> {
         let newest = self.plugins.iter().max_by_key(|plugin| plugin.release())?;
         let (release, version) = (newest.release()?, newest.version.as_ref()?);
         if release != claimed.release() {
             let texts = self.texts.iter().filter_map(|text| text.parse::<DdbVersion>().ok());
-            let named: BTreeSet<[u16; 3]> = texts.map(|text| text.release()).collect();
+            let binary_releases: BTreeSet<[u16; 3]> = texts.map(|text| text.release()).collect();
             // A package may bring nothing but a plugin that lags behind.
-            let lags = release < claimed.release()
-                && named.contains(&claimed.release())
-                && !named.contains(&release);
-            return (!lags).then(|| format!("its plugin `{}` is for {version}", newest.name));
+            let is_lagging = release < claimed.release()
+                && binary_releases.contains(&claimed.release())
+                && !binary_releases.contains(&release);
+            return (!is_lagging).then(|| format!("its plugin `{}` is for {version}", newest.name));
         }
+
         let current = self.plugins.iter().filter(|plugin| plugin.release() == Some(release));
         let versions: Vec<DdbVersion> =
             current.filter_map(|plugin| plugin.version.as_ref()?.parse().ok()).collect();
@@ -193,7 +211,8 @@ impl PackageHints {
         let count = versions.len();
         is_other.then(|| {
             format!(
-                "its binary holds `{other}` and not `{claimed}`, and its {count} plugins are for {other}"
+                "its binary holds `{other}` and not `{claimed}`, and its {count} plugins are for \
+                 {other}"
             )
         })
     }
@@ -207,14 +226,15 @@ fn version_number(version: &DdbVersion) -> String {
 
 /// Finds version-like strings in a stream of chunks.
 ///
-/// It skips from dot to dot: binaries have hundreds of megabytes, and few of their bytes are dots between digits.
+/// It skips from dot to dot: binaries have hundreds of megabytes, and few of their bytes are dots
+/// between digits.
 #[derive(Debug, Default)]
 struct VersionScanner {
-    found: BTreeSet<String>,
+    versions: BTreeSet<String>,
     /// The tail of the previous chunks, long enough for any string that spans a chunk boundary.
     window: Vec<u8>,
     /// Bytes before the window have been dropped.
-    cut_left: bool,
+    has_dropped_bytes: bool,
 }
 
 /// More than the longest text with a byte on either side.
@@ -225,44 +245,51 @@ impl VersionScanner {
         self.window.extend_from_slice(bytes);
         self.scan(false);
         let surplus = self.window.len().saturating_sub(CARRY);
-        self.cut_left |= surplus > 0;
+        self.has_dropped_bytes |= surplus > 0;
         self.window.drain(..surplus);
     }
 
     fn finish(mut self) -> BTreeSet<String> {
         self.scan(true);
-        self.found
+        self.versions
     }
 
     fn scan(&mut self, at_end: bool) {
-        let mut at = 0;
+        let mut offset = 0;
         loop {
-            let mut rest = self.window.get(at..).unwrap_or_default();
+            let mut rest = self.window.get(offset..).unwrap_or_default();
             // Reading up to a byte is the quickest search that the standard library has.
             let Ok(count) = rest.skip_until(b'.') else { return };
-            at += count;
-            if count == 0 || self.window.get(at.saturating_sub(1)) != Some(&b'.') {
+            offset += count;
+            if count == 0 || self.window.get(offset.saturating_sub(1)) != Some(&b'.') {
                 return;
             }
-            at = self.scan_around_dot(at - 1, at_end).max(at);
+            offset = self.scan_around_dot(offset - 1, at_end).max(offset);
         }
     }
 
     /// Examines the text around the dot at `point`; returns where that text ends.
     fn scan_around_dot(&mut self, point: usize, at_end: bool) -> usize {
-        let part = |b: &u8| b.is_ascii_digit() || *b == b'.';
+        let is_version_byte = |b: &u8| b.is_ascii_digit() || *b == b'.';
         let (left, right) = self.window.split_at(point);
-        let before = left.iter().rev().take(TEXT_BYTES_MAX + 1).take_while(|b| part(b)).count();
-        let after = right.iter().take(TEXT_BYTES_MAX + 1).take_while(|b| part(b)).count();
+        let before =
+            left.iter().rev().take(TEXT_BYTES_MAX + 1).take_while(|b| is_version_byte(b)).count();
+        let after =
+            right.iter().take(TEXT_BYTES_MAX + 1).take_while(|b| is_version_byte(b)).count();
         let (begin, end) = (point - before, point + after);
-        let cut = (begin == 0 && self.cut_left) || (end == self.window.len() && !at_end);
+        let is_truncated =
+            (begin == 0 && self.has_dropped_bytes) || (end == self.window.len() && !at_end);
+
         // Dates look like versions, except for their year.
-        let text = self.window.get(begin..end).filter(|_| !cut && before + after <= TEXT_BYTES_MAX);
+        let text = self
+            .window
+            .get(begin..end)
+            .filter(|_| !is_truncated && before + after <= TEXT_BYTES_MAX);
         if let Some(text) = text.and_then(|bytes| std::str::from_utf8(bytes).ok())
-            && self.found.len() < TEXTS_MAX
+            && self.versions.len() < TEXTS_MAX
             && text.parse::<DdbVersion>().is_ok_and(|version| version.release()[0] < 100)
         {
-            self.found.insert(text.to_owned());
+            self.versions.insert(text.to_owned());
         }
         end
     }

@@ -1,4 +1,5 @@
-//! Package handling shared by both binaries: a file that arrives in chunks, and the content of its zip.
+//! Package handling shared by both binaries: a file that arrives in chunks, and the content of its
+//! zip.
 
 mod archive;
 mod inspect;

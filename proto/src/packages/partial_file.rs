@@ -13,70 +13,74 @@ use sha2::{Digest, Sha256};
 /// The maximum chunk size that the wire contract allows.
 pub const PIECE: usize = 1 << 20;
 
-/// Bytes written between fsyncs. A larger backlog would stall the disk's other writers: the coordinators' log, the
-/// database.
+/// Bytes written between fsyncs. A larger backlog would stall the disk's other writers: the
+/// coordinators' log, the database.
 const FLUSHED: u64 = 4 << 20;
 
 /// A file whose transfer can be resumed.
 #[derive(Debug)]
 pub struct PartialFile {
     file: File,
-    bytes: u64,
-    have: u64,
+    total_bytes: u64,
+    received: u64,
 }
 
 impl PartialFile {
-    /// Resumes a file, open for reading and writing, whose final size is `bytes`. A longer file is from another
-    /// transfer, and is emptied.
-    pub fn new(file: File, bytes: u64) -> io::Result<Self> {
-        let mut have = file.metadata()?.size();
-        if have > bytes {
+    /// Resumes a file, open for reading and writing, whose final size is `total_bytes`. A longer
+    /// file is from another transfer, and is emptied.
+    pub fn new(file: File, total_bytes: u64) -> io::Result<Self> {
+        let mut received = file.metadata()?.size();
+        if received > total_bytes {
             file.set_len(0)?;
-            have = 0;
+            received = 0;
         }
-        Ok(Self { file, bytes, have })
+        Ok(Self { file, total_bytes, received })
     }
 
     /// The offset at which the next chunk begins.
     pub const fn received_bytes(&self) -> u64 {
-        self.have
+        self.received
     }
 
     pub const fn is_complete(&self) -> bool {
-        self.have == self.bytes
+        self.received == self.total_bytes
     }
 
-    /// Appends a chunk. One that does not start at the end of the file, or would make it too long, is ignored: it is a
-    /// duplicate, or another sender was quicker. Returns the bytes received so far.
+    /// Appends a chunk. One that does not start at the end of the file, or would make it too long,
+    /// is ignored: it is a duplicate, or another sender was quicker. Returns the bytes received
+    /// so far.
     pub fn write_chunk(&mut self, offset: u64, data: &[u8]) -> io::Result<u64> {
         let end = offset.saturating_add(data.len() as u64);
-        if offset != self.have || end > self.bytes || data.is_empty() {
-            return Ok(self.have);
+        if offset != self.received || end > self.total_bytes || data.is_empty() {
+            return Ok(self.received);
         }
+
         self.file.write_all_at(data, offset)?;
         if offset / FLUSHED != end / FLUSHED {
             self.file.sync_data()?;
             self.evict_page_cache();
         }
-        self.have = end;
+        self.received = end;
         Ok(end)
     }
 
     /// Fsyncs the file, rereads all of it, and returns its SHA-256 in hex.
     pub fn finish(&self) -> io::Result<String> {
         self.file.sync_all()?;
+
         let mut hash = Sha256::new();
         let mut buffer = vec![0; PIECE];
-        let mut at = 0;
+        let mut offset = 0;
         loop {
-            let count = match self.file.read_at(&mut buffer, at) {
+            let count = match self.file.read_at(&mut buffer, offset) {
                 Err(e) if e.kind() == io::ErrorKind::Interrupted => continue,
                 other => other?,
             };
-            let Some(read) = buffer.get(..count).filter(|read| !read.is_empty()) else { break };
-            hash.update(read);
-            at += count as u64;
+            let Some(chunk) = buffer.get(..count).filter(|chunk| !chunk.is_empty()) else { break };
+            hash.update(chunk);
+            offset += count as u64;
         }
+
         self.evict_page_cache();
         Ok(HEXLOWER.encode(&hash.finalize()))
     }

@@ -1,7 +1,8 @@
 //! Plugin description files.
 //!
-//! A plugin's directory has a text file whose first line is `name,library,version`. Up to 2.00.8 it named no version,
-//! and the file can have any name: only the first line distinguishes it from other text files.
+//! A plugin's directory has a text file whose first line is `name,library,version`. Up to 2.00.8 it
+//! named no version, and the file can have any name: only the first line distinguishes it from
+//! other text files.
 
 use std::{ffi::OsStr, path::Path};
 
@@ -24,12 +25,12 @@ pub struct Plugin {
 impl Plugin {
     /// Reads a description; none if the text is something else.
     pub fn parse(text: &str) -> Option<Self> {
-        let first = text.lines().map(str::trim).find(|line| !line.is_empty())?;
-        let mut fields = first.split([',', '，']).map(str::trim);
-        let word = |text: &&str| !text.is_empty() && text.len() <= WORD_MAX;
-        let name = fields.next().filter(word)?;
+        let first_line = text.lines().map(str::trim).find(|line| !line.is_empty())?;
+        let mut fields = first_line.split([',', '，']).map(str::trim);
+        let is_word = |text: &&str| !text.is_empty() && text.len() <= WORD_MAX;
+        let name = fields.next().filter(is_word)?;
         fields.next().filter(|library| is_library(library))?;
-        let version = fields.next().filter(word).map(str::to_owned);
+        let version = fields.next().filter(is_word).map(str::to_owned);
         Some(Self { name: name.to_owned(), version })
     }
 
@@ -57,7 +58,8 @@ impl Plugin {
     }
 }
 
-/// `libPluginZip.so`, `libx.so.1`: this excludes the Windows description that may be in the same directory.
+/// `libPluginZip.so`, `libx.so.1`: this excludes the Windows description that may be in the same
+/// directory.
 pub(super) fn is_library(name: &str) -> bool {
     name.ends_with(".so") || name.contains(".so.")
 }

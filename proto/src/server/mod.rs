@@ -1,5 +1,5 @@
-//! The TLS side of the gRPC server: concurrent handshakes, limits per client, and closing connections whose
-//! certificate is revoked. Rejected clients are remembered for a while.
+//! The TLS side of the gRPC server: concurrent handshakes, limits per client, and closing
+//! connections whose certificate is revoked. Rejected clients are remembered for a while.
 
 mod limits;
 
@@ -53,24 +53,24 @@ impl TlsFiles {
         self.server_with_limits(Connections::new(CONNECTIONS_MAX))
     }
 
-    /// Creates a TLS server for up to `connections_max` browser connections. Browsers have no certificate: the HTTP
-    /// layer authenticates them.
+    /// Creates a TLS server for up to `connections_max` browser connections. Browsers have no
+    /// certificate: the HTTP layer authenticates them.
     pub fn server_for_browsers(&self, connections_max: usize) -> Result<TlsServer, Error> {
         let verifier = WebPkiClientVerifier::no_client_auth();
         self.server_with_verifier(Arc::new(Connections::new(connections_max)), verifier)
     }
 
     /// Like `server`, with the given connection limits.
-    fn server_with_limits(&self, guests: Connections) -> Result<TlsServer, Error> {
+    fn server_with_limits(&self, connections: Connections) -> Result<TlsServer, Error> {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let guests = Arc::new(guests);
-        let verifier = guests.client_verifier(self.root_store()?, &provider)?;
-        self.server_with_verifier(guests, verifier)
+        let connections = Arc::new(connections);
+        let verifier = connections.client_verifier(self.root_store()?, &provider)?;
+        self.server_with_verifier(connections, verifier)
     }
 
     fn server_with_verifier(
         &self,
-        guests: Arc<Connections>,
+        connections: Arc<Connections>,
         verifier: Arc<dyn ClientCertVerifier>,
     ) -> Result<TlsServer, Error> {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
@@ -78,6 +78,7 @@ impl TlsFiles {
             files: self.clone(),
             current: ArcSwap::from_pointee(self.certified_key()?),
         });
+
         let mut config = ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .map_err(|e| Error::Setup(e.to_string()))?
@@ -86,19 +87,20 @@ impl TlsFiles {
                 Arc::clone(&resolver) as Arc<dyn rustls::server::ResolvesServerCert>
             );
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+
         let joining = Some(Arc::new(joining::server_config(&resolver)?));
-        let doors = TlsAcceptors { members: Arc::new(config), joining };
+        let acceptors = TlsAcceptors { members: Arc::new(config), joining };
         let secret = Arc::new(KeyMaterial::from(self.key_bytes()?));
-        Ok(TlsServer { doors, resolver, guests, secret })
+        Ok(TlsServer { acceptors, resolver, connections, secret })
     }
 }
 
 /// The server side of TLS; certificates can be renewed without a restart.
 #[derive(Debug, Clone)]
 pub struct TlsServer {
-    doors: TlsAcceptors,
+    acceptors: TlsAcceptors,
     resolver: Arc<Reloadable>,
-    guests: Arc<Connections>,
+    connections: Arc<Connections>,
     secret: Arc<KeyMaterial>,
 }
 
@@ -126,8 +128,8 @@ impl fmt::Debug for KeyMaterial {
 impl TlsServer {
     /// Reloads certificate and key. New connections use them; open streams continue.
     pub fn reload(&self) -> Result<(), Error> {
-        let (certified, secret) =
-            (self.resolver.files.certified_key()?, self.resolver.files.key_bytes()?);
+        let certified = self.resolver.files.certified_key()?;
+        let secret = self.resolver.files.key_bytes()?;
         self.secret.0.store(Arc::new(secret));
         self.resolver.current.store(Arc::new(certified));
         Ok(())
@@ -145,7 +147,7 @@ impl TlsServer {
 
     /// Refuses certificates with these serial numbers from now on, and closes their connections.
     pub fn set_revoked(&self, serials: BTreeSet<String>) {
-        self.guests.set_revoked(serials);
+        self.connections.set_revoked(serials);
     }
 
     /// Accepts connections until the returned stream is dropped. The stream suits tonic's
@@ -156,38 +158,40 @@ impl TlsServer {
 
     /// Accepts only clients with a certificate; joining is disabled.
     pub fn accept_members(&self, listener: TcpListener) -> Incoming {
-        self.guests.incoming(TlsAcceptors { joining: None, ..self.doors.clone() }, listener)
+        self.connections
+            .incoming(TlsAcceptors { joining: None, ..self.acceptors.clone() }, listener)
     }
 
-    /// Also accepts clients that have no certificate yet, on a separate stream: they reach only the server of that
-    /// stream. See [`crate::joining`].
+    /// Also accepts clients that have no certificate yet, on a separate stream: they reach only the
+    /// server of that stream. See [`crate::joining`].
     pub fn accept_with_joining(&self, listener: TcpListener) -> Incoming {
-        self.guests.incoming(self.doors.clone(), listener)
+        self.connections.incoming(self.acceptors.clone(), listener)
     }
 
     /// The clients whose handshake was recently rejected.
     pub fn rejected_clients(&self) -> Vec<RejectedClient> {
-        self.guests.rejected_clients()
+        self.connections.rejected_clients()
     }
 }
 
 /// A client that does not finish its handshake in this time is dropped.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
 
-/// Concurrent handshakes, per address and in total. Further ones are dropped; the client may retry. Each takes a file
-/// descriptor, and established connections need theirs.
+/// Concurrent handshakes, per address and in total. Further ones are dropped; the client may retry.
+/// Each takes a file descriptor, and established connections need theirs.
 const HANDSHAKES_MAX: usize = 256;
 const ALL_HANDSHAKES_MAX: usize = 4_096;
 
 /// Connections of one identity. A host agent has two, an operator one for each command that runs.
 const CONNECTIONS_MAX: usize = 1_024;
 
-/// Connections without a certificate, per address and in total. Each serves one short call; a browser's counts until it
-/// presents a login.
+/// Connections without a certificate, per address and in total. Each serves one short call; a
+/// browser's counts until it presents a login.
 const JOINING_MAX: usize = 16;
 const ALL_JOINING_MAX: usize = 256;
 
-/// The lifetime of a join connection. However busy the coordinators are, the call is answered by then.
+/// The lifetime of a join connection. However busy the coordinators are, the call is answered by
+/// then.
 const JOINING_LASTS: Duration = Duration::from_secs(30);
 
 /// Revoked serial numbers, and host agents whose certificates are all revoked.
@@ -219,8 +223,8 @@ pub(crate) struct Connections {
     /// The maximum number of connections per certificate holder.
     connections_max: usize,
     revoked: Arc<RevocationList>,
-    memory: Arc<RecentRejections>,
-    complaints: RejectionLog,
+    rejections: Arc<RecentRejections>,
+    rejection_log: RejectionLog,
 }
 
 /// The sending side of [`Incoming`].
@@ -238,8 +242,8 @@ impl Connections {
             connections: Arc::default(),
             connections_max,
             revoked: Arc::default(),
-            memory: Arc::default(),
-            complaints: RejectionLog::default(),
+            rejections: Arc::default(),
+            rejection_log: RejectionLog::default(),
         }
     }
 
@@ -252,7 +256,7 @@ impl Connections {
 
     /// The clients whose handshake was recently rejected.
     fn rejected_clients(&self) -> Vec<RejectedClient> {
-        self.memory.list()
+        self.rejections.list()
     }
 
     fn client_verifier(
@@ -260,65 +264,73 @@ impl Connections {
         roots: RootCertStore,
         provider: &Arc<CryptoProvider>,
     ) -> Result<Arc<ClientVerifier>, Error> {
-        let (revoked, memory) = (Arc::clone(&self.revoked), Arc::clone(&self.memory));
-        ClientVerifier::new(roots, provider, revoked, memory).map(Arc::new)
+        let revoked = Arc::clone(&self.revoked);
+        let rejections = Arc::clone(&self.rejections);
+        ClientVerifier::new(roots, provider, revoked, rejections).map(Arc::new)
     }
 
-    /// Accepts connections until the returned streams are dropped. Handshakes run concurrently, so a stalled peer
-    /// blocks nobody.
-    fn incoming(self: &Arc<Self>, doors: TlsAcceptors, listener: TcpListener) -> Incoming {
-        let (members, from_members) = mpsc::channel(32);
-        let (joining, from_joining) = mpsc::channel(JOINING_MAX);
-        let (guests, inside) = (Arc::clone(self), ConnectionSenders { members, joining });
+    /// Accepts connections until the returned streams are dropped. Handshakes run concurrently, so
+    /// a stalled peer blocks nobody.
+    fn incoming(self: &Arc<Self>, acceptors: TlsAcceptors, listener: TcpListener) -> Incoming {
+        let (members, member_receiver) = mpsc::channel(32);
+        let (joining, joining_receiver) = mpsc::channel(JOINING_MAX);
+        let connections = Arc::clone(self);
+        let senders = ConnectionSenders { members, joining };
+
         tokio::spawn(async move {
             loop {
                 let accepted = tokio::select! {
                     accepted = listener.accept() => accepted,
-                    () = inside.members.closed() => return,
+                    () = senders.members.closed() => return,
                 };
                 let Ok((stream, peer)) = accepted else {
                     // Out of file descriptors, most likely: give others a moment to close some.
                     tokio::time::sleep(Duration::from_millis(50)).await;
                     continue;
                 };
+
                 let address = peer.ip();
-                let of_this = guests.handshakes.try_acquire(&address.to_string(), HANDSHAKES_MAX);
-                let of_all = guests.handshakes.try_acquire("all", ALL_HANDSHAKES_MAX);
-                let (Some(of_this), Some(of_all)) = (of_this, of_all) else {
+                let address_slot =
+                    connections.handshakes.try_acquire(&address.to_string(), HANDSHAKES_MAX);
+                let global_slot = connections.handshakes.try_acquire("all", ALL_HANDSHAKES_MAX);
+                let (Some(address_slot), Some(global_slot)) = (address_slot, global_slot) else {
                     tracing::debug!(%peer, "too many handshakes are under way");
                     continue;
                 };
+
                 if let Err(error) = stream.set_nodelay(true) {
                     tracing::debug!(%peer, %error, "set TCP_NODELAY");
                 }
-                let (doors, inside) = (doors.clone(), inside.clone());
-                let guests = Arc::clone(&guests);
+                let acceptors = acceptors.clone();
+                let senders = senders.clone();
+                let connections = Arc::clone(&connections);
                 tokio::spawn(async move {
-                    let shaking = guests.handshake(&doors, stream, address, &inside);
-                    let shaken = tokio::time::timeout(HANDSHAKE_MAX, shaking).await;
-                    drop((of_this, of_all));
-                    match shaken {
+                    let handshake = connections.handshake(&acceptors, stream, address, &senders);
+                    let result = tokio::time::timeout(HANDSHAKE_MAX, handshake).await;
+                    drop((address_slot, global_slot));
+                    match result {
                         // A send error means that the server has shut down.
-                        Ok(Ok((connection, to))) => drop(to.send(Ok(connection)).await),
+                        Ok(Ok((connection, sender))) => drop(sender.send(Ok(connection)).await),
                         // Load balancers' health checks connect and disconnect every few seconds.
                         Ok(Err(error)) if is_disconnect(&error) => {
                             tracing::debug!(%peer, "hung up");
                         }
-                        Ok(Err(error)) => guests.log_rejection(peer, &error),
-                        Err(_) => guests.log_rejection(peer, &"the TLS handshake timed out"),
+                        Ok(Err(error)) => connections.log_rejection(peer, &error),
+                        Err(_) => connections.log_rejection(peer, &"the TLS handshake timed out"),
                     }
                 });
             }
         });
+
         Incoming {
-            members: ReceiverStream::new(from_members),
-            joining: ReceiverStream::new(from_joining),
+            members: ReceiverStream::new(member_receiver),
+            joining: ReceiverStream::new(joining_receiver),
         }
     }
 
     /// Logs a refused connection, rate-limited so that repeats cannot fill the disk.
     fn log_rejection(&self, peer: SocketAddr, error: &dyn fmt::Display) {
-        if let Some(unsaid) = self.complaints.try_log(peer.ip(), Instant::now()) {
+        if let Some(unsaid) = self.rejection_log.try_log(peer.ip(), Instant::now()) {
             tracing::warn!(%peer, %error, unsaid, "connection refused");
         }
     }
@@ -326,23 +338,25 @@ impl Connections {
     /// Runs the TLS handshake, and returns the connection with the channel that it belongs in.
     async fn handshake<'a>(
         &self,
-        doors: &TlsAcceptors,
+        acceptors: &TlsAcceptors,
         stream: TcpStream,
         address: IpAddr,
-        inside: &'a ConnectionSenders,
+        senders: &'a ConnectionSenders,
     ) -> io::Result<(ClientConnection, &'a mpsc::Sender<io::Result<ClientConnection>>)> {
-        let begun = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
-        let named = begun.client_hello().alpn();
-        let joins = named.is_some_and(|mut all| all.any(|it| it == joining::PROTOCOL));
-        if let Some(config) = doors.joining.as_ref().filter(|_| joins) {
-            let stream = begun.into_stream(Arc::clone(config)).await?;
-            return Ok((self.admit_joining(stream, address)?, &inside.joining));
+        let start = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
+        let protocols = start.client_hello().alpn();
+        let is_joining =
+            protocols.is_some_and(|mut offered| offered.any(|it| it == joining::PROTOCOL));
+        if let Some(config) = acceptors.joining.as_ref().filter(|_| is_joining) {
+            let stream = start.into_stream(Arc::clone(config)).await?;
+            return Ok((self.admit_joining(stream, address)?, &senders.joining));
         }
-        let person = begun.client_hello().alpn();
-        let person = person.is_some_and(|mut all| all.any(|it| it == client::PERSON));
-        let shaking = begun.into_stream(Arc::clone(&doors.members));
-        let stream = self.memory.track_handshake(address, person, shaking).await?;
-        Ok((self.admit_member(stream, address)?, &inside.members))
+
+        let protocols = start.client_hello().alpn();
+        let is_person = protocols.is_some_and(|mut offered| offered.any(|it| it == client::PERSON));
+        let handshake = start.into_stream(Arc::clone(&acceptors.members));
+        let stream = self.rejections.track_handshake(address, is_person, handshake).await?;
+        Ok((self.admit_member(stream, address)?, &senders.members))
     }
 
     fn admit_member(
@@ -358,26 +372,28 @@ impl Connections {
             let why = format!("the certificate {} of `{who}` was revoked", names.serial);
             return Err(permission_denied(why));
         }
+
         let anonymous = if der.is_empty() {
-            let places = self.reserve_anonymous_slots(address);
-            places.ok_or_else(|| {
+            let slots = self.reserve_anonymous_slots(address);
+            slots.ok_or_else(|| {
                 permission_denied("too many connections have shown no login".to_owned())
             })?
         } else {
             Vec::new()
         };
         let max = self.connections_max;
-        let place = self.connections.try_acquire(who, max);
-        let place = place.ok_or_else(|| {
+        let slot = self.connections.try_acquire(who, max);
+        let slot = slot.ok_or_else(|| {
             permission_denied(format!("`{who}` has {max} connections open already"))
         })?;
+
         if !der.is_empty()
             && let Err(error) = enable_tcp_keepalive(stream.get_ref().0)
         {
             tracing::debug!(who, %error, "set SO_KEEPALIVE");
         }
         let revoked = Arc::clone(&self.revoked);
-        Ok(ClientConnection { stream, names, revoked, ends: None, anonymous, _place: Some(place) })
+        Ok(ClientConnection { stream, names, revoked, expiry: None, anonymous, _slot: Some(slot) })
     }
 
     fn admit_joining(
@@ -388,21 +404,22 @@ impl Connections {
         let anonymous = self.reserve_anonymous_slots(address);
         let anonymous =
             anonymous.ok_or_else(|| permission_denied("too many join at once".to_owned()))?;
-        let (names, revoked) = (RevocationKeys::default(), Arc::clone(&self.revoked));
-        let ends = Some(Box::pin(tokio::time::sleep(JOINING_LASTS)));
-        Ok(ClientConnection { stream, names, revoked, ends, anonymous, _place: None })
+        let names = RevocationKeys::default();
+        let revoked = Arc::clone(&self.revoked);
+        let expiry = Some(Box::pin(tokio::time::sleep(JOINING_LASTS)));
+        Ok(ClientConnection { stream, names, revoked, expiry, anonymous, _slot: None })
     }
 
     /// Counts a connection of an unauthenticated client, unless there are too many.
     fn reserve_anonymous_slots(&self, address: IpAddr) -> Option<Vec<CallSlot>> {
-        let of_this =
+        let address_slot =
             self.connections.try_acquire(&format!("joining from {address}"), JOINING_MAX)?;
-        Some(vec![of_this, self.connections.try_acquire("joining", ALL_JOINING_MAX)?])
+        Some(vec![address_slot, self.connections.try_acquire("joining", ALL_JOINING_MAX)?])
     }
 }
 
-/// Has the kernel close a connection whose peer has been gone for 9 s. Unlike a ping, this wakes no task here; and a
-/// host agent that reports its facts every 5 s is never probed.
+/// Has the kernel close a connection whose peer has been gone for 9 s. Unlike a ping, this wakes no
+/// task here; and a host agent that reports its facts every 5 s is never probed.
 fn enable_tcp_keepalive(stream: &TcpStream) -> rustix::io::Result<()> {
     sockopt::set_tcp_keepidle(stream, Duration::from_secs(6))?;
     sockopt::set_tcp_keepintvl(stream, Duration::from_secs(1))?;
@@ -442,21 +459,21 @@ impl RevocationKeys {
     }
 }
 
-/// An accepted connection. It is closed when its certificate is revoked; that of a joining client has none, and times
-/// out soon.
+/// An accepted connection. It is closed when its certificate is revoked; that of a joining client
+/// has none, and times out soon.
 pub struct ClientConnection {
     stream: TlsStream<TcpStream>,
     names: RevocationKeys,
     revoked: Arc<RevocationList>,
-    ends: Option<Pin<Box<tokio::time::Sleep>>>,
+    expiry: Option<Pin<Box<tokio::time::Sleep>>>,
     /// The slots that count it against its address, if it has no certificate.
     anonymous: Vec<CallSlot>,
-    _place: Option<CallSlot>,
+    _slot: Option<CallSlot>,
 }
 
 impl ClientConnection {
-    /// Takes the slots that count a connection without a certificate against its address. Drop them once the client has
-    /// authenticated.
+    /// Takes the slots that count a connection without a certificate against its address. Drop them
+    /// once the client has authenticated.
     pub fn take_anonymous_slots(&mut self) -> Vec<CallSlot> {
         std::mem::take(&mut self.anonymous)
     }
@@ -486,7 +503,7 @@ impl AsyncRead for ClientConnection {
             let why = "the certificate was revoked";
             return Poll::Ready(Err(permission_denied(why.to_owned())));
         }
-        if self.ends.as_mut().is_some_and(|ends| ends.as_mut().poll(cx).is_ready()) {
+        if self.expiry.as_mut().is_some_and(|expiry| expiry.as_mut().poll(cx).is_ready()) {
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
         }
         Pin::new(&mut self.stream).poll_read(cx, buffer)
@@ -523,7 +540,8 @@ impl AsyncWrite for ClientConnection {
     }
 }
 
-/// A client not seen for this long has stopped retrying. A refused host agent retries at least every half minute.
+/// A client not seen for this long has stopped retrying. A refused host agent retries at least
+/// every half minute.
 const REMEMBERED: Duration = Duration::from_secs(150);
 
 /// The maximum number of clients that are remembered.
@@ -559,73 +577,77 @@ pub struct RejectedClient {
 /// The clients that were rejected lately, for status output.
 #[derive(Debug, Default)]
 pub(crate) struct RecentRejections {
-    seen: Mutex<BTreeMap<(IpAddr, String), (RejectedClient, Instant)>>,
+    clients: Mutex<BTreeMap<(IpAddr, String), (RejectedClient, Instant)>>,
 }
 
 impl RecentRejections {
-    /// Runs a handshake with a client at this address, and records a rejection by either side. A `person` who rejects
-    /// our certificate is not recorded: the CLI shows the error itself.
+    /// Runs a handshake with a client at this address, and records a rejection by either side. A
+    /// `is_person` who rejects our certificate is not recorded: the CLI shows the error itself.
     async fn track_handshake<T>(
         &self,
         address: IpAddr,
-        person: bool,
-        shaking: impl Future<Output = io::Result<T>>,
+        is_person: bool,
+        handshake: impl Future<Output = io::Result<T>>,
     ) -> io::Result<T> {
-        let shaken = FROM.scope(address, shaking).await;
-        if !person && shaken.as_ref().is_err_and(is_rejected_by_peer) {
+        let result = FROM.scope(address, handshake).await;
+        if !is_person && result.as_ref().is_err_and(is_rejected_by_peer) {
             self.record(address, None, RejectionReason::RefusesUs);
         }
-        shaken
+        result
     }
 
     fn record(&self, address: IpAddr, who: Option<Identity>, reason: RejectionReason) {
         let name = who.as_ref().map(ToString::to_string).unwrap_or_default();
         let now = Instant::now();
-        let mut seen = self.seen.lock();
-        seen.retain(|_, (_, at)| now.duration_since(*at) < REMEMBERED);
-        if let Some((known, at)) = seen.get_mut(&(address, name.clone())) {
-            *known = RejectedClient { address, who, reason, times: known.times.saturating_add(1) };
-            *at = now;
-        } else if seen.len() < KEPT {
-            seen.insert((address, name), (RejectedClient { address, who, reason, times: 1 }, now));
+        let mut clients = self.clients.lock();
+        clients.retain(|_, (_, last_seen)| now.duration_since(*last_seen) < REMEMBERED);
+        if let Some((client, last_seen)) = clients.get_mut(&(address, name.clone())) {
+            *client =
+                RejectedClient { address, who, reason, times: client.times.saturating_add(1) };
+            *last_seen = now;
+        } else if clients.len() < KEPT {
+            clients
+                .insert((address, name), (RejectedClient { address, who, reason, times: 1 }, now));
         }
     }
 
     pub(crate) fn list(&self) -> Vec<RejectedClient> {
-        let seen = self.seen.lock();
-        let lately = seen.values().filter(|(_, at)| at.elapsed() < REMEMBERED);
-        lately.map(|(turned, _)| turned.clone()).collect()
+        let clients = self.clients.lock();
+        let recent = clients.values().filter(|(_, last_seen)| last_seen.elapsed() < REMEMBERED);
+        recent.map(|(client, _)| client.clone()).collect()
     }
 }
 
 /// The minimum interval between log lines about the same address.
 const SAID_EVERY: Duration = Duration::from_secs(60);
 
-/// Limits the logging of rejections to one line per minute and address. Beyond a number of addresses, the rest share
-/// one.
+/// Limits the logging of rejections to one line per minute and address. Beyond a number of
+/// addresses, the rest share one.
 #[derive(Debug, Default)]
 struct RejectionLog {
-    said: Mutex<BTreeMap<Option<IpAddr>, (Instant, u32)>>,
+    last_logged: Mutex<BTreeMap<Option<IpAddr>, (Instant, u32)>>,
 }
 
 impl RejectionLog {
     /// If a log line is due, returns how many were suppressed before it.
     fn try_log(&self, address: IpAddr, now: Instant) -> Option<u32> {
-        let mut said = self.said.lock();
+        let mut entries = self.last_logged.lock();
         // Entries outlive the interval, so that the next line can report the suppressed count.
-        said.retain(|_, (at, _)| now.duration_since(*at) < SAID_EVERY * 2);
-        let own = Some(address).filter(|own| said.len() < KEPT || said.contains_key(&Some(*own)));
-        match said.get_mut(&own) {
-            Some((at, unsaid)) if now.duration_since(*at) < SAID_EVERY => {
-                *unsaid = unsaid.saturating_add(1);
+        entries.retain(|_, (logged_at, _)| now.duration_since(*logged_at) < SAID_EVERY * 2);
+
+        let key =
+            Some(address).filter(|key| entries.len() < KEPT || entries.contains_key(&Some(*key)));
+        match entries.get_mut(&key) {
+            Some((logged_at, suppressed)) if now.duration_since(*logged_at) < SAID_EVERY => {
+                *suppressed = suppressed.saturating_add(1);
                 None
             }
-            Some((at, unsaid)) => {
-                *at = now;
-                Some(std::mem::take(unsaid))
+            Some((logged_at, suppressed)) => {
+                *logged_at = now;
+                Some(std::mem::take(suppressed))
             }
             None => {
-                said.insert(own, (now, 0));
+                entries.insert(key, (now, 0));
                 Some(0)
             }
         }
@@ -669,12 +691,12 @@ impl ClientVerifier {
         roots: RootCertStore,
         provider: &Arc<CryptoProvider>,
         revoked: Arc<RevocationList>,
-        memory: Arc<RecentRejections>,
+        rejections: Arc<RecentRejections>,
     ) -> Result<Self, Error> {
         let provider = Arc::clone(provider);
-        let built = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build();
-        let inner = built.map_err(|e| Error::Setup(e.to_string()))?;
-        Ok(Self { inner, revoked, memory })
+        let result = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build();
+        let inner = result.map_err(|e| Error::Setup(e.to_string()))?;
+        Ok(Self { inner, revoked, memory: rejections })
     }
 
     fn record_rejection(&self, certificate: &[u8], error: &rustls::Error) {
@@ -707,16 +729,16 @@ impl ClientCertVerifier for ClientVerifier {
 
     fn verify_client_cert(
         &self,
-        own: &CertificateDer<'_>,
-        others: &[CertificateDer<'_>],
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
-        let verified = self.inner.verify_client_cert(own, others, now);
-        let verified = verified.and_then(|verified| {
+        let result = self.inner.verify_client_cert(leaf, intermediates, now);
+        let verified = result.and_then(|verified| {
             let revoked = rustls::Error::InvalidCertificate(CertificateError::Revoked);
-            if self.is_revoked(own) { Err(revoked) } else { Ok(verified) }
+            if self.is_revoked(leaf) { Err(revoked) } else { Ok(verified) }
         });
-        verified.inspect_err(|error| self.record_rejection(own, error))
+        verified.inspect_err(|error| self.record_rejection(leaf, error))
     }
 
     fn verify_tls12_signature(
