@@ -1,7 +1,7 @@
 //! `agent.toml`: parsed, fully validated, and passed on as [`AgentConfig`].
 //!
-//! Nothing else in the binary reads its own configuration. Every error names the file, the line and the key, and a
-//! remedy. Secrets (keys, `credentials.toml`) are not read here.
+//! Nothing else in the binary reads its own configuration. Every error names the file, the line and
+//! the key, and a remedy. Secrets (keys, `credentials.toml`) are not read here.
 
 mod ps_identity;
 
@@ -54,7 +54,8 @@ pub struct Installation {
     pub server_dir: PathBuf,
     /// File name of the executable in `server_dir`.
     pub executable: String,
-    /// The base directory of the site's scripts and of relative paths in DolphinDB's configuration.
+    /// The base directory of the site's scripts and of relative paths in DolphinDB's
+    /// configuration.
     pub work_dir: PathBuf,
     /// The directory with the package zips.
     pub package_dir: PathBuf,
@@ -136,13 +137,14 @@ impl Units {
             NodeRole::DdbAgent => "ddb_agent",
             NodeRole::DataNode | NodeRole::ComputeNode => "",
         };
-        let found = self.names.get(spec.alias.as_str()).or_else(|| self.names.get(role));
-        found.map(String::as_str)
+        let unit = self.names.get(spec.alias.as_str()).or_else(|| self.names.get(role));
+        unit.map(String::as_str)
     }
 }
 
 impl AgentConfig {
-    /// Reads and validates a file. Does not read the certificates, so that `check-config` can report more.
+    /// Reads and validates a file. Does not read the certificates, so that `check-config` can
+    /// report more.
     pub fn load(file: &Path) -> Result<Self, Error> {
         let text = documents::read_text_file(file)
             .map_err(|source| Error::Read { file: file.to_owned(), source })?;
@@ -153,11 +155,9 @@ impl AgentConfig {
     pub fn parse(file: &Path, text: &str) -> Result<Self, Error> {
         let raw: RawAgentConfig = toml::from_str(text).map_err(|e| {
             let line = e.span().map_or(1, |span| line_number(text, &span));
-            let (why, letter) = (
-                text::truncate_foreign(e.message()),
-                documents::toml_hint(e.message(), text, line),
-            );
-            Error::Syntax { file: file.to_owned(), line, why: format!("{why}{letter}") }
+            let why = text::truncate_foreign(e.message());
+            let hint = documents::toml_hint(e.message(), text, line);
+            Error::Syntax { file: file.to_owned(), line, why: format!("{why}{hint}") }
         })?;
         ConfigValidator { file, text }.validate(raw)
     }
@@ -169,16 +169,16 @@ impl AgentConfig {
 
     /// Compares the certificate with the configured host and returns its generation (GF0103).
     pub fn check_identity(&self) -> Result<Generation, Error> {
-        let refused = |found: String| Error::Identity {
+        let mismatch = |identity: String| Error::Identity {
             file: self.file.clone(),
             host: self.host.clone(),
-            found,
+            found: identity,
         };
         match self.tls.own_identity()? {
             Identity::HostAgent { host, generation } if host == self.host => Ok(generation),
-            Identity::HostAgent { host, .. } => Err(refused(format!("host `{host}`'s"))),
+            Identity::HostAgent { host, .. } => Err(mismatch(format!("host `{host}`'s"))),
             other @ (Identity::Coordinator(_) | Identity::Operator(_) | Identity::Viewer(_)) => {
-                Err(refused(format!("`{other}`")))
+                Err(mismatch(format!("`{other}`")))
             }
         }
     }
@@ -216,7 +216,8 @@ pub enum Error {
     },
     /// The vendor's stop script would kill the host agent.
     #[error(
-        "{what} contains the word `{FORBIDDEN}`: the vendor's stop script ends every process whose line in `ps` has it, so it would end this host agent; {remedy}"
+        "{what} contains the word `{FORBIDDEN}`: the vendor's stop script ends every process \
+         whose line in `ps` has it, so it would end this host agent; {remedy}"
     )]
     ForbiddenWord {
         /// `the user name`, `the executable's path`, an argument or a key.
@@ -224,7 +225,9 @@ pub enum Error {
         remedy: &'static str,
     },
     #[error(
-        "`{file}` says host `{host}`, but the certificate is {found}. Correct `host` if that is wrong; otherwise run `sudo grayfin-agent join --replace`, or issue one with `grayfin pki issue --dir CA --out FILE agent {host}` and name it in `[tls]`"
+        "`{file}` says host `{host}`, but the certificate is {found}. Correct `host` if that is \
+         wrong; otherwise run `sudo grayfin-agent join --replace`, or issue one with `grayfin pki \
+         issue --dir CA --out FILE agent {host}` and name it in `[tls]`"
     )]
     Identity {
         /// The configuration file.
@@ -249,7 +252,8 @@ impl Error {
     }
 }
 
-/// More frequent probes would only load the host; at more than a minute apart, every check sees stale facts.
+/// More frequent probes would only load the host; at more than a minute apart, every check sees
+/// stale facts.
 const LOOK_INTERVAL_RANGE_MS: std::ops::RangeInclusive<u64> = 50..=60_000;
 
 /// Keys of `[installation.units]` that are not aliases.
@@ -308,6 +312,7 @@ impl ConfigValidator<'_> {
             "choose another directory, such as /var/lib/grayfin-agent",
         )?;
         let installations = self.installations(raw.installation.unwrap_or_default())?;
+
         Ok(AgentConfig {
             file: self.file.to_owned(),
             host,
@@ -327,12 +332,13 @@ impl ConfigValidator<'_> {
                 "needs at least one `host:port`",
             ));
         }
+
         for address in list.get_ref() {
-            let ok = address
+            let is_valid = address
                 .get_ref()
                 .rsplit_once(':')
                 .is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok());
-            if !ok {
+            if !is_valid {
                 let why = format!("has `{}`, which is not `host:port`", address.get_ref())
                     + &text::line_lookalike_hint(address.get_ref(), 1);
                 return Err(self.invalid_value(&address.span(), "coordinators", why));
@@ -355,24 +361,25 @@ impl ConfigValidator<'_> {
 
     fn installations(
         &self,
-        fragments: Vec<Spanned<RawInstallation>>,
+        raw_installations: Vec<Spanned<RawInstallation>>,
     ) -> Result<Vec<Arc<Installation>>, Error> {
-        let mut found: Vec<Arc<Installation>> = Vec::new();
-        if fragments.is_empty() {
+        let mut installations: Vec<Arc<Installation>> = Vec::new();
+        if raw_installations.is_empty() {
             return Err(self.invalid_value(
                 &(0..0),
                 "installation",
                 "is missing: add an `[[installation]]`",
             ));
         }
-        for raw in fragments {
+
+        for raw in raw_installations {
             let span = raw.get_ref().cluster.span();
-            let next = self.installation(raw.into_inner())?;
-            for other in &found {
-                if other.cluster == next.cluster {
+            let installation = self.installation(raw.into_inner())?;
+            for other in &installations {
+                if other.cluster == installation.cluster {
                     return Err(self.invalid_value(&span, "cluster", "is given twice"));
                 }
-                if other.server_dir == next.server_dir {
+                if other.server_dir == installation.server_dir {
                     return Err(self.invalid_value(
                         &span,
                         "server_dir",
@@ -380,25 +387,27 @@ impl ConfigValidator<'_> {
                     ));
                 }
             }
-            found.push(Arc::new(next));
+            installations.push(Arc::new(installation));
         }
-        Ok(found)
+        Ok(installations)
     }
 
     fn installation(&self, raw: RawInstallation) -> Result<Installation, Error> {
         let cluster = ClusterId::new(raw.cluster.get_ref().as_str())
             .map_err(|e| self.invalid_value(&raw.cluster.span(), "cluster", e))?;
         let server_dir = self.absolute_path("server_dir", &raw.server_dir)?;
-        let inside = |path: Option<PathBuf>, default: &str| {
+        let in_server_dir = |path: Option<PathBuf>, default: &str| {
             server_dir.join(path.unwrap_or_else(|| PathBuf::from(default)))
         };
         let executable = self.executable(raw.executable.as_ref())?;
-        let work_dir = inside(raw.work_dir, "clusterDemo");
-        let upgrade_script = inside(raw.upgrade_script, "clusterDemo/upgrade.sh");
-        let start = |given: &Option<Spanned<Vec<String>>>, key: &str, script: &str| match given {
-            Some(command) => self.command(key, command),
-            None => Ok(vec!["bash".to_owned(), script.to_owned()]),
-        };
+        let work_dir = in_server_dir(raw.work_dir, "clusterDemo");
+        let upgrade_script = in_server_dir(raw.upgrade_script, "clusterDemo/upgrade.sh");
+        let start_command =
+            |configured: &Option<Spanned<Vec<String>>>, key: &str, script: &str| match configured {
+                Some(command) => self.command(key, command),
+                None => Ok(vec!["bash".to_owned(), script.to_owned()]),
+            };
+
         Ok(Installation {
             cluster,
             executable,
@@ -409,14 +418,18 @@ impl ConfigValidator<'_> {
             upgrade_mode: raw.upgrade_mode.unwrap_or(UpgradeMode::Native),
             upgrade_script,
             path: raw.path.unwrap_or_else(|| "/usr/local/bin:/usr/bin:/bin".to_owned()),
-            start_controller: start(
+            start_controller: start_command(
                 &raw.start_controller,
                 "start_controller",
                 "startController.sh",
             )?,
-            start_ddb_agent: start(&raw.start_ddb_agent, "start_ddb_agent", "startAgent.sh")?,
-            // The account's existence is checked before a host goes down: the host agent must start while the directory
-            // service is down.
+            start_ddb_agent: start_command(
+                &raw.start_ddb_agent,
+                "start_ddb_agent",
+                "startAgent.sh",
+            )?,
+            // The account's existence is checked before a host goes down: the host agent must start
+            // while the directory service is down.
             user: raw.user.filter(|name| !name.is_empty()),
             stop: self.stop_method(raw.stop.as_ref(), raw.stop_script.as_ref())?,
             units: parse_units(raw.units.unwrap_or_default()),
@@ -458,19 +471,21 @@ impl ConfigValidator<'_> {
 
     fn stop_method(
         &self,
-        how: Option<&Spanned<String>>,
+        method: Option<&Spanned<String>>,
         script: Option<&Spanned<Vec<String>>>,
     ) -> Result<StopMethod, Error> {
-        let Some(how) = how else { return Ok(StopMethod::Signal) };
-        match (how.get_ref().as_str(), script) {
+        let Some(method) = method else { return Ok(StopMethod::Signal) };
+        match (method.get_ref().as_str(), script) {
             ("signal", _) => Ok(StopMethod::Signal),
             ("script", Some(script)) => self.command("stop_script", script).map(StopMethod::Script),
             ("script", None) => Err(self.invalid_value(
-                &how.span(),
+                &method.span(),
                 "stop",
                 "is `script`, so `stop_script` must be given",
             )),
-            (_, _) => Err(self.invalid_value(&how.span(), "stop", "must be `signal` or `script`")),
+            (_, _) => {
+                Err(self.invalid_value(&method.span(), "stop", "must be `signal` or `script`"))
+            }
         }
     }
 
@@ -499,8 +514,8 @@ fn parse_units(mut names: BTreeMap<String, String>) -> Units {
 }
 
 fn line_number(text: &str, span: &Range<usize>) -> usize {
-    let upto = span.start.min(text.len());
-    1 + text.as_bytes().iter().take(upto).filter(|byte| **byte == b'\n').count()
+    let offset = span.start.min(text.len());
+    1 + text.as_bytes().iter().take(offset).filter(|byte| **byte == b'\n').count()
 }
 
 /// The default hook timeout: long enough for a load balancer to drain connections.
@@ -509,7 +524,8 @@ const TIMEOUT_MS: u64 = 120_000;
 /// A hook is part of a step, whose own timeout is about ten minutes.
 const TIMEOUT_RANGE_MS: std::ops::RangeInclusive<u64> = 1_000..=600_000;
 
-/// The site's commands before and after this host's upgrade, such as for a load balancer or feed handler.
+/// The site's commands before and after this host's upgrade, such as for a load balancer or feed
+/// handler.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Hooks {
     /// Runs before the first node goes down; empty for no hook.
@@ -530,14 +546,15 @@ impl Hooks {
     /// The hooks that are configured, by their keys.
     pub fn configured(&self) -> impl Iterator<Item = (&'static str, &[String])> {
         let Self { before_stop, after_drain, after_join, admit, withdraw, limit: _ } = self;
-        let all = [
+        let hooks = [
             ("before_stop", before_stop),
             ("after_drain", after_drain),
             ("after_join", after_join),
             ("admit", admit),
             ("withdraw", withdraw),
         ];
-        all.into_iter()
+        hooks
+            .into_iter()
             .map(|(key, command)| (key, command.as_slice()))
             .filter(|(_, command)| !command.is_empty())
     }
@@ -577,6 +594,7 @@ impl RawHooks {
             withdraw,
             limit: Duration::from_millis(timeout_ms),
         };
+
         if let Some((key, _)) =
             hooks.configured().find(|(_, command)| command.first().is_some_and(String::is_empty))
         {
@@ -589,8 +607,8 @@ impl RawHooks {
             ));
         }
         if !TIMEOUT_RANGE_MS.contains(&timeout_ms) {
-            let (least, most) = (TIMEOUT_RANGE_MS.start(), TIMEOUT_RANGE_MS.end());
-            return Err(("timeout_ms", format!("must be from {least} to {most}")));
+            let (min, max) = (TIMEOUT_RANGE_MS.start(), TIMEOUT_RANGE_MS.end());
+            return Err(("timeout_ms", format!("must be from {min} to {max}")));
         }
         Ok(hooks)
     }

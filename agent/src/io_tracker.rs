@@ -1,10 +1,10 @@
-//! Tracks the file IO of one step invocation: it names an access that hangs, and refuses changes after the invocation
-//! has ended.
+//! Tracks the file IO of one step invocation: it names an access that hangs, and refuses changes
+//! after the invocation has ended.
 //!
-//! A thread that is blocked on a hung volume cannot be killed. It is abandoned, and may wake up hours later while nodes
-//! are running again. So it checks before each change whether its call is still active. A change that has begun cannot
-//! be revoked that way: until it has returned, the runner does nothing on this host, and no other host agent gets the
-//! locks.
+//! A thread that is blocked on a hung volume cannot be killed. It is abandoned, and may wake up
+//! hours later while nodes are running again. So it checks before each change whether its call is
+//! still active. A change that has begun cannot be revoked that way: until it has returned, the
+//! runner does nothing on this host, and no other host agent gets the locks.
 
 use std::{
     collections::BTreeMap,
@@ -26,7 +26,7 @@ use crate::{
 /// Tracks the file IO of one step invocation, to name what hangs and to refuse IO after its end.
 #[derive(Debug, Clone, Default)]
 pub struct IoTracker {
-    open: Arc<watch::Sender<IoState>>,
+    state: Arc<watch::Sender<IoState>>,
     /// This host agent's locks, if it has any.
     locks: Option<Weak<Locks>>,
 }
@@ -34,8 +34,8 @@ pub struct IoTracker {
 /// The file operations of one step call that have not returned yet.
 #[derive(Debug, Default)]
 struct IoState {
-    is_over: bool,
-    begun: u64,
+    is_closed: bool,
+    last_id: u64,
     /// The pending accesses, oldest first.
     accesses: BTreeMap<u64, PendingIo>,
 }
@@ -45,42 +45,42 @@ struct IoState {
 pub struct PendingIo {
     /// The file or directory that is accessed.
     pub path: PathBuf,
-    since: Instant,
+    started_at: Instant,
     /// Nothing else may happen on the host meanwhile.
-    holds_host: bool,
+    blocks_host: bool,
 }
 
 impl PendingIo {
     /// How long the access has been pending.
     pub fn elapsed(&self) -> Duration {
-        self.since.elapsed()
+        self.started_at.elapsed()
     }
 }
 
 /// Registers a [`PendingIo`] until it is dropped.
 #[derive(Debug)]
 pub struct PendingIoGuard {
-    open: Arc<watch::Sender<IoState>>,
-    number: u64,
+    state: Arc<watch::Sender<IoState>>,
+    id: u64,
     _locks: Option<Arc<Locks>>,
 }
 
 impl Drop for PendingIoGuard {
     fn drop(&mut self) {
-        self.open.send_modify(|open| drop(open.accesses.remove(&self.number)));
+        self.state.send_modify(|state| drop(state.accesses.remove(&self.id)));
     }
 }
 
 impl IoTracker {
     /// Creates the tracker of a host agent that holds these locks.
     pub fn with_locks(locks: &Arc<Locks>) -> Self {
-        Self { open: Arc::default(), locks: Some(Arc::downgrade(locks)) }
+        Self { state: Arc::default(), locks: Some(Arc::downgrade(locks)) }
     }
 
     /// Creates the tracker for the next call.
     #[must_use]
     pub fn for_next_call(&self) -> Self {
-        Self { open: Arc::default(), locks: self.locks.clone() }
+        Self { state: Arc::default(), locks: self.locks.clone() }
     }
 
     /// Begins an access that may be abandoned: a read, or a write to the backup volume.
@@ -93,45 +93,48 @@ impl IoTracker {
         self.begin(path, true)
     }
 
-    fn begin(&self, path: &Path, holds_host: bool) -> io::Result<PendingIoGuard> {
-        let over = || io::Error::other("its step was given up");
-        let locks = self.locks.as_ref().filter(|_| holds_host);
-        let locks = locks.map(|locks| locks.upgrade().ok_or_else(over)).transpose()?;
-        let access = PendingIo { path: path.to_owned(), since: Instant::now(), holds_host };
-        let mut number = None;
-        self.open.send_if_modified(|open| {
-            if !open.is_over {
-                open.begun += 1;
-                open.accesses.insert(open.begun, access);
-                number = Some(open.begun);
+    fn begin(&self, path: &Path, blocks_host: bool) -> io::Result<PendingIoGuard> {
+        let closed_error = || io::Error::other("its step was given up");
+        let locks = self.locks.as_ref().filter(|_| blocks_host);
+        let locks = locks.map(|locks| locks.upgrade().ok_or_else(closed_error)).transpose()?;
+
+        let access = PendingIo { path: path.to_owned(), started_at: Instant::now(), blocks_host };
+        let mut id = None;
+        self.state.send_if_modified(|state| {
+            if !state.is_closed {
+                state.last_id += 1;
+                state.accesses.insert(state.last_id, access);
+                id = Some(state.last_id);
             }
             false
         });
-        let number = number.ok_or_else(over)?;
-        Ok(PendingIoGuard { open: Arc::clone(&self.open), number, _locks: locks })
+
+        let id = id.ok_or_else(closed_error)?;
+        Ok(PendingIoGuard { state: Arc::clone(&self.state), id, _locks: locks })
     }
 
     /// Marks the call as over: no new access may begin.
     pub fn close(&self) {
-        self.open.send_modify(|open| open.is_over = true);
+        self.state.send_modify(|state| state.is_closed = true);
     }
 
     pub fn is_closed(&self) -> bool {
-        self.open.borrow().is_over
+        self.state.borrow().is_closed
     }
 
     /// Returns the access that is being waited for: a change before any other, else the oldest one.
     pub fn oldest_pending(&self) -> Option<PendingIo> {
-        let open = self.open.borrow();
-        let change = open.accesses.values().find(|access| access.holds_host);
-        change.or_else(|| open.accesses.values().next()).cloned()
+        let state = self.state.borrow();
+        let change = state.accesses.values().find(|access| access.blocks_host);
+        change.or_else(|| state.accesses.values().next()).cloned()
     }
 
     /// Waits until no change is in flight.
     pub async fn wait_for_writes(&self) {
-        let rests = |open: &IoState| !open.accesses.values().any(|access| access.holds_host);
+        let has_no_writes =
+            |state: &IoState| !state.accesses.values().any(|access| access.blocks_host);
         // An error is impossible while `self` keeps the sender.
-        drop(self.open.subscribe().wait_for(rests).await);
+        drop(self.state.subscribe().wait_for(has_no_writes).await);
     }
 }
 
@@ -149,7 +152,7 @@ impl TrackedDisk {
         path: &Path,
         read: impl FnOnce(&dyn Disk) -> io::Result<T>,
     ) -> io::Result<T> {
-        let _accessing = self.work.begin_read(path)?;
+        let _guard = self.work.begin_read(path)?;
         read(&*self.disk)
     }
 
@@ -158,7 +161,7 @@ impl TrackedDisk {
         path: &Path,
         write: impl FnOnce(&dyn Disk) -> io::Result<T>,
     ) -> io::Result<T> {
-        let _accessing = self.work.begin(path, !self.is_backup_path(path))?;
+        let _guard = self.work.begin(path, !self.is_backup_path(path))?;
         write(&*self.disk)
     }
 

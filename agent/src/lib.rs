@@ -1,7 +1,8 @@
 //! The host agent: probes its own host and executes the host sequence of a rollout.
 //!
-//! All decisions are made in `grayfin_agent_core`, which does no IO. This crate has everything that observes or acts.
-//! `docs/develop/architecture.md` says what each module is for, and which may use which.
+//! All decisions are made in `grayfin_agent_core`, which does no IO. This crate has everything that
+//! observes or acts. `docs/develop/architecture.md` says what each module is for, and which may use
+//! which.
 
 pub mod backup;
 pub mod canary;

@@ -9,7 +9,8 @@ const COMMIT: &str = git_version::git_version!(
 );
 
 fn main() -> ExitCode {
-    // Before any thread starts: this process may be the small helper that starts a node or watches a script.
+    // Before any thread starts: this process may be the small helper that starts a node or watches
+    // a script.
     if let Some(code) = grayfin_agent::process::launch::entry() {
         return code;
     }

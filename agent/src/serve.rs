@@ -29,7 +29,8 @@ pub enum Error {
         #[source]
         source: io::Error,
     },
-    /// The boot id cannot be read; without it a reboot in the middle of a sequence would go unnoticed.
+    /// The boot id cannot be read; without it a reboot in the middle of a sequence would go
+    /// unnoticed.
     #[error("read the boot id from /proc")]
     Boot(#[source] io::Error),
     /// The ledger cannot be used.
@@ -54,22 +55,22 @@ impl Error {
     }
 }
 
-/// How long a host agent waits for another one's locks. One that was killed may take a moment to be gone: the kernel
-/// releases its locks when its last thread has exited.
+/// How long a host agent waits for another one's locks. One that was killed may take a moment to be
+/// gone: the kernel releases its locks when its last thread has exited.
 const LOCK_PATIENCE: Duration = Duration::from_secs(3);
 /// The delay between retries.
 const LOCK_PAUSE: Duration = Duration::from_millis(50);
 
 /// Takes the locks; the error says who holds them.
 async fn take_locks(settings: &AgentConfig) -> Result<Locks, ledger::Error> {
-    let until = Instant::now() + LOCK_PATIENCE;
+    let deadline = Instant::now() + LOCK_PATIENCE;
     loop {
         let folders = settings.installations.iter().map(|i| i.server_dir.as_path());
         match run_blocking(|| Locks::acquire(&settings.state_dir, folders)) {
-            Err(ledger::Error::Locked { .. }) if Instant::now() < until => {
+            Err(ledger::Error::Locked { .. }) if Instant::now() < deadline => {
                 tokio::time::sleep(LOCK_PAUSE).await;
             }
-            taken => return taken,
+            result => return result,
         }
     }
 }
@@ -80,7 +81,7 @@ pub struct Backends<E, L, C> {
     /// Executes steps.
     pub executor: Arc<E>,
     /// Observes the host and its nodes.
-    pub look: Arc<L>,
+    pub prober: Arc<L>,
     /// Creates the canary, given the ledger and the channel for its transient reports.
     pub canary: C,
 }
@@ -89,7 +90,7 @@ pub struct Backends<E, L, C> {
 pub async fn serve<E, L, C, M>(
     settings: Arc<AgentConfig>,
     generation: Generation,
-    hands: Backends<E, L, M>,
+    backends: Backends<E, L, M>,
 ) -> Result<(), Error>
 where
     E: Executor,
@@ -101,15 +102,17 @@ where
         .map_err(|e| Error::StateDir { folder: settings.state_dir.clone(), source: e.into() })?;
     let locks = Arc::new(take_locks(&settings).await?);
     let boot_id = grayfin_proto::boot::boot_id().map_err(Error::Boot)?;
-    let marks = settings.installations.iter().map(|i| i.backup_dir.clone());
+
+    let mark_dirs = settings.installations.iter().map(|i| i.backup_dir.clone());
     let ledger = run_blocking(|| Ledger::open(&settings.state_dir, &settings.host))?;
-    let ledger = Arc::new(run_blocking(|| ledger.with_high_water_marks(marks, generation)));
+    let ledger = Arc::new(run_blocking(|| ledger.with_high_water_marks(mark_dirs, generation)));
     tracing::info!(
         host = %settings.host, config = %settings.file.display(), %generation, boot_id,
         version = env!("CARGO_PKG_VERSION"), ledger = %ledger.id(), position = ledger.position(),
         open_lock = ?ledger.state(|state| state.open_token().map(|token| token.0)),
         "host agent started"
     );
+
     // Before the first connection: nodes that are down cannot defend their ports.
     dial::avoid_ports(
         ledger
@@ -119,16 +122,18 @@ where
             })
             .unwrap_or_default(),
     );
+
     let (link, link_loop) = Link::new(
         Arc::clone(&settings),
         Arc::clone(&ledger),
         generation,
         boot_id.clone(),
-        hands.executor.traffic_hooks(),
+        backends.executor.traffic_hooks(),
     );
-    let canary = Arc::new((hands.canary)(&ledger, link.canary_sender()));
-    let parts = RunnerContext {
-        executor: hands.executor,
+    let canary = Arc::new((backends.canary)(&ledger, link.canary_sender()));
+
+    let context = RunnerContext {
+        executor: backends.executor,
         locks,
         ledger,
         settings,
@@ -137,15 +142,16 @@ where
         trust: link.watch_trust(),
         readmission_request: link.watch_readmission(),
     };
-    let runner = Runner::new(parts, Arc::clone(&link) as Arc<dyn Coordination>)?;
+    let runner = Runner::new(context, Arc::clone(&link) as Arc<dyn Coordination>)?;
+
     // In its own task: it waits for its journals, and the link must not.
-    let mut apart = tokio::task::JoinSet::new();
-    apart.spawn(CanaryLoop::new(canary, link).run());
+    let mut canary_task = tokio::task::JoinSet::new();
+    canary_task.spawn(CanaryLoop::new(canary, link).run());
     tokio::select! {
-        ended = runner.run() => ended.map_err(Error::from),
-        ended = link_loop.run(hands.look) => ended.map_err(Error::from),
-        Some(ended) = apart.join_next() => match ended {
-            Ok(ended) => ended.map_err(Error::from),
+        result = runner.run() => result.map_err(Error::from),
+        result = link_loop.run(backends.prober) => result.map_err(Error::from),
+        Some(result) = canary_task.join_next() => match result {
+            Ok(result) => result.map_err(Error::from),
             Err(e) if e.is_panic() => std::panic::resume_unwind(e.into_panic()),
             Err(_) => Ok(()),
         },

@@ -34,8 +34,8 @@ use crate::{
     process,
 };
 
-pub(crate) fn process_error(error: &process::Error, doing: &str) -> StepError {
-    StepError::new(error.code(), format!("{doing}: {}", error_chain(error)))
+pub(crate) fn process_error(error: &process::Error, action: &str) -> StepError {
+    StepError::new(error.code(), format!("{action}: {}", error_chain(error)))
 }
 
 /// A step's result for operators: `4 of 4 processes gone after 1.2 s`.
@@ -64,7 +64,8 @@ impl StepError {
     }
 }
 
-/// The name under which steps record a value in the ledger, with the value's type. Names are stored: never change one.
+/// The name under which steps record a value in the ledger, with the value's type. Names are
+/// stored: never change one.
 #[derive(Debug, Clone)]
 pub struct Key<T> {
     name: Cow<'static, str>,
@@ -107,8 +108,8 @@ pub struct StepInput {
     pub host_plan: HostPlan,
     /// The host agent's state directory.
     pub state_dir: PathBuf,
-    /// This sequence's own directory, created by the runner and removed after the close. It is under `state_dir`, on
-    /// the ledger's file system, so for small files only.
+    /// This sequence's own directory, created by the runner and removed after the close. It is
+    /// under `state_dir`, on the ledger's file system, so for small files only.
     pub work_dir: PathBuf,
 }
 
@@ -149,8 +150,8 @@ pub trait Coordination: Send + Sync {
         target: &'a Path,
     ) -> Boxed<'a, Result<(), StepError>>;
 
-    /// Waits until the temporary settings are reapplied to this host's DolphinDB controller, which lost them in its
-    /// restart (S10). The error says why they are not.
+    /// Waits until the temporary settings are reapplied to this host's DolphinDB controller, which
+    /// lost them in its restart (S10). The error says why they are not.
     fn reapply_settings<'a>(&'a self, _work: &'a StepInput) -> Boxed<'a, Result<(), String>> {
         Box::pin(std::future::ready(Ok(())))
     }
@@ -165,81 +166,95 @@ pub trait ReportSink: Send + Sync {
 /// What one call of a step is given. Cheap to clone; clones share everything.
 #[derive(Clone)]
 pub struct Context {
-    work: Arc<StepInput>,
+    input: Arc<StepInput>,
     step: Step,
     undo: bool,
     deadline: Instant,
-    stop: Canceller,
-    records: Arc<dyn StepLedger>,
+    canceller: Canceller,
+    ledger: Arc<dyn StepLedger>,
     coordination: Arc<dyn Coordination>,
-    reporting: Arc<dyn ReportSink>,
-    busy: Arc<watch::Sender<usize>>,
-    files: IoTracker,
+    reports: Arc<dyn ReportSink>,
+    blocking_count: Arc<watch::Sender<usize>>,
+    io_tracker: IoTracker,
     attempt: u32,
 }
 
 impl fmt::Debug for Context {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Context")
-            .field("host", &self.work.host)
-            .field("token", &self.work.token)
+            .field("host", &self.input.host)
+            .field("token", &self.input.token)
             .field("step", &self.step)
             .field("undo", &self.undo)
             .finish_non_exhaustive()
     }
 }
 
-/// How long to wait for a permit. A coordinator failover takes about 5 s (3 s to detect the dead link, 1 to 2 s for the
-/// election). This allows for three of those, and for their facts to be fresh again (15 s).
+/// How long to wait for a permit. A coordinator failover takes about 5 s (3 s to detect the dead
+/// link, 1 to 2 s for the election). This allows for three of those, and for their facts to be
+/// fresh again (15 s).
 const PERMIT_LIMIT: Duration = Duration::from_secs(30);
 
 impl Context {
-    /// Creates the context of one sequence; the runner derives one per call with [`Self::for_step`].
+    /// Creates the context of one sequence; the runner derives one per call with
+    /// [`Self::for_step`].
     pub fn new(
-        work: Arc<StepInput>,
-        records: Arc<dyn StepLedger>,
+        input: Arc<StepInput>,
+        ledger: Arc<dyn StepLedger>,
         coordination: Arc<dyn Coordination>,
-        reporting: Arc<dyn ReportSink>,
+        reports: Arc<dyn ReportSink>,
     ) -> Self {
         Self {
-            work,
+            input,
             step: Step::Stage,
             undo: false,
             deadline: Instant::now(),
-            stop: Canceller::default(),
-            records,
+            canceller: Canceller::default(),
+            ledger,
             coordination,
-            reporting,
-            busy: Arc::new(watch::Sender::new(0)),
-            files: IoTracker::default(),
+            reports,
+            blocking_count: Arc::new(watch::Sender::new(0)),
+            io_tracker: IoTracker::default(),
             attempt: 1,
         }
     }
 
     /// Derives the context for one call of `step`, with its timeout and canceller.
     #[must_use]
-    pub fn for_step(&self, step: Step, undo: bool, limit: Duration, stop: Canceller) -> Self {
-        Self { step, undo, stop, deadline: Instant::now() + limit, ..self.clone() }
+    pub fn for_step(
+        &self,
+        step: Step,
+        undo: bool,
+        timeout: Duration,
+        canceller: Canceller,
+    ) -> Self {
+        Self { step, undo, canceller, deadline: Instant::now() + timeout, ..self.clone() }
     }
 
-    /// Derives the context of the next call, isolated from any work that an earlier call left running. For the runner.
+    /// Derives the context of the next call, isolated from any work that an earlier call left
+    /// running. For the runner.
     #[must_use]
-    pub fn for_call(&self, files: &IoTracker) -> Self {
-        Self { busy: Arc::default(), files: files.for_next_call(), ..self.clone() }
+    pub fn for_call(&self, io_tracker: &IoTracker) -> Self {
+        Self {
+            blocking_count: Arc::default(),
+            io_tracker: io_tracker.for_next_call(),
+            ..self.clone()
+        }
     }
 
-    /// Derives a context for each other installation of this host, to probe it. Its plan names none of its nodes.
+    /// Derives a context for each other installation of this host, to probe it. Its plan names none
+    /// of its nodes.
     pub(crate) fn for_other_installations(&self) -> Vec<Self> {
-        let of = |installation: &Arc<Installation>| {
-            let work = StepInput {
+        let context_for = |installation: &Arc<Installation>| {
+            let input = StepInput {
                 installation: Arc::clone(installation),
                 plan: Arc::new(Plan { hosts: Vec::new(), down: None, ..self.plan().clone() }),
-                host_plan: HostPlan::minimal(self.work.host.clone()),
+                host_plan: HostPlan::minimal(self.input.host.clone()),
                 ..self.input().clone()
             };
-            Self { work: Arc::new(work), ..self.clone() }
+            Self { input: Arc::new(input), ..self.clone() }
         };
-        self.work.beside.iter().map(of).collect()
+        self.input.beside.iter().map(context_for).collect()
     }
 
     /// Sets the deadline, which may be in the past.
@@ -250,12 +265,13 @@ impl Context {
 
     /// The tracker of this call's file I/O.
     pub fn io_tracker(&self) -> &IoTracker {
-        &self.files
+        &self.io_tracker
     }
 
-    /// Registers a change to the host that bypasses the disk trait. Fails if this call was abandoned.
+    /// Registers a change to the host that bypasses the disk trait. Fails if this call was
+    /// abandoned.
     pub fn begin_change(&self, path: &Path) -> Result<PendingIoGuard, StepError> {
-        self.files.begin_write(path).map_err(|_| self.cancel_error(CancelReason::Deadline))
+        self.io_tracker.begin_write(path).map_err(|_| self.cancel_error(CancelReason::Deadline))
     }
 
     /// Sets the attempt number of the step. For the runner.
@@ -265,26 +281,27 @@ impl Context {
     }
 
     pub fn input(&self) -> &StepInput {
-        &self.work
+        &self.input
     }
 
-    /// The tracing span of everything that this host does for the rollout. At `error` level, so that no filter hides it.
+    /// The tracing span of everything that this host does for the rollout. At `error` level, so
+    /// that no filter hides it.
     pub(crate) fn span(&self) -> Span {
         let StepInput { rollout, installation, host, .. } = self.input();
         tracing::error_span!("rollout", %rollout, cluster = %installation.cluster, %host)
     }
 
     pub fn installation(&self) -> &Arc<Installation> {
-        &self.work.installation
+        &self.input.installation
     }
 
     pub fn plan(&self) -> &Plan {
-        &self.work.plan
+        &self.input.plan
     }
 
     /// Returns this host's part of the plan.
     pub fn host_plan(&self) -> &HostPlan {
-        &self.work.host_plan
+        &self.input.host_plan
     }
 
     /// Returns how the software is replaced.
@@ -294,12 +311,12 @@ impl Context {
 
     /// The lock's fencing token; 0 while staging.
     pub fn token(&self) -> Token {
-        self.work.token
+        self.input.token
     }
 
     /// This sequence's own directory. See [`StepInput::work_dir`].
     pub fn work_dir(&self) -> &Path {
-        &self.work.work_dir
+        &self.input.work_dir
     }
 
     /// The step that this context was created for.
@@ -333,30 +350,32 @@ impl Context {
 
     /// Whether the first-start intent is durable: from then on nothing is undone.
     pub fn has_first_start(&self) -> bool {
-        self.records.has_first_start()
+        self.ledger.has_first_start()
     }
 
-    /// The nodes that this lock has stopped, if undoing that failed and an operator retries: they may still be down.
+    /// The nodes that this lock has stopped, if undoing that failed and an operator retries: they
+    /// may still be down.
     pub fn nodes_left_down(&self) -> Option<Vec<NodeAlias>> {
-        self.records.nodes_left_down()
+        self.ledger.nodes_left_down()
     }
 
-    /// Whether an operator's order began this attempt. Otherwise it resumes after a crash of the host agent, or retries
-    /// a failed start and join automatically.
+    /// Whether an operator's order began this attempt. Otherwise it resumes after a crash of the
+    /// host agent, or retries a failed start and join automatically.
     pub fn is_ordered(&self) -> bool {
-        self.attempt == 1 && !self.records.is_auto_retry()
+        self.attempt == 1 && !self.ledger.is_auto_retry()
     }
 
-    /// Whether nodes may have written something since the backup: the undo failed, and an operator retries.
+    /// Whether nodes may have written something since the backup: the undo failed, and an operator
+    /// retries.
     pub fn is_backup_suspect(&self) -> bool {
-        self.records.is_backup_suspect()
+        self.ledger.is_backup_suspect()
     }
 
     /// Fails when the step has to stop: it was aborted, or its deadline has passed.
     pub fn check_cancelled(&self) -> Result<(), StepError> {
-        match self.stop.reason() {
+        match self.canceller.reason() {
             Some(why) => Err(self.cancel_error(why)),
-            None if self.remaining().is_zero() || self.files.is_closed() => {
+            None if self.remaining().is_zero() || self.io_tracker.is_closed() => {
                 Err(self.cancel_error(CancelReason::Deadline))
             }
             None => Ok(()),
@@ -367,53 +386,54 @@ impl Context {
     pub async fn with_deadline<T>(&self, future: impl Future<Output = T>) -> Result<T, StepError> {
         tokio::select! {
             biased;
-            why = self.stop.wait() => Err(self.cancel_error(why)),
+            why = self.canceller.wait() => Err(self.cancel_error(why)),
             () = tokio::time::sleep_until(self.deadline) => Err(self.cancel_error(CancelReason::Deadline)),
-            done = future => Ok(done),
+            result = future => Ok(result),
         }
     }
 
     /// Runs work that blocks a thread (copying, hashing, unzipping). The work must call
-    /// [`Self::check_cancelled`] often (at least every 100 ms or 4 MiB). Even if the returned future is dropped, the
-    /// runner waits for the work's end, unless it hangs: see [`crate::io_tracker`].
+    /// [`Self::check_cancelled`] often (at least every 100 ms or 4 MiB). Even if the returned
+    /// future is dropped, the runner waits for the work's end, unless it hangs: see
+    /// [`crate::io_tracker`].
     pub async fn run_blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Self) -> Result<T, StepError> + Send + 'static,
     ) -> Result<T, StepError> {
         let ctx = self.clone();
-        let busy = BlockingGuard::new(&self.busy);
+        let guard = BlockingGuard::new(&self.blocking_count);
         let span = Span::current();
-        let joined = tokio::task::spawn_blocking(move || {
-            let _busy = busy;
+        let task = tokio::task::spawn_blocking(move || {
+            let _guard = guard;
             span.in_scope(|| work(&ctx))
         });
-        joined.await.unwrap_or_else(|e| {
+        task.await.unwrap_or_else(|e| {
             Err(StepError::new(Code::Internal, format!("step `{}` broke off: {e}", self.step)))
         })
     }
 
     /// Waits until no work of [`Self::run_blocking`] runs any more. For the runner.
     pub async fn wait_for_blocking(&self) {
-        let mut busy = self.busy.subscribe();
+        let mut blocking_count = self.blocking_count.subscribe();
         // An error is impossible while `self` keeps the sender.
-        drop(busy.wait_for(|count| *count == 0).await);
+        drop(blocking_count.wait_for(|count| *count == 0).await);
     }
 
-    /// Requests a fresh permit from the coordinator to take `nodes` down. Waits while no leading coordinator is
-    /// reachable, at most 30 s and at most until the step's deadline.
+    /// Requests a fresh permit from the coordinator to take `nodes` down. Waits while no leading
+    /// coordinator is reachable, at most 30 s and at most until the step's deadline.
     pub async fn request_permit(&self, nodes: &[NodeAlias]) -> Result<StopPermit, StepError> {
         self.check_cancelled()?;
-        let limit = PERMIT_LIMIT.min(self.remaining());
-        let asking = self.coordination.request_permit(&self.work, nodes, limit);
-        let answered = self.with_deadline(asking).await?;
+        let timeout = PERMIT_LIMIT.min(self.remaining());
+        let request = self.coordination.request_permit(&self.input, nodes, timeout);
+        let response = self.with_deadline(request).await?;
         if !mutant_active("go-given") {
-            answered?;
+            response?;
         }
-        Ok(StopPermit { nodes: nodes.to_vec(), asked_at: Instant::now() })
+        Ok(StopPermit { nodes: nodes.to_vec(), granted_at: Instant::now() })
     }
 
-    /// Durably records that the permit's nodes go down now, and captures `marks` with the same entry. Act immediately
-    /// after `Ok`. The permit may expire while the entry is written.
+    /// Durably records that the permit's nodes go down now, and captures `marks` with the same
+    /// entry. Act immediately after `Ok`. The permit may expire while the entry is written.
     pub fn record_going_down(
         &self,
         permit: StopPermit,
@@ -426,34 +446,34 @@ impl Context {
     }
 
     fn append(&self, event: Event) -> Result<(), StepError> {
-        let _changing = self.begin_change(&self.work.state_dir)?;
-        self.records.append(event)
+        let _changing = self.begin_change(&self.input.state_dir)?;
+        self.ledger.append(event)
     }
 
     /// Records an original value unless one is recorded under `key`; returns the recorded one.
     pub fn capture<T: Serialize + DeserializeOwned>(
         &self,
-        typed: &Key<T>,
+        typed_key: &Key<T>,
         value: &T,
     ) -> Result<T, StepError> {
-        let key = typed.name();
-        if self.records.captured(key).is_none() {
+        let key = typed_key.name();
+        if self.ledger.captured(key).is_none() {
             let value = to_json(key, value)?;
             self.append(Event::Captured { key: key.to_owned(), value })?;
         }
-        self.captured(typed)?
+        self.captured(typed_key)?
             .ok_or_else(|| StepError::new(Code::Internal, format!("`{key}` was not recorded")))
     }
 
     /// Reads what was captured under `key` in this lock.
     pub fn captured<T: DeserializeOwned>(&self, key: &Key<T>) -> Result<Option<T>, StepError> {
         let key = key.name();
-        self.records.captured(key).map(|value| from_json(key, value)).transpose()
+        self.ledger.captured(key).map(|value| from_json(key, value)).transpose()
     }
 
     /// Whether an operator vouches for a fact that this host's nodes do not report.
     pub fn is_vouched(&self, fact: VouchedFact) -> bool {
-        self.records.captured(&fact.key()).is_some()
+        self.ledger.captured(&fact.key()).is_some()
     }
 
     /// Appends a line to this step's journal. Blocks for the time of an fsync.
@@ -470,41 +490,42 @@ impl Context {
         key: &Key<T>,
     ) -> Result<Vec<T>, StepError> {
         let key = key.name();
-        self.records.journal(step, key).into_iter().map(|value| from_json(key, value)).collect()
+        self.ledger.journal(step, key).into_iter().map(|value| from_json(key, value)).collect()
     }
 
     /// Fetches a file of the plan from the coordinator. See [`Coordination::fetch_package`].
     pub async fn fetch_package(&self, package: &Package, target: &Path) -> Result<(), StepError> {
-        self.with_deadline(self.coordination.fetch_package(&self.work, package, target)).await?
+        self.with_deadline(self.coordination.fetch_package(&self.input, package, target)).await?
     }
 
     /// See [`Coordination::reapply_settings`].
     pub async fn reapply_settings(&self) -> Result<(), String> {
-        self.coordination.reapply_settings(&self.work).await
+        self.coordination.reapply_settings(&self.input).await
     }
 
     /// Reports the step's progress. May be called often; the runner throttles it.
     pub fn report_progress(&self, done: u64, total: u64, unit: &str) {
-        let happened = ReportKind::Progress { done, total, unit: unit.to_owned() };
-        self.reporting.send_transient(self.step, self.undo, happened);
+        let report = ReportKind::Progress { done, total, unit: unit.to_owned() };
+        self.reports.send_transient(self.step, self.undo, report);
     }
 
     /// Reports a node's new state: see [`ReportKind::Node`].
     pub fn report_node(&self, alias: &NodeAlias, state: &str) {
-        let happened = ReportKind::Node { alias: alias.clone(), state: state.to_owned() };
-        self.reporting.send_transient(self.step, self.undo, happened);
+        let report = ReportKind::Node { alias: alias.clone(), state: state.to_owned() };
+        self.reports.send_transient(self.step, self.undo, report);
     }
 
-    /// Reports that a node does not start, and for how long it is retried: an operator may have to help.
-    pub fn report_start_failure(&self, alias: &NodeAlias, why: &str, left: Duration) {
-        let left = format_duration(millis(left));
-        let message = format!("`{alias}` does not start, and is retried for {left}: {why}");
+    /// Reports that a node does not start, and for how long it is retried: an operator may have to
+    /// help.
+    pub fn report_start_failure(&self, alias: &NodeAlias, why: &str, remaining: Duration) {
+        let remaining = format_duration(millis(remaining));
+        let message = format!("`{alias}` does not start, and is retried for {remaining}: {why}");
         self.report_problem(StepError::new(Code::StartFailed, message));
     }
 
     /// Reports what keeps the step waiting.
     pub fn report_problem(&self, StepError { code, message }: StepError) {
-        self.reporting.send_transient(self.step, self.undo, ReportKind::Failed { code, message });
+        self.reports.send_transient(self.step, self.undo, ReportKind::Failed { code, message });
     }
 
     /// Reports that a volume blocks this call. For the runner.
@@ -514,14 +535,14 @@ impl Context {
             access.path.display(),
             format_duration(millis(access.elapsed()))
         );
-        if self.files.is_closed() {
+        if self.io_tracker.is_closed() {
             message.push_str(
-                ". The step is given up, but this change may still happen: nothing is undone or started on this host \
-                 until it has returned, or the machine was restarted",
+                ". The step is given up, but this change may still happen: nothing is undone or \
+                 started on this host until it has returned, or the machine was restarted",
             );
         }
-        let happened = ReportKind::Failed { code: Code::VolumeSilent, message };
-        self.reporting.send_transient(self.step, self.undo, happened);
+        let report = ReportKind::Failed { code: Code::VolumeSilent, message };
+        self.reports.send_transient(self.step, self.undo, report);
     }
 
     fn cancel_error(&self, why: CancelReason) -> StepError {
@@ -563,7 +584,8 @@ fn to_json<T: Serialize>(key: &str, value: &T) -> Result<Value, StepError> {
 fn from_json<T: DeserializeOwned>(key: &str, value: Value) -> Result<T, StepError> {
     serde_json::from_value(value).map_err(|e| {
         let message = format!(
-            "the recorded `{key}` cannot be read ({e}): use the version of `grayfin-agent` that wrote it"
+            "the recorded `{key}` cannot be read ({e}): use the version of `grayfin-agent` that \
+             wrote it"
         );
         StepError::new(Code::LedgerCorrupt, message)
     })
@@ -591,12 +613,12 @@ impl Default for Canceller {
 impl Canceller {
     /// Requests cancellation; the first reason wins.
     pub fn cancel(&self, why: CancelReason) {
-        self.0.send_if_modified(|now| {
-            let first = now.is_none();
-            if first {
-                *now = Some(why);
+        self.0.send_if_modified(|reason| {
+            let is_first = reason.is_none();
+            if is_first {
+                *reason = Some(why);
             }
-            first
+            is_first
         });
     }
 
@@ -607,12 +629,12 @@ impl Canceller {
 
     /// Waits until cancellation is requested.
     pub async fn wait(&self) -> CancelReason {
-        let mut seen = self.0.subscribe();
+        let mut receiver = self.0.subscribe();
         loop {
-            if let Some(why) = *seen.borrow_and_update() {
+            if let Some(why) = *receiver.borrow_and_update() {
                 return why;
             }
-            if seen.changed().await.is_err() {
+            if receiver.changed().await.is_err() {
                 // Unreachable: the sender lives in `self`.
                 std::future::pending::<()>().await;
             }
@@ -624,70 +646,71 @@ impl Canceller {
 const SHORTEST: Duration = Duration::from_millis(5);
 /// The longest delay: what takes seconds may be noticed a fifth of a second late.
 const LONGEST: Duration = Duration::from_millis(200);
-/// A delay is the time waited so far divided by this. On average a twentieth of the wait is lost to polling late, and
-/// waiting a second takes about forty polls.
+/// A delay is the time waited so far divided by this. On average a twentieth of the wait is lost to
+/// polling late, and waiting a second takes about forty polls.
 const PART: u32 = 10;
 
-/// A log write ends a delay no earlier than the time waited so far divided by this: a node may log thousands of lines a
-/// second, also for our probes.
+/// A log write ends a delay no earlier than the time waited so far divided by this: a node may log
+/// thousands of lines a second, also for our probes.
 const PART_AFTER_LINE: u32 = 100;
 
-/// Growing delays between polls, within the step's timeout. A write to a node's log ends a delay early, since a node
-/// that opens its port mostly logs it.
+/// Growing delays between polls, within the step's timeout. A write to a node's log ends a delay
+/// early, since a node that opens its port mostly logs it.
 #[derive(Debug)]
 pub(crate) struct Poller {
-    begun: Instant,
+    started_at: Instant,
     logs: WriteWatcher,
 }
 
 impl Default for Poller {
     fn default() -> Self {
-        Self { begun: Instant::now(), logs: WriteWatcher::default() }
+        Self { started_at: Instant::now(), logs: WriteWatcher::default() }
     }
 }
 
 impl Poller {
     /// A poller whose delays end early on a write to one of these logs.
     pub(crate) fn with_log_wakeup<'a>(logs: impl IntoIterator<Item = &'a Path>) -> Self {
-        Self { begun: Instant::now(), logs: WriteWatcher::for_files(logs) }
+        Self { started_at: Instant::now(), logs: WriteWatcher::for_files(logs) }
     }
 
     /// Starts over with the shortest delay.
     pub(crate) fn reset(&mut self) {
-        self.begun = Instant::now();
+        self.started_at = Instant::now();
     }
 
-    /// Waits a little longer than the last time. Returns whether a log write ended the wait. Fails when the step has to
-    /// stop.
+    /// Waits a little longer than the last time. Returns whether a log write ended the wait. Fails
+    /// when the step has to stop.
     pub(crate) async fn pause(&mut self, ctx: &Context) -> Result<bool, StepError> {
-        let (now, waited) = (Instant::now(), self.begun.elapsed());
-        let next = (waited / PART).clamp(SHORTEST, LONGEST);
-        let line = async {
+        let now = Instant::now();
+        let elapsed = self.started_at.elapsed();
+        let delay = (elapsed / PART).clamp(SHORTEST, LONGEST);
+        let log_write = async {
             self.logs.changed().await;
-            if next > SHORTEST {
-                tokio::time::sleep_until(now + waited / PART_AFTER_LINE).await;
+            if delay > SHORTEST {
+                tokio::time::sleep_until(now + elapsed / PART_AFTER_LINE).await;
             }
         };
-        Ok(ctx.with_deadline(tokio::time::timeout_at(now + next, line)).await?.is_ok())
+        Ok(ctx.with_deadline(tokio::time::timeout_at(now + delay, log_write)).await?.is_ok())
     }
 }
 
-/// A permit older than this is not used: the cluster may have changed. The S4 probes between the grant and the action
-/// take well under a second on a healthy cluster. With slow controllers, or a host that is down, they take longer: then
-/// another permit is requested after them.
+/// A permit older than this is not used: the cluster may have changed. The S4 probes between the
+/// grant and the action take well under a second on a healthy cluster. With slow controllers, or a
+/// host that is down, they take longer: then another permit is requested after them.
 pub const PERMIT_FRESH_MAX: Duration = Duration::from_secs(5);
 
 /// A fresh permission to take nodes down; used up by [`Context::record_going_down`].
 #[derive(Debug)]
 pub struct StopPermit {
     pub(crate) nodes: Vec<NodeAlias>,
-    asked_at: Instant,
+    granted_at: Instant,
 }
 
 impl StopPermit {
     /// The time since it was granted.
     pub(crate) fn age(&self) -> Duration {
-        self.asked_at.elapsed()
+        self.granted_at.elapsed()
     }
 
     /// Fails if it has expired, with `why` as the cause.
@@ -695,8 +718,8 @@ impl StopPermit {
         if check_rule("go-fresh", self.age() <= PERMIT_FRESH_MAX) {
             return Ok(());
         }
-        let (age, max) =
-            (format_duration(millis(self.age())), format_duration(millis(PERMIT_FRESH_MAX)));
+        let age = format_duration(millis(self.age()));
+        let max = format_duration(millis(PERMIT_FRESH_MAX));
         Err(StepError::new(
             Code::NoPermit,
             format!("the permit is {age} old, more than {max}: {why}"),

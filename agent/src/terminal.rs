@@ -77,8 +77,8 @@ pub(crate) fn confirm_default_no(
 
 /// The error for a certificate and key that do not match.
 pub(crate) fn cert_mismatch(file: &Path, error: &CertMismatch) -> CliError {
-    let words = format!("`[tls]` of `{}`: {}", file.display(), error_chain(error));
-    CliError::usage(Some(Code::BadIdentity), words)
+    let message = format!("`[tls]` of `{}`: {}", file.display(), error_chain(error));
+    CliError::usage(Some(Code::BadIdentity), message)
 }
 
 /// The host agent as a service.
@@ -101,12 +101,13 @@ pub(crate) struct AgentDirs {
 }
 
 impl AgentDirs {
-    /// The system directories for root. For other users, or if `dir` is given, one directory for everything.
+    /// The system directories for root. For other users, or if `dir` is given, one directory for
+    /// everything.
     pub(crate) fn resolve(dir: Option<&Path>) -> Result<Self, CliError> {
-        let root = rustix::process::geteuid().is_root();
+        let is_root = rustix::process::geteuid().is_root();
         let dir = match dir {
             Some(dir) => dir.to_owned(),
-            None if root => {
+            None if is_root => {
                 let service = SERVICE.if_supported();
                 return Ok(Self {
                     config: PathBuf::from("/etc/grayfin/agent.toml"),
@@ -126,6 +127,7 @@ impl AgentDirs {
                 home.join(".grayfin-agent")
             }
         };
+
         let dir = std::path::absolute(dir).map_err(|e| CliError::usage(None, e.to_string()))?;
         Ok(Self {
             config: dir.join("agent.toml"),
@@ -156,7 +158,7 @@ impl AgentDirs {
 
 /// The configuration file of this account's host agent, if `join` created one.
 fn user_config_path() -> Option<PathBuf> {
-    AgentDirs::resolve(None).ok().map(|places| places.config)
+    AgentDirs::resolve(None).ok().map(|dirs| dirs.config)
 }
 
 /// The default path of the configuration.
@@ -171,12 +173,13 @@ pub(crate) struct ConfigArg {
 }
 
 impl ConfigArg {
-    /// The configuration file. If the default one does not exist, falls back to the one that `join` created without
-    /// root.
+    /// The configuration file. If the default one does not exist, falls back to the one that `join`
+    /// created without root.
     pub(crate) fn file(&self) -> PathBuf {
-        let usual = self.config == Path::new(CONFIG) && !self.config.exists();
-        let own = usual.then(user_config_path).flatten().filter(|file| file.exists());
-        own.unwrap_or_else(|| self.config.clone())
+        let is_default_missing = self.config == Path::new(CONFIG) && !self.config.exists();
+        let user_config =
+            is_default_missing.then(user_config_path).flatten().filter(|file| file.exists());
+        user_config.unwrap_or_else(|| self.config.clone())
     }
 }
 
@@ -195,34 +198,34 @@ pub(crate) struct InstallationArgs {
 pub(crate) struct CliError {
     pub(crate) exit: u8,
     pub(crate) code: Option<Code>,
-    pub(crate) words: String,
+    pub(crate) message: String,
 }
 
 impl CliError {
     /// Refused, or failed for a reason that the user can act on.
     pub(crate) fn refused(code: Code, error: &(dyn std::error::Error + 'static)) -> Self {
-        Self { exit: 1, code: Some(code), words: error_chain(error) }
+        Self { exit: 1, code: Some(code), message: error_chain(error) }
     }
 
     /// Bad command line or configuration.
-    pub(crate) fn usage(code: Option<Code>, words: String) -> Self {
-        Self { exit: 2, code, words }
+    pub(crate) fn usage(code: Option<Code>, message: String) -> Self {
+        Self { exit: 2, code, message }
     }
 
     /// A fault of this binary, or of the machine.
-    pub(crate) fn internal(words: String) -> Self {
-        Self { exit: 70, code: None, words }
+    pub(crate) fn internal(message: String) -> Self {
+        Self { exit: 70, code: None, message }
     }
 
-    /// The human-readable message. The help page of a code is printed by the `grayfin` binary, which is installed next
-    /// to this one.
+    /// The human-readable message. The help page of a code is printed by the `grayfin` binary,
+    /// which is installed next to this one.
     pub(crate) fn render(&self) -> String {
-        let words = &self.words;
+        let message = &self.message;
         self.code.map_or_else(
-            || format!("error: {words}"),
+            || format!("error: {message}"),
             |code| {
                 let title = code.title();
-                format!("error: {code} {words}\nhint: `grayfin help {code}` explains: {title}")
+                format!("error: {code} {message}\nhint: `grayfin help {code}` explains: {title}")
             },
         )
     }
@@ -232,7 +235,7 @@ impl From<io::Error> for CliError {
     fn from(error: io::Error) -> Self {
         // The reader closed the pipe (`grayfin-agent backup list | head`): a normal exit.
         if error.kind() == io::ErrorKind::BrokenPipe {
-            return Self { exit: 0, code: None, words: String::new() };
+            return Self { exit: 0, code: None, message: String::new() };
         }
         Self::internal(format!("write to standard output: {error}"))
     }
@@ -266,41 +269,43 @@ pub(crate) fn load_config(file: &Path) -> Result<AgentConfig, CliError> {
         grayfin_language::keep_names(clusters.chain([config.host.as_str()]));
     };
     AgentConfig::load(file).inspect(keep_names).map_err(|e| {
-        let is = |wanted: io::ErrorKind| matches!(&e, Error::Read { source, .. } if source.kind() == wanted);
-        let remedy = match (is(io::ErrorKind::NotFound), is(io::ErrorKind::PermissionDenied)) {
-            (true, _) => ". `grayfin-agent join` makes it; `--config` names another one",
-            (false, true) => ". Only its owner may: use `sudo`",
-            (false, false) => "",
-        };
+        let has_kind =
+            |kind: io::ErrorKind| matches!(&e, Error::Read { source, .. } if source.kind() == kind);
+        let remedy =
+            match (has_kind(io::ErrorKind::NotFound), has_kind(io::ErrorKind::PermissionDenied)) {
+                (true, _) => ". `grayfin-agent join` makes it; `--config` names another one",
+                (false, true) => ". Only its owner may: use `sudo`",
+                (false, false) => "",
+            };
         CliError::usage(Some(e.code()), error_chain(&e) + remedy)
     })
 }
 
 /// Loads the configuration and picks the installation.
 pub(crate) fn select_installation(
-    chosen: &InstallationArgs,
+    args: &InstallationArgs,
 ) -> Result<(AgentConfig, Arc<Installation>), CliError> {
-    let settings = load_config(&chosen.config.file())?;
-    let found = match (&chosen.cluster, settings.installations.as_slice()) {
+    let config = load_config(&args.config.file())?;
+    let selected = match (&args.cluster, config.installations.as_slice()) {
         (None, [only]) => Some(Arc::clone(only)),
         (None, _) => None,
-        (Some(cluster), _) => settings.installation(cluster).map(Arc::clone),
+        (Some(cluster), _) => config.installation(cluster).map(Arc::clone),
     };
-    let installation = found.ok_or_else(|| {
-        let known: Vec<_> = settings.installations.iter().map(|i| i.cluster.as_str()).collect();
-        CliError::usage(None, format!("name a cluster with `--cluster`: {}", known.join(", ")))
+    let installation = selected.ok_or_else(|| {
+        let clusters: Vec<_> = config.installations.iter().map(|i| i.cluster.as_str()).collect();
+        CliError::usage(None, format!("name a cluster with `--cluster`: {}", clusters.join(", ")))
     })?;
-    Ok((settings, installation))
+    Ok((config, installation))
 }
 
 /// One prober for each installation.
 pub(crate) fn build_probers(
     settings: &AgentConfig,
 ) -> Result<BTreeMap<ClusterId, Prober>, CliError> {
-    let make = |installation: &Arc<Installation>| {
+    let build = |installation: &Arc<Installation>| {
         Ok((installation.cluster.clone(), build_prober(settings, installation)?))
     };
-    settings.installations.iter().map(make).collect()
+    settings.installations.iter().map(build).collect()
 }
 
 /// Creates the prober for an installation's nodes.
@@ -315,6 +320,7 @@ pub(crate) fn build_prober(
             "passwords of DolphinDB accounts cross the network in clear text: `[installation.database_tls]` is not set for all nodes"
         );
     }
+
     Ok(Prober::new(
         settings.host.clone(),
         Arc::clone(installation),
@@ -324,13 +330,13 @@ pub(crate) fn build_prober(
 }
 
 fn database_tls(settings: &DatabaseTls) -> Result<Tls, CliError> {
-    let bad = |why: String| {
+    let config_error = |why: String| {
         let text = format!("`ca` of `database_tls`, `{}`: {why}", settings.ca.display());
         CliError::usage(Some(Code::ConfigUnreadable), text)
     };
-    let authorities =
-        grayfin_proto::documents::read_file(&settings.ca).map_err(|e| bad(e.to_string()))?;
-    let mut tls = Tls::new(&authorities, settings.name.as_deref()).map_err(bad)?;
+    let authorities = grayfin_proto::documents::read_file(&settings.ca)
+        .map_err(|e| config_error(e.to_string()))?;
+    let mut tls = Tls::new(&authorities, settings.name.as_deref()).map_err(config_error)?;
     tls.controllers_only = settings.controllers_only;
     Ok(tls)
 }

@@ -47,10 +47,11 @@ pub const BESIDE_SERVER: [&str; 4] = [
 
 // A disk with fault injection, for tests: full, broken, or losing power.
 //
-// It works on real directories. Every mutating operation has a number; one of them can be made to fail, or the machine
-// can "crash" there, after which every operation fails. `FaultyDisk::lose_power` then reverts every directory entry
-// change that was not fsynced, and empties every file whose bytes were not, as an unlucky file system may.
-// `FaultyDisk::revive` simulates only a process exit: nothing is lost, and nothing more becomes durable.
+// It works on real directories. Every mutating operation has a number; one of them can be made to
+// fail, or the machine can "crash" there, after which every operation fails.
+// `FaultyDisk::lose_power` then reverts every directory entry change that was not fsynced, and
+// empties every file whose bytes were not, as an unlucky file system may. `FaultyDisk::revive`
+// simulates only a process exit: nothing is lost, and nothing more becomes durable.
 
 /// Numbers the disks of this process.
 static BORN: AtomicU64 = AtomicU64::new(0);
@@ -130,7 +131,8 @@ impl FaultyDisk {
         Self { trash: trash.to_path_buf(), born, others: None, state: Mutex::new(state) }
     }
 
-    /// Also loses the bytes of files written by external processes, which append each path to `list`, one per line.
+    /// Also loses the bytes of files written by external processes, which append each path to
+    /// `list`, one per line.
     #[must_use]
     pub fn with_external_writes(self, list: &Path) -> Self {
         Self { others: Some(list.to_path_buf()), ..self }
@@ -481,7 +483,8 @@ impl LossyFile {
         content.forgiven.clear();
     }
 
-    /// Simulates a torn write: power is lost, and only the unsynced bytes whose file offset satisfies `kept` survive.
+    /// Simulates a torn write: power is lost, and only the unsynced bytes whose file offset
+    /// satisfies `kept` survive.
     pub fn lose_power_keeping(&self, kept: impl Fn(usize) -> bool) {
         let mut content = self.content();
         let replaced = content.replaced.take().filter(|_| kept(0));
@@ -512,8 +515,8 @@ impl LossyFile {
         self.content().sync_fails = true;
     }
 
-    /// Makes the next sync block. It signals the returned receiver when it does, and resumes when the returned sender
-    /// is dropped.
+    /// Makes the next sync block. It signals the returned receiver when it does, and resumes when
+    /// the returned sender is dropped.
     pub fn block_next_sync(&self) -> (mpsc::Receiver<()>, mpsc::Sender<()>) {
         let ((hangs, hanging), (end, ended)) = (mpsc::channel(), mpsc::channel());
         self.content().sync_hangs = Some((hangs, ended));
@@ -657,7 +660,8 @@ pub fn installation(dir: &Path) -> Installation {
     }
 }
 
-/// A step input for host `host43` of cluster `trade`, with an empty plan. Tests change what they need.
+/// A step input for host `host43` of cluster `trade`, with an empty plan. Tests change what they
+/// need.
 pub fn step_input() -> StepInput {
     let host: HostId = "host43".parse().expect("a good id");
     let installation = installation(Path::new("/s"));

@@ -1,10 +1,12 @@
 //! Which threads may block.
 //!
-//! The running host agent has two worker threads for its link, probes and deadlines. Disk I/O on them stalls all of
-//! these, for hours if the volume is unresponsive. So file I/O runs in `spawn_blocking`, or inside [`run_blocking`] or
-//! [`allow_blocking`], which first move the other tasks to another thread.
+//! The running host agent has two worker threads for its link, probes and deadlines. Disk I/O on
+//! them stalls all of these, for hours if the volume is unresponsive. So file I/O runs in
+//! `spawn_blocking`, or inside [`run_blocking`] or [`allow_blocking`], which first move the other
+//! tasks to another thread.
 //!
-//! Debug builds check this at every entry point to file I/O ([`assert_can_block`]), so every lab does.
+//! Debug builds check this at every entry point to file I/O ([`assert_can_block`]), so every lab
+//! does.
 
 use std::{cell::Cell, future::poll_fn, io, task::Poll, time::Duration};
 
@@ -14,8 +16,8 @@ use tokio::{
     time::timeout,
 };
 
-/// Worker threads for non-blocking work: probes of a hundred nodes, the link, the loops. Few stacks and arenas keep the
-/// idle host agent small.
+/// Worker threads for non-blocking work: probes of a hundred nodes, the link, the loops. Few stacks
+/// and arenas keep the idle host agent small.
 const WORKERS: usize = 2;
 
 thread_local! {
@@ -43,36 +45,39 @@ pub(crate) fn build_service_runtime() -> io::Result<Runtime> {
     runtime_builder().on_thread_start(|| SERVES.set(true)).build()
 }
 
-/// Shuts down the service runtime. Steps first stop at their next await point: they would mistake the loss of its
-/// timers and sockets for a fault of the host. They get `limit` for that, and other work as long again.
+/// Shuts down the service runtime. Steps first stop at their next await point: they would mistake
+/// the loss of its timers and sockets for a fault of the host. They get `limit` for that, and other
+/// work as long again.
 pub(crate) fn shut_down_service(runtime: Runtime, limit: Duration) {
     let _no_more_steps = runtime.block_on(async { timeout(limit, AT_WORK.write()).await });
-    // From here on, a task that returns from `run_blocking` finds no timer, and ends as if it had been cancelled.
+    // From here on, a task that returns from `run_blocking` finds no timer, and ends as if it had
+    // been cancelled.
     std::panic::set_hook(Box::new(
         |panic| tracing::debug!(%panic, "a task has outlived the runtime"),
     ));
     runtime.shutdown_timeout(limit);
 }
 
-/// Runs `work`, which may block, while other tasks continue. Other futures of the calling task stall. Not for an idle
-/// host agent's periodic work: each thread that the tasks move to retains memory of its own.
+/// Runs `work`, which may block, while other tasks continue. Other futures of the calling task
+/// stall. Not for an idle host agent's periodic work: each thread that the tasks move to retains
+/// memory of its own.
 pub(crate) fn run_blocking<T>(work: impl FnOnce() -> T) -> T {
     // A test with its own clock has a single thread, so there is none to move the tasks to.
-    let has_others = |runtime: Handle| runtime.runtime_flavor() == RuntimeFlavor::MultiThread;
-    if Handle::try_current().is_ok_and(has_others) {
+    let is_multi_thread = |runtime: Handle| runtime.runtime_flavor() == RuntimeFlavor::MultiThread;
+    if Handle::try_current().is_ok_and(is_multi_thread) {
         tokio::task::block_in_place(work)
     } else {
         work()
     }
 }
 
-/// Like [`run_blocking`], for a future that may block anywhere between its await points, as a step does. Tasks that it
-/// spawns must not block.
+/// Like [`run_blocking`], for a future that may block anywhere between its await points, as a step
+/// does. Tasks that it spawns must not block.
 pub(crate) fn allow_blocking<T>(future: impl Future<Output = T>) -> impl Future<Output = T> {
     let mut future = Box::pin(future);
-    poll_fn(move |waker| {
-        let Ok(_at_work) = AT_WORK.try_read() else { return Poll::Pending };
-        run_blocking(|| future.as_mut().poll(waker))
+    poll_fn(move |cx| {
+        let Ok(_guard) = AT_WORK.try_read() else { return Poll::Pending };
+        run_blocking(|| future.as_mut().poll(cx))
     })
 }
 
@@ -83,7 +88,8 @@ pub(crate) fn allow_blocking<T>(future: impl Future<Output = T>) -> impl Future<
 #[track_caller]
 pub(crate) fn assert_can_block() {
     if cfg!(debug_assertions) && SERVES.get() {
-        // Only the runtime knows which of its threads may block right now; `blocking_lock` panics on the others.
+        // Only the runtime knows which of its threads may block right now; `blocking_lock` panics
+        // on the others.
         drop(Mutex::new(()).blocking_lock());
     }
 }

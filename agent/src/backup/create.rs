@@ -33,8 +33,8 @@ pub const TREE: &str = "tree";
 /// The name prefix of incomplete backups.
 pub const PARTIAL_PREFIX: &str = ".partial-";
 
-/// The name of an incomplete backup. It includes the host, because several hosts may share the directory and each
-/// cleans up its own. No host name contains an `@`.
+/// The name of an incomplete backup. It includes the host, because several hosts may share the
+/// directory and each cleans up its own. No host name contains an `@`.
 pub fn partial_name(host: &HostId, name: &str) -> String {
     format!("{PARTIAL_PREFIX}{host}@{name}")
 }
@@ -124,30 +124,33 @@ impl BackupRequest<'_> {
     }
 }
 
-/// Takes a backup: reads every source, copies it, reads the copy back, writes the manifest, and renames the directory
-/// to its final name. A file precopied under this lock is copied again only if its source has changed. On failure no
-/// directory has that name and the disk space is freed.
-pub fn create_backup(taking: &BackupRequest<'_>) -> Result<CompletedBackup, backup::Error> {
-    let (disk, header) = (taking.disk, &taking.header);
-    let partial = taking.backup_dir.join(partial_name(&header.host, &header.name));
-    let path = taking.backup_dir.join(&header.name);
-    let (owner, folders) = ((&header.host, &header.cluster), (taking.backup_dir, &*partial));
+/// Takes a backup: reads every source, copies it, reads the copy back, writes the manifest, and
+/// renames the directory to its final name. A file precopied under this lock is copied again only
+/// if its source has changed. On failure no directory has that name and the disk space is freed.
+pub fn create_backup(request: &BackupRequest<'_>) -> Result<CompletedBackup, backup::Error> {
+    let disk = request.disk;
+    let header = &request.header;
+    let partial = request.backup_dir.join(partial_name(&header.host, &header.name));
+    let path = request.backup_dir.join(&header.name);
+    let owner = (&header.host, &header.cluster);
+    let folders = (request.backup_dir, &*partial);
     let copies = PrecopyIndex::adopt(disk, folders, owner, header.token)?;
-    let done = write_backup(taking, &partial, &copies)
-        .and_then(|taken| Ok(rename_durably(disk, &partial, &path).map(|()| taken)?));
-    let digest = done.inspect_err(|_| {
+
+    let result = write_backup(request, &partial, &copies)
+        .and_then(|completed| Ok(rename_durably(disk, &partial, &path).map(|()| completed)?));
+    let completed = result.inspect_err(|_| {
         // Disk space may be the cause, and an unverified copy is useless.
         drop(remove_tree(disk, &partial));
     })?;
-    Ok(CompletedBackup { path, ..digest })
+    Ok(CompletedBackup { path, ..completed })
 }
 
 fn write_backup(
-    taking: &BackupRequest<'_>,
+    request: &BackupRequest<'_>,
     partial: &Path,
     copies: &PrecopyIndex,
 ) -> Result<CompletedBackup, backup::Error> {
-    let disk = taking.disk;
+    let disk = request.disk;
     let tree = partial.join(TREE);
     for folder in [partial, &tree] {
         if !folder.is_directory() {
@@ -155,40 +158,49 @@ fn write_backup(
                 .map_err(Error::with_context("create the directory", folder))?;
         }
     }
-    let mut header = taking.header.clone();
+
+    let mut header = request.header.clone();
     header.parts.clear();
-    for part in taking.parts {
-        let source = taking.source_path(part);
+    for part in request.parts {
+        let source = request.source_path(part);
         let present = source.entry_exists();
         if !present && part.required {
-            let (what, owner) = (part.what.clone(), part.owner());
+            let what = part.what.clone();
+            let owner = part.owner();
             return Err(backup::Error::SourceMissing { path: source, what, owner });
         }
         header.parts.push(PartCopied { part: part.clone(), present, bytes: 0 });
     }
     remove_stale_parts(disk, &tree, &header)?;
-    let present = || taking.parts.iter().zip(&header.parts).filter(|(_, copied)| copied.present);
-    let left_out: Vec<Exclusions> = present().map(|(part, _)| part.exclusions()).collect();
-    let both = present().zip(&left_out);
-    let trees: Vec<Tree<'_>> = both
+
+    let present_parts =
+        || request.parts.iter().zip(&header.parts).filter(|(_, copied)| copied.present);
+    let exclusions: Vec<Exclusions> = present_parts().map(|(part, _)| part.exclusions()).collect();
+    let sources = present_parts().zip(&exclusions);
+    let trees: Vec<Tree<'_>> = sources
         .map(|((part, _), skip)| Tree {
-            from: taking.source_path(part),
+            from: request.source_path(part),
             to: tree.join(&part.id),
             skip: &**skip,
         })
         .collect();
-    let ids: Vec<&str> = present().map(|(part, _)| part.id.as_str()).collect();
-    let known = |number: usize, found: &WalkEntry, copy: &Metadata| {
-        copies.lookup(ids.get(number)?, found, copy)
+
+    let ids: Vec<&str> = present_parts().map(|(part, _)| part.id.as_str()).collect();
+    let find_precopy = |number: usize, entry: &WalkEntry, copy: &Metadata| {
+        copies.lookup(ids.get(number)?, entry, copy)
     };
-    let copier = Copier { workers: downtime_workers(), ..Copier::new(disk, taking.control) };
-    let mut copied = mirror(&copier, &trees, &known, taking.expect)?.into_iter();
+    let copier = Copier { workers: downtime_workers(), ..Copier::new(disk, request.control) };
+    let mut copied_trees = mirror(&copier, &trees, &find_precopy, request.expect)?.into_iter();
+
     let mut lines = Vec::new();
     for (number, part) in header.parts.iter_mut().enumerate().filter(|(_, part)| part.present) {
-        let Some(done) = copied.next() else { break };
-        part.bytes = done.bytes;
-        lines.extend(done.entries.into_iter().map(|entry| ManifestLine { part: number, entry }));
+        let Some(copied_tree) = copied_trees.next() else { break };
+        part.bytes = copied_tree.bytes;
+        lines.extend(
+            copied_tree.entries.into_iter().map(|entry| ManifestLine { part: number, entry }),
+        );
     }
+
     // Writing the manifest also fsyncs the directory, so the precopy list cannot reappear.
     remove_tree(disk, &partial.join(EARLY))?;
     let digest = write_manifest(disk, &partial.join(MANIFEST), &header, &lines)?;
@@ -207,16 +219,17 @@ fn remove_stale_parts(
     tree: &Path,
     header: &BackupHeader,
 ) -> Result<(), backup::Error> {
-    let mut removed = false;
+    let mut has_removed = false;
     for entry in tree.list_dir().map_err(Error::with_context("list", tree))? {
         let entry = entry.map_err(Error::with_context("list", tree))?;
-        let is_of = |it: &PartCopied| it.present && entry.file_name() == it.part.id.as_str();
-        if !header.parts.iter().any(is_of) {
+        let owns_entry = |it: &PartCopied| it.present && entry.file_name() == it.part.id.as_str();
+        if !header.parts.iter().any(owns_entry) {
             remove_tree(disk, &entry.path())?;
-            removed = true;
+            has_removed = true;
         }
     }
-    if removed {
+
+    if has_removed {
         disk.sync_dir(tree).map_err(Error::with_context("make durable", tree))?;
     }
     Ok(())
@@ -227,9 +240,9 @@ pub(super) fn part_entries(lines: &[ManifestLine], part: usize) -> Vec<TreeEntry
 }
 
 /// Estimates the disk space for a backup of these classes, including the overhead of small files.
-pub fn required_space(parts: &[BackupPart], least: BackupClass) -> u64 {
-    let known = parts.iter().filter(|p| p.class <= least).filter_map(|p| p.bytes.known());
-    let bytes: u64 = known.flatten().sum();
+pub fn required_space(parts: &[BackupPart], max_class: BackupClass) -> u64 {
+    let sizes = parts.iter().filter(|p| p.class <= max_class).filter_map(|p| p.bytes.known());
+    let bytes: u64 = sizes.flatten().sum();
     // An eighth more: half a block for each of many small files, the manifest, and growth until
     // the nodes are stopped.
     bytes.saturating_add(bytes / 8).saturating_add(1 << 20)
@@ -243,15 +256,16 @@ pub fn required_space(parts: &[BackupPart], least: BackupClass) -> u64 {
 //     tree/<part>/…  the copies, where a backup has them
 // ```
 // With the nodes stopped, `take` makes a backup of the directory itself. So the early copy takes
-// the room of the backup that it becomes, and not more. It is no backup before that: nobody lists it, and it
-// belongs to one lock.
+// the room of the backup that it becomes, and not more. It is no backup before that: nobody lists
+// it, and it belongs to one lock.
 //
-// Nothing that a source's size or times say makes a copy count: after the last stop every source file is read
-// in full, and the copy stays only if it has the same hash. That reading cannot wait until the host starts,
-// for the first start of the new version rewrites the metadata, and nobody could tell any more whether the
-// rollback was complete. It is less work than copying: nothing is written, nothing has to reach the disk, and
-// much is still in memory from the early copy. What is not repeated is reading back the copies: that was done
-// from the disk, before the list was written, and nobody has touched them since.
+// Nothing that a source's size or times say makes a copy count: after the last stop every source
+// file is read in full, and the copy stays only if it has the same hash. That reading cannot wait
+// until the host starts, for the first start of the new version rewrites the metadata, and nobody
+// could tell any more whether the rollback was complete. It is less work than copying: nothing is
+// written, nothing has to reach the disk, and much is still in memory from the early copy. What is
+// not repeated is reading back the copies: that was done from the disk, before the list was
+// written, and nobody has touched them since.
 
 /// The file that lists the precopied files.
 const EARLY: &str = "EARLY.jsonl";
@@ -266,11 +280,13 @@ struct PrecopyHeader {
     parts: Vec<String>,
 }
 
-/// A precopied file: index of its part, path, the copy's stamp, SHA-256, BLAKE3, size and attributes.
+/// A precopied file: index of its part, path, the copy's stamp, SHA-256, BLAKE3, size and
+/// attributes.
 #[derive(Debug, Serialize, Deserialize)]
 struct PrecopyLine(usize, String, FileStamp, String, String, u64, Attributes);
 
-/// Sources and destination of the precopy, which runs while the nodes are still up to shorten the downtime.
+/// Sources and destination of the precopy, which runs while the nodes are still up to shorten the
+/// downtime.
 pub struct PrecopyRequest<'a> {
     pub disk: &'a dyn Disk,
     /// Stop flag, progress and rate limit.
@@ -326,34 +342,38 @@ fn write_precopy(request: &PrecopyRequest<'_>, folder: &Path) -> Result<PrecopyS
     let tree = folder.join(TREE);
     create_dir_durably(disk, folder, 0o700)?;
     create_dir_durably(disk, &tree, 0o700)?;
-    let left_out: Vec<Exclusions> = request.parts.iter().map(BackupSource::exclusions).collect();
-    let both = request.parts.iter().zip(&left_out);
-    let trees: Vec<Tree<'_>> = both
+
+    let exclusions: Vec<Exclusions> = request.parts.iter().map(BackupSource::exclusions).collect();
+    let sources = request.parts.iter().zip(&exclusions);
+    let trees: Vec<Tree<'_>> = sources
         .map(|(part, skip)| Tree { from: part.path(), to: tree.join(&part.id), skip: &**skip })
         .collect();
-    let go_on = |bytes: u64| {
+
+    let may_copy = |bytes: u64| {
         let space =
             disk.space(folder).map_err(Error::with_context("ask for the free space of", folder))?;
         let has_room = space.free_bytes >= request.floor_bytes.saturating_add(bytes);
         Ok(has_room && Instant::now() < request.until)
     };
-    let copied =
-        precopy_trees(&Copier::new(disk, request.control), &trees, request.expect, &go_on)?;
-    let mut done = PrecopySummary::default();
-    let mut lines = Vec::with_capacity(copied.len());
-    for Precopy { tree, path, copy, content } in copied {
+    let precopies =
+        precopy_trees(&Copier::new(disk, request.control), &trees, request.expect, &may_copy)?;
+
+    let mut summary = PrecopySummary::default();
+    let mut lines = Vec::with_capacity(precopies.len());
+    for Precopy { tree, path, copy, content } in precopies {
         let CopiedFile { size, sha256, quick, attributes } = content;
-        done.files += 1;
-        done.bytes += size;
+        summary.files += 1;
+        summary.bytes += size;
         lines.push(PrecopyLine(tree, path, copy, sha256, quick, size, attributes));
     }
+
     let parts = request.parts.iter().map(|part| part.id.clone()).collect();
     write_manifest(disk, &folder.join(EARLY), &PrecopyHeader { parts }, &lines)?;
-    Ok(done)
+    Ok(summary)
 }
 
-/// Removes the precopies of a host and cluster, except that of the lock `keep`. Other hosts' precopies are never
-/// touched: several hosts may share the directory.
+/// Removes the precopies of a host and cluster, except that of the lock `keep`. Other hosts'
+/// precopies are never touched: several hosts may share the directory.
 pub fn remove_precopies(
     disk: &dyn Disk,
     backup_dir: &Path,
@@ -361,12 +381,13 @@ pub fn remove_precopies(
     keep: Option<Token>,
 ) -> Result<(), Error> {
     let Ok(entries) = backup_dir.list_dir() else { return Ok(()) };
-    let before = format!("{PREFIX}{host}@{cluster}-hold");
+    let prefix = format!("{PREFIX}{host}@{cluster}-hold");
+
     // List first: removal takes a while, and the next lock may begin meanwhile.
     let entries: Vec<DirEntry> = entries.flatten().collect();
     for entry in entries {
-        let found = entry.file_name();
-        let token = found.to_str().and_then(|name| name.strip_prefix(&before));
+        let file_name = entry.file_name();
+        let token = file_name.to_str().and_then(|name| name.strip_prefix(&prefix));
         let Some(token) = token.and_then(|token| token.parse().ok()).map(Token) else { continue };
         if Some(token) != keep {
             remove_tree(disk, &entry.path())?;
@@ -388,18 +409,19 @@ struct PrecopiedFile {
 pub(super) struct PrecopyIndex(HashMap<String, HashMap<String, PrecopiedFile>>);
 
 impl PrecopyIndex {
-    /// Adopts the lock's precopy, or what an interrupted backup left of it, as the new backup's directory. If there is
-    /// neither, that directory does not exist afterwards.
+    /// Adopts the lock's precopy, or what an interrupted backup left of it, as the new backup's
+    /// directory. If there is neither, that directory does not exist afterwards.
     fn adopt(
         disk: &dyn Disk,
         (backup_dir, partial): (&Path, &Path),
         (host, cluster): (&HostId, &ClusterId),
         token: Token,
     ) -> Result<Self, Error> {
-        let early = backup_dir.join(precopy_name(host, cluster, token));
-        for folder in [partial, early.as_path()] {
+        let precopy_dir = backup_dir.join(precopy_name(host, cluster, token));
+        for folder in [partial, precopy_dir.as_path()] {
             match Self::read(disk, folder) {
-                // A crashed process's changes count only once they are durable: a file that it removed could reappear.
+                // A crashed process's changes count only once they are durable: a file that it
+                // removed could reappear.
                 Ok(copies) if folder == partial => {
                     disk.sync_volume(folder)
                         .map_err(Error::with_context("make durable", folder))?;
@@ -441,10 +463,10 @@ impl PrecopyIndex {
     pub(super) fn lookup(
         &self,
         part: &str,
-        found: &WalkEntry,
+        entry: &WalkEntry,
         copy: &Metadata,
     ) -> Option<CopiedFile> {
-        let file = self.0.get(part)?.get(&found.encoded_path())?;
+        let file = self.0.get(part)?.get(&entry.encoded_path())?;
         (file.copy == FileStamp::from_metadata(copy)).then(|| file.content.clone())
     }
 }

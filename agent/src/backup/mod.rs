@@ -7,12 +7,13 @@
 //!         MANIFEST.jsonl        header (who, when, versions, parts) and every file with its SHA-256
 //!         tree/<part>/…         the copies
 //! ```
-//! The manifest is written last and the directory gets its name after it, so what has a name and a whole
-//! manifest is complete. Owner, mode and extended attributes are in the manifest as well as on the
-//! copies.
+//! The manifest is written last and the directory gets its name after it, so what has a name and a
+//! whole manifest is complete. Owner, mode and extended attributes are in the manifest as well as
+//! on the copies.
 //!
-//! [`crate::host::state_dirs`] says what belongs into a backup, and `create` copies and proves it. This file lists,
-//! verifies, restores and thins out; `restore` says what is not believed in a restore by hand.
+//! [`crate::host::state_dirs`] says what belongs into a backup, and `create` copies and proves it.
+//! This file lists, verifies, restores and thins out; `restore` says what is not believed in a
+//! restore by hand.
 
 pub mod create;
 mod restore;
@@ -163,14 +164,15 @@ pub struct RestorePreconditions<'a> {
 }
 
 impl RestorePreconditions<'_> {
-    /// Returns the lock's token. Refused without an open lock, and while a process of the installation runs.
+    /// Returns the lock's token. Refused without an open lock, and while a process of the
+    /// installation runs.
     pub fn check(&self, name: &str) -> Result<Token, Error> {
         let refused = |why: String| Error::Refused { name: name.to_owned(), why };
-        let anywhere = mutant_active("restored-under-lock");
-        let Some(token) = self.lock.or_else(|| anywhere.then_some(Token(0))) else {
+        let is_unchecked = mutant_active("restored-under-lock");
+        let Some(token) = self.lock.or_else(|| is_unchecked.then_some(Token(0))) else {
             return Err(refused("no lock is open on this host".to_owned()));
         };
-        if !self.running.is_empty() && !anywhere {
+        if !self.running.is_empty() && !is_unchecked {
             return Err(refused(format!("{} still run", self.running.join(", "))));
         }
         Ok(token)
@@ -184,50 +186,56 @@ pub struct RestoredCopy {
     /// The destination.
     pub path: PathBuf,
     /// The restored copy's path.
-    fresh: PathBuf,
+    staged_path: PathBuf,
     /// Where the destination's current content is moved.
-    aside: PathBuf,
+    aside_path: PathBuf,
 }
 
 impl RestoredCopy {
     fn for_part(part: &BackupSource, token: Token) -> Self {
         let path = part.path();
-        let beside = |word: &str| {
+        let sibling = |tag: &str| {
             let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-            path.with_file_name(format!("{name}.grayfin-{word}-{token}"))
+            path.with_file_name(format!("{name}.grayfin-{tag}-{token}"))
         };
-        let (fresh, aside) = (beside("restored"), beside("before"));
-        Self { id: part.id.clone(), path, fresh, aside }
+        let fresh = sibling("restored");
+        let aside = sibling("before");
+        Self { id: part.id.clone(), path, staged_path: fresh, aside_path: aside }
     }
 
     /// Removes the restored copy.
     pub fn discard(&self, disk: &dyn Disk) -> Result<(), FilesError> {
-        remove_tree(disk, &self.fresh)
+        remove_tree(disk, &self.staged_path)
     }
 }
 
 /// The warning that goes with a restore in place.
-pub const STALE_METADATA: &str = "restored metadata are safe only if no node has run on this host since the backup. Otherwise they are stale, and a node that starts with them can lose committed data: start none, and read `grayfin help backups`";
+pub const STALE_METADATA: &str = "restored metadata are safe only if no node has run on this host \
+                                  since the backup. Otherwise they are stale, and a node that \
+                                  starts with them can lose committed data: start none, and read \
+                                  `grayfin help backups`";
 
 impl<'a> BackupStore<'a> {
     pub fn open(&self, name: &str) -> Result<Backup, Error> {
-        let plain = !name.is_empty() && !name.contains('/') && !name.starts_with('.');
+        let is_plain = !name.is_empty() && !name.contains('/') && !name.starts_with('.');
         let path = self.folder.join(name);
-        if !plain || !path.is_directory() {
+        if !is_plain || !path.is_directory() {
             return Err(Error::Missing { name: name.to_owned(), folder: self.folder.into() });
         }
+
         let manifest = path.join(MANIFEST);
         let (header, lines, digest): (BackupHeader, Vec<ManifestLine>, String) =
             read_manifest(self.disk, &manifest).map_err(bad_manifest(name))?;
         // The directory's current name overrides the one in the manifest.
         let header = BackupHeader { name: name.to_owned(), ..header };
-        let bad = |why: String| Error::Bad { name: name.to_owned(), why };
+
+        let invalid = |why: String| Error::Bad { name: name.to_owned(), why };
         if lines.iter().any(|line| line.part >= header.parts.len()) {
-            return Err(bad("its manifest names a part that it does not have".to_owned()));
+            return Err(invalid("its manifest names a part that it does not have".to_owned()));
         }
         if let Some(copied) = header.parts.iter().find(|copied| !copied.part.has_plain_id()) {
             let id: String = copied.part.id.chars().take(100).collect();
-            return Err(bad(format!(
+            return Err(invalid(format!(
                 "its manifest has a part `{id}`, which is no name of a directory"
             )));
         }
@@ -242,7 +250,7 @@ impl<'a> BackupStore<'a> {
         control: &IoControl,
     ) -> Result<bool, FilesError> {
         match hash_file(self.disk, &self.folder.join(name).join(MANIFEST), control) {
-            Ok((found, _)) => Ok(found == digest),
+            Ok((actual, _)) => Ok(actual == digest),
             Err(FilesError::Stopped) => Err(FilesError::Stopped),
             Err(_) => Ok(false),
         }
@@ -250,45 +258,51 @@ impl<'a> BackupStore<'a> {
 
     /// Lists all backups, newest first; invalid ones come last.
     pub fn list(&self) -> Result<Vec<BackupListing>, Error> {
-        let at = |e| FilesError::with_context("list", self.folder)(e);
-        let mut all = Vec::new();
+        let list_error = |e| FilesError::with_context("list", self.folder)(e);
+        let mut listings = Vec::new();
         let entries = match self.folder.list_dir() {
             Ok(entries) => entries,
-            Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(all),
-            Err(e) => return Err(at(e).into()),
+            Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(listings),
+            Err(e) => return Err(list_error(e).into()),
         };
+
         for entry in entries {
-            let entry = entry.map_err(at)?;
+            let entry = entry.map_err(list_error)?;
             let name = entry.file_name().to_string_lossy().into_owned();
             if !entry.path().is_directory()
                 || (name.starts_with('.') && !name.starts_with(PARTIAL_PREFIX))
             {
                 continue;
             }
+
             let state = if name.starts_with(PARTIAL_PREFIX) {
                 let why = "it was interrupted".to_owned();
                 Err(Error::Bad { name: name.clone(), why })
             } else {
                 self.open(&name).map(|backup| backup.header)
             };
-            all.push(BackupListing { name, state });
+            listings.push(BackupListing { name, state });
         }
-        all.sort_by_key(|l| {
-            (std::cmp::Reverse(l.state.as_ref().map_or(0, |h| h.created_ms)), l.name.clone())
+
+        listings.sort_by_key(|listing| {
+            (
+                std::cmp::Reverse(listing.state.as_ref().map_or(0, |header| header.created_ms)),
+                listing.name.clone(),
+            )
         });
-        Ok(all)
+        Ok(listings)
     }
 
     /// Hashes everything in a backup; the error names the first thing that is wrong.
     pub fn verify(&self, name: &str, control: &IoControl) -> Result<ComparisonResult, Error> {
         let backup = self.open(name)?;
-        let compared = self.compare_copies(&backup, control)?;
-        match compared.differences.first() {
-            None => Ok(compared),
+        let comparison = self.compare_copies(&backup, control)?;
+        match comparison.differences.first() {
+            None => Ok(comparison),
             Some(first) => {
-                let more = compared.differences.len() - 1;
-                let more = if more > 0 { format!(" and {more} more") } else { String::new() };
-                Err(Error::Bad { name: name.to_owned(), why: format!("{first}{more}") })
+                let others = comparison.differences.len() - 1;
+                let suffix = if others > 0 { format!(" and {others} more") } else { String::new() };
+                Err(Error::Bad { name: name.to_owned(), why: format!("{first}{suffix}") })
             }
         }
     }
@@ -298,20 +312,20 @@ impl<'a> BackupStore<'a> {
         backup: &Backup,
         control: &IoControl,
     ) -> Result<ComparisonResult, Error> {
-        let mut all = ComparisonResult::default();
+        let mut total = ComparisonResult::default();
         for (number, copied) in backup.present_parts() {
-            let nothing = |_: &Path| false;
+            let skip_nothing = |_: &Path| false;
             let mut comparison = CompareOptions::new(self.disk, control);
             comparison.attributes = false;
             comparison.from_disk = true;
-            comparison.extra = Some(&nothing);
+            comparison.extra = Some(&skip_nothing);
             let entries = part_entries(&backup.lines, number);
-            let compared = comparison.run(&backup.copy_path(copied), &entries)?;
-            all.files += compared.files;
-            all.bytes += compared.bytes;
-            all.differences.extend(compared.differences);
+            let result = comparison.run(&backup.copy_path(copied), &entries)?;
+            total.files += result.files;
+            total.bytes += result.bytes;
+            total.differences.extend(result.differences);
         }
-        Ok(all)
+        Ok(total)
     }
 
     /// Restores parts (all, if none are named) into a directory that must be empty or not exist.
@@ -323,51 +337,69 @@ impl<'a> BackupStore<'a> {
         control: &IoControl,
     ) -> Result<Vec<PathBuf>, Error> {
         let refused = |why: String| Error::Refused { name: backup.header.name.clone(), why };
-        if target.list_dir().is_ok_and(|mut all| all.next().is_some()) {
+        if target.list_dir().is_ok_and(|mut entries| entries.next().is_some()) {
             return Err(refused(format!("`{}` is not empty", target.display())));
         }
+
         create_dirs_durably(self.disk, target, 0o755)?;
         let mut restored = Vec::new();
         for (number, copied) in backup.select_parts(parts)? {
-            let place = target.join(&copied.part.id);
-            self.write_part(backup, number, copied, &place, OwnerPolicy::WhereAllowed, control)?;
-            restored.push(place);
+            let destination = target.join(&copied.part.id);
+            self.write_part(
+                backup,
+                number,
+                copied,
+                &destination,
+                OwnerPolicy::WhereAllowed,
+                control,
+            )?;
+            restored.push(destination);
         }
         Ok(restored)
     }
 
-    /// Restores parts next to their destinations, complete and durable; [`Self::swap_in`] then moves them into place. See
-    /// [`STALE_METADATA`].
+    /// Restores parts next to their destinations, complete and durable; [`Self::swap_in`] then
+    /// moves them into place. See [`STALE_METADATA`].
     pub fn stage_restore(
         &self,
         backup: &Backup,
         parts: &[String],
-        allowed: RestorePreconditions<'_>,
+        preconditions: RestorePreconditions<'_>,
         control: &IoControl,
     ) -> Result<Vec<RestoredCopy>, Error> {
-        let token = allowed.check(&backup.header.name)?;
-        let chosen = backup.select_swappable(parts)?;
-        let all: Vec<RestoredCopy> =
-            chosen.iter().map(|(_, copied)| RestoredCopy::for_part(&copied.part, token)).collect();
-        let written: Result<(), Error> =
-            all.iter().zip(chosen).try_for_each(|(one, (number, copied))| {
-                remove_tree(self.disk, &one.fresh)?;
-                self.write_part(backup, number, copied, &one.fresh, OwnerPolicy::Exact, control)
+        let token = preconditions.check(&backup.header.name)?;
+        let selected_parts = backup.select_swappable(parts)?;
+        let copies: Vec<RestoredCopy> = selected_parts
+            .iter()
+            .map(|(_, copied)| RestoredCopy::for_part(&copied.part, token))
+            .collect();
+
+        let result: Result<(), Error> =
+            copies.iter().zip(selected_parts).try_for_each(|(copy, (number, copied))| {
+                remove_tree(self.disk, &copy.staged_path)?;
+                self.write_part(
+                    backup,
+                    number,
+                    copied,
+                    &copy.staged_path,
+                    OwnerPolicy::Exact,
+                    control,
+                )
             });
-        written.inspect_err(|_| {
+        result.inspect_err(|_| {
             // The nodes need that disk space to start.
-            all.iter().for_each(|one| drop(one.discard(self.disk)));
+            copies.iter().for_each(|copy| drop(copy.discard(self.disk)));
         })?;
-        Ok(all)
+        Ok(copies)
     }
 
     /// Renames restored parts into place. The current content is moved aside.
-    pub fn swap_in(&self, all: &[RestoredCopy]) -> Result<(), Error> {
-        for one in all {
-            if one.path.entry_exists() {
-                rename_durably(self.disk, &one.path, &unused_path(&one.aside))?;
+    pub fn swap_in(&self, copies: &[RestoredCopy]) -> Result<(), Error> {
+        for copy in copies {
+            if copy.path.entry_exists() {
+                rename_durably(self.disk, &copy.path, &unused_path(&copy.aside_path))?;
             }
-            rename_durably(self.disk, &one.fresh, &one.path)?;
+            rename_durably(self.disk, &copy.staged_path, &copy.path)?;
         }
         Ok(())
     }
@@ -387,11 +419,12 @@ impl<'a> BackupStore<'a> {
             let why = format!("its manifest has `{stray}` in something that is no directory");
             return Err(Error::Bad { name: backup.header.name.clone(), why });
         }
+
         write_entries(self.disk, &backup.copy_path(copied), &entries, target, owners, control)?;
         let mut comparison = CompareOptions::new(self.disk, control);
         comparison.attributes = owners == OwnerPolicy::Exact;
-        let compared = comparison.run(target, &entries)?;
-        match compared.differences.first() {
+        let result = comparison.run(target, &entries)?;
+        match result.differences.first() {
             None => Ok(()),
             Some(first) => {
                 let name = backup.header.name.clone();
@@ -400,39 +433,42 @@ impl<'a> BackupStore<'a> {
         }
     }
 
-    /// Prunes the backups of one host and cluster, and returns the removed names. Keeps what [`Retention`] names,
-    /// and removes no valid one unless the newest passes full verification. A backup taken under the
-    /// lock `ended` was just verified, and stays regardless of its timestamp. Interrupted backups are removed too.
-    /// Other owners' backups in the same directory are never touched.
+    /// Prunes the backups of one host and cluster, and returns the removed names. Keeps what
+    /// [`Retention`] names, and removes no valid one unless the newest passes full
+    /// verification. A backup taken under the lock `closed_lock` was just verified, and stays
+    /// regardless of its timestamp. Interrupted backups are removed too. Other owners' backups
+    /// in the same directory are never touched.
     pub fn apply_retention(
         &self,
         owner: (&HostId, &ClusterId),
-        ended: (&RolloutId, Token),
+        closed_lock: (&RolloutId, Token),
         retention: &Retention<'_>,
         control: &IoControl,
     ) -> Result<Vec<String>, Error> {
         let (host, cluster) = owner;
         remove_precopies(self.disk, self.folder, owner, None)?;
-        let all = self.list()?;
+        let listings = self.list()?;
         let mut removed = Vec::new();
-        for listed in all.iter().filter(|l| is_partial_of(&l.name, host, cluster)) {
-            remove_tree(self.disk, &self.folder.join(&listed.name))?;
-            removed.push(listed.name.clone());
+        for listing in listings.iter().filter(|it| is_partial_of(&it.name, host, cluster)) {
+            remove_tree(self.disk, &self.folder.join(&listing.name))?;
+            removed.push(listing.name.clone());
         }
-        let mut good: Vec<(&str, &BackupHeader)> = all
+
+        let mut backups: Vec<(&str, &BackupHeader)> = listings
             .iter()
-            .filter_map(|l| Some((l.name.as_str(), l.state.as_ref().ok()?)))
+            .filter_map(|it| Some((it.name.as_str(), it.state.as_ref().ok()?)))
             .filter(|(_, header)| header.host == *host && header.cluster == *cluster)
             .collect();
         // Tokens only grow; a clock that once ran ahead would make an old one the newest for years.
-        let just_taken = |header: &BackupHeader| (&header.rollout, header.token) == ended;
-        good.sort_by_key(|(_, header)| {
-            std::cmp::Reverse((just_taken(header), header.token, header.created_ms))
+        let is_just_taken = |header: &BackupHeader| (&header.rollout, header.token) == closed_lock;
+        backups.sort_by_key(|(_, header)| {
+            std::cmp::Reverse((is_just_taken(header), header.token, header.created_ms))
         });
+
         let keep = usize::try_from(retention.keep.max(1)).unwrap_or(usize::MAX);
-        let mut kept_locks = retention.last_good_locks(good.iter().map(|(_, header)| *header));
-        kept_locks.push(ended);
-        let expired: Vec<_> = good
+        let mut kept_locks = retention.last_good_locks(backups.iter().map(|(_, header)| *header));
+        kept_locks.push(closed_lock);
+        let expired: Vec<_> = backups
             .iter()
             .skip(keep)
             .filter(|(_, header)| !kept_locks.contains(&(&header.rollout, header.token)))
@@ -440,17 +476,18 @@ impl<'a> BackupStore<'a> {
         if expired.is_empty() {
             return Ok(removed);
         }
-        if let Some((newest, _)) = good.first().filter(|(_, header)| !just_taken(header)) {
+
+        if let Some((newest, _)) = backups.first().filter(|(_, header)| !is_just_taken(header)) {
             self.verify(newest, control)?;
         }
-        for &(old, _) in expired {
+        for &(name, _) in expired {
             // Rename first: a half-removed backup must not look complete.
-            let gone = self.folder.join(partial_name(host, old));
-            remove_tree(self.disk, &gone)?;
-            rename_durably(self.disk, &self.folder.join(old), &gone)?;
-            remove_tree(self.disk, &gone)?;
-            tracing::info!(backup = old, "removed an old backup");
-            removed.push(old.to_owned());
+            let trash = self.folder.join(partial_name(host, name));
+            remove_tree(self.disk, &trash)?;
+            rename_durably(self.disk, &self.folder.join(name), &trash)?;
+            remove_tree(self.disk, &trash)?;
+            tracing::info!(backup = name, "removed an old backup");
+            removed.push(name.to_owned());
         }
         Ok(removed)
     }
@@ -466,8 +503,8 @@ pub struct Retention<'a> {
 }
 
 impl Retention<'_> {
-    /// The newest lock with a backup of a version that neither runs nor has failed. A newer backup of an unknown
-    /// version may be that one, so its lock is returned too.
+    /// The newest lock with a backup of a version that neither runs nor has failed. A newer backup
+    /// of an unknown version may be that one, so its lock is returned too.
     fn last_good_locks<'h>(
         &self,
         newest_first: impl Iterator<Item = &'h BackupHeader>,
@@ -496,8 +533,8 @@ pub fn backup_name(cluster: &ClusterId, created_ms: u64, token: Token) -> String
 /// The timestamp format in backup names.
 const TIME: &str = "%Y%m%dT%H%M%SZ";
 
-/// Whether `name` is an interrupted backup of this host and cluster. A name without a host comes from an older build,
-/// and might be another host's backup in progress.
+/// Whether `name` is an interrupted backup of this host and cluster. A name without a host comes
+/// from an older build, and might be another host's backup in progress.
 fn is_partial_of(name: &str, host: &HostId, cluster: &ClusterId) -> bool {
     let rest = name
         .strip_prefix(&partial_name(host, ""))
@@ -529,8 +566,8 @@ impl Backup {
     }
 
     fn select_parts(&self, ids: &[String]) -> Result<Vec<(usize, &PartCopied)>, Error> {
-        let known = |id: &String| self.present_parts().any(|(_, p)| p.part.id == *id);
-        if let Some(id) = ids.iter().find(|id| !known(id)) {
+        let has_part = |id: &String| self.present_parts().any(|(_, p)| p.part.id == *id);
+        if let Some(id) = ids.iter().find(|id| !has_part(id)) {
             let why = format!("it has no part `{id}`");
             return Err(Error::Bad { name: self.header.name.clone(), why });
         }
@@ -542,73 +579,78 @@ impl Backup {
 
     /// Selects the parts that can be renamed into place. Fails if an explicitly named part cannot.
     fn select_swappable(&self, ids: &[String]) -> Result<Vec<(usize, &PartCopied)>, Error> {
-        let mut all = self.select_parts(ids)?;
+        let mut parts = self.select_parts(ids)?;
         let refused = |why: String| Error::Refused { name: self.header.name.clone(), why };
-        // Undoing an upgrade restores the software file by file; restoring one part alone would mix versions. And only
-        // entire directories can be swapped.
-        let is_apart = |part: &BackupSource| {
+        // Undoing an upgrade restores the software file by file; restoring one part alone would mix
+        // versions. And only entire directories can be swapped.
+        let is_swappable = |part: &BackupSource| {
             part.scope == crate::host::state_dirs::Scope::Whole && part.id != "executable"
         };
-        let other = all.iter().find(|(_, it)| !is_apart(&it.part));
-        if let Some((_, other)) = other.filter(|_| !ids.is_empty()) {
-            let id = &other.part.id;
+        let unswappable = parts.iter().find(|(_, it)| !is_swappable(&it.part));
+        if let Some((_, copied)) = unswappable.filter(|_| !ids.is_empty()) {
+            let id = &copied.part.id;
             let why = format!("`{id}` is software, or shares its directory with other things");
             return Err(refused(why));
         }
-        all.retain(|(_, it)| is_apart(&it.part));
-        if let Some((_, mounted)) = all.iter().find(|(_, it)| is_mount_point(&it.part.path())) {
-            let (id, path) = (&mounted.part.id, mounted.part.path());
+        parts.retain(|(_, it)| is_swappable(&it.part));
+
+        if let Some((_, mounted)) = parts.iter().find(|(_, it)| is_mount_point(&it.part.path())) {
+            let id = &mounted.part.id;
+            let path = mounted.part.path();
             return Err(refused(format!(
-                "`{id}` belongs at `{}`, where a volume is mounted, and nobody can rename that. Restore this part \
-                 with `--to DIR` and copy it there yourself, and name the others with `--part`",
+                "`{id}` belongs at `{}`, where a volume is mounted, and nobody can rename that. \
+                 Restore this part with `--to DIR` and copy it there yourself, and name the \
+                 others with `--part`",
                 path.display()
             )));
         }
-        Ok(all)
+        Ok(parts)
     }
 
-    /// Compares the host's files with the backup, for the parts that `wanted` selects. `moved` names parts that are
-    /// temporarily elsewhere.
+    /// Compares the host's files with the backup, for the parts that `is_selected` selects. `moved`
+    /// names parts that are temporarily elsewhere.
     pub fn compare_sources(
         &self,
         disk: &dyn Disk,
         control: &IoControl,
-        wanted: &dyn Fn(&BackupSource) -> bool,
+        is_selected: &dyn Fn(&BackupSource) -> bool,
         moved: &[(String, PathBuf)],
     ) -> Result<Vec<Difference>, Error> {
-        let mut all = Vec::new();
+        let mut differences = Vec::new();
         for (number, copied) in self.header.parts.iter().enumerate() {
             let part = &copied.part;
-            if !wanted(part) {
+            if !is_selected(part) {
                 continue;
             }
-            let elsewhere = moved.iter().find(|(id, _)| *id == part.id);
-            let path = elsewhere.map_or_else(|| part.path(), |(_, path)| path.clone());
+
+            let moved_part = moved.iter().find(|(id, _)| *id == part.id);
+            let path = moved_part.map_or_else(|| part.path(), |(_, path)| path.clone());
             if !copied.present {
                 if path.entry_exists() {
-                    all.push(Difference { path, what: "was not there before".to_owned() });
+                    differences.push(Difference { path, what: "was not there before".to_owned() });
                 }
                 continue;
             }
-            let left_out = part.exclusions();
+
+            let exclusions = part.exclusions();
             let mut comparison = CompareOptions::new(disk, control);
-            comparison.extra = Some(&*left_out);
-            all.extend(comparison.run(&path, &self.entries(number))?.differences);
+            comparison.extra = Some(&*exclusions);
+            differences.extend(comparison.run(&path, &self.entries(number))?.differences);
         }
-        Ok(all)
+        Ok(differences)
     }
 }
 
 /// Returns `path`, with a numeric suffix if it already exists.
 fn unused_path(path: &Path) -> PathBuf {
-    let mut free = path.to_path_buf();
+    let mut candidate = path.to_path_buf();
     let mut number = 2_u32;
-    while free.entry_exists() {
+    while candidate.entry_exists() {
         let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        free = path.with_file_name(format!("{name}-{number}"));
+        candidate = path.with_file_name(format!("{name}-{number}"));
         number = number.saturating_add(1);
     }
-    free
+    candidate
 }
 
 /// Durably creates the backup directory.
@@ -616,14 +658,15 @@ pub fn create_backup_dir(disk: &dyn Disk, folder: &Path) -> Result<(), Error> {
     Ok(create_dirs_durably(disk, folder, 0o700)?)
 }
 
-/// Returns the first entry whose parent is not a directory of the same manifest. Through a symlink it could be written
-/// anywhere.
+/// Returns the first entry whose parent is not a directory of the same manifest. Through a symlink
+/// it could be written anywhere.
 fn find_stray_entry(entries: &[TreeEntry]) -> Option<&str> {
-    let (mut folders, mut seen) = (BTreeSet::<PathBuf>::new(), BTreeSet::new());
+    let mut folders = BTreeSet::<PathBuf>::new();
+    let mut visited = BTreeSet::new();
     for entry in entries {
         let Some(path) = entry.relative_path() else { return Some(&entry.path) };
         let is_inside = path.parent().is_none_or(|parent| folders.contains(parent));
-        if !is_inside || !seen.insert(path.clone()) {
+        if !is_inside || !visited.insert(path.clone()) {
             return Some(&entry.path);
         }
         if entry.kind == FileKind::Folder {
@@ -643,12 +686,15 @@ fn write_entries(
     control: &IoControl,
 ) -> Result<(), FilesError> {
     let copier = Copier { owners, ..Copier::new(disk, control) };
-    let place = |entry: &TreeEntry, root: &Path| {
+    let path_under = |entry: &TreeEntry, root: &Path| {
         entry.relative_path().map(|relative| join_relative(root, &relative))
     };
+
     for entry in entries {
         control.check_cancelled()?;
-        let (Some(source), Some(target)) = (place(entry, from), place(entry, to)) else { continue };
+        let (Some(source), Some(target)) = (path_under(entry, from), path_under(entry, to)) else {
+            continue;
+        };
         match &entry.kind {
             FileKind::Folder => {
                 disk.create_dir(&target, 0o700)
@@ -670,8 +716,9 @@ fn write_entries(
             FileKind::Special => {}
         }
     }
+
     for entry in entries.iter().rev().filter(|entry| entry.kind == FileKind::Folder) {
-        if let Some(target) = place(entry, to) {
+        if let Some(target) = path_under(entry, to) {
             disk.set_attributes(&target, &entry.attributes, owners)
                 .map_err(FilesError::with_context("set owner and mode of", &target))?;
             disk.sync_dir(&target).map_err(FilesError::with_context("make durable", &target))?;

@@ -12,8 +12,8 @@ use crate::{
 /// The setuid and setgid bits.
 const PRIVILEGED: u32 = 0o6000;
 
-/// Extended attributes that grant no privileges: user attributes, POSIX ACLs, and the SELinux label that every file
-/// has.
+/// Extended attributes that grant no privileges: user attributes, POSIX ACLs, and the SELinux label
+/// that every file has.
 const HARMLESS: [&str; 3] = ["user.", "system.posix_acl_", "security.selinux"];
 
 /// The files and bytes that a restore writes to one destination.
@@ -29,27 +29,28 @@ pub struct RestoreWrites {
 }
 
 impl Backup {
-    /// Explains why an account other than root may have written the manifest; `None` if none can have.
+    /// Explains why an account other than root may have written the manifest; `None` if none can
+    /// have.
     pub fn tamper_risk(&self) -> Option<String> {
         match find_untrusted_component(&self.path.join(MANIFEST)) {
             Ok(None) => None,
-            Ok(Some(part)) => {
-                Some(format!("accounts other than root can change {}", part.display()))
+            Ok(Some(component)) => {
+                Some(format!("accounts other than root can change {}", component.display()))
             }
             Err(error) => Some(format!("who can change it is unknown: {error}")),
         }
     }
 
-    /// Strips the mode bits and extended attributes that grant privileges. Copies are compared with the manifest only
-    /// after they are written, and no database state needs them.
+    /// Strips the mode bits and extended attributes that grant privileges. Copies are compared with
+    /// the manifest only after they are written, and no database state needs them.
     #[must_use]
     pub fn without_privileges(mut self) -> Self {
         for entry in self.lines.iter_mut().map(|line| &mut line.entry) {
             if entry.kind != FileKind::Folder {
                 entry.attributes.mode &= !PRIVILEGED;
             }
-            let harmless = |name: &String| HARMLESS.iter().any(|it| name.starts_with(it));
-            entry.attributes.xattrs.retain(|name, _| harmless(name));
+            let is_harmless = |name: &String| HARMLESS.iter().any(|it| name.starts_with(it));
+            entry.attributes.xattrs.retain(|name, _| is_harmless(name));
         }
         self
     }
@@ -71,10 +72,10 @@ impl Backup {
         ids: &[String],
         in_place: bool,
     ) -> Result<Vec<RestoreWrites>, Error> {
-        let chosen = if in_place { self.select_swappable(ids)? } else { self.select_parts(ids)? };
-        let writes = |(number, copied): (usize, &crate::backup::PartCopied)| {
-            let of_part = self.lines.iter().filter(|line| line.part == number);
-            let sizes = of_part.filter_map(|line| match line.entry.kind {
+        let parts = if in_place { self.select_swappable(ids)? } else { self.select_parts(ids)? };
+        let part_writes = |(number, copied): (usize, &crate::backup::PartCopied)| {
+            let lines = self.lines.iter().filter(|line| line.part == number);
+            let sizes = lines.filter_map(|line| match line.entry.kind {
                 FileKind::File { size, .. } => Some(size),
                 FileKind::Folder | FileKind::Link { .. } | FileKind::Special => None,
             });
@@ -82,25 +83,26 @@ impl Backup {
                 sizes.fold((0, 0_u64), |(files, sum), size| (files + 1, sum.saturating_add(size)));
             RestoreWrites { id: copied.part.id.clone(), place: copied.part.path(), files, bytes }
         };
-        Ok(chosen.into_iter().map(writes).collect())
+        Ok(parts.into_iter().map(part_writes).collect())
     }
 
-    /// Refuses destinations that do not belong to the nodes: those owned by another account or, if the nodes run as
-    /// root, outside the installation.
+    /// Refuses destinations that do not belong to the nodes: those owned by another account or, if
+    /// the nodes run as root, outside the installation.
     pub fn check_destinations(
         &self,
         writes: &[RestoreWrites],
         uid: u32,
         server_dir: &Path,
     ) -> Result<(), Error> {
-        let inside = (uid == 0).then_some(server_dir);
-        let foreign = writes.iter().find(|one| !is_dir_owned_by(&one.place, uid, inside));
-        foreign.map_or(Ok(()), |one| {
+        let required_parent = (uid == 0).then_some(server_dir);
+        let foreign =
+            writes.iter().find(|write| !is_dir_owned_by(&write.place, uid, required_parent));
+        foreign.map_or(Ok(()), |write| {
             let why = format!(
-                "`{}` would go to `{}`, which does not belong to DolphinDB's account. Restore it with `--to DIR`, \
-                 look at it, and copy it there yourself",
-                one.id,
-                one.place.display()
+                "`{}` would go to `{}`, which does not belong to DolphinDB's account. Restore it \
+                 with `--to DIR`, look at it, and copy it there yourself",
+                write.id,
+                write.place.display()
             );
             Err(Error::Doubtful { name: self.header.name.clone(), why })
         })

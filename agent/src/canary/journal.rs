@@ -7,9 +7,10 @@
 //! ```text
 //! <crc32 of the JSON, 8 hex digits> <JSON>\n
 //! ```
-//! An unfinished last line comes from a crash or a power loss. Any other bad line is damage: nobody knows any
-//! more which rows it called acknowledged. So the journal is never written to again, and every check of the rows
-//! reports the damage. Good lines after it count, because each has its own checksum.
+//! An unfinished last line comes from a crash or a power loss. Any other bad line is damage: nobody
+//! knows any more which rows it called acknowledged. So the journal is never written to again, and
+//! every check of the rows reports the damage. Good lines after it count, because each has its own
+//! checksum.
 
 use std::{
     fs::{File, OpenOptions},
@@ -30,8 +31,8 @@ pub enum JournalEntry {
     Begun {
         /// The order that the writer executes.
         order: CanaryOrder,
-        /// The storage engine of the table. Empty where it is not known, and in journals of older host agents, which
-        /// know the canary's table in the engine OLAP only.
+        /// The storage engine of the table. Empty where it is not known, and in journals of older
+        /// host agents, which know the canary's table in the engine OLAP only.
         #[serde(default, skip_serializing_if = "String::is_empty")]
         engine: String,
     },
@@ -64,7 +65,8 @@ pub enum Error {
         #[source]
         source: io::Error,
     },
-    /// The journal is corrupt. It is unknown which rows were sent, so no more are sent in its epoch.
+    /// The journal is corrupt. It is unknown which rows were sent, so no more are sent in its
+    /// epoch.
     #[error("{0}")]
     Damaged(String),
     #[error("the canary's journal `{}` is of another order", path.display())]
@@ -117,33 +119,37 @@ impl Journal {
         if let Some(folder) = path.parent() {
             std::fs::create_dir_all(folder).map_err(Error::at("make the directory of", path))?;
         }
-        let told = read(path)?;
+        let existing = read(path)?;
         let mut file = OpenOptions::new()
             .create(true)
             .append(true)
             .open(path)
             .map_err(Error::at("open", path))?;
-        if let Some(told) = told {
-            if !told.order.is_same_writer(order) {
+
+        if let Some(contents) = existing {
+            if !contents.order.is_same_writer(order) {
                 return Err(Error::OtherOrder { path: path.to_owned() });
             }
-            if let Some(damage) = told.damage {
+            if let Some(damage) = contents.damage {
                 return Err(Error::Damaged(damage));
             }
             // An unfinished line would run into the next one.
-            file.set_len(told.good_bytes).map_err(Error::at("shorten", path))?;
-            return Ok((Self { file, path: path.to_owned() }, told));
+            file.set_len(contents.good_bytes).map_err(Error::at("shorten", path))?;
+            return Ok((Self { file, path: path.to_owned() }, contents));
         }
+
         file.set_len(0).map_err(Error::at("shorten", path))?;
-        let (order, engine) = (order.clone(), engine.to_owned());
+        let order = order.clone();
+        let engine = engine.to_owned();
         let entry = JournalEntry::Begun { order: order.clone(), engine: engine.clone() };
         file.write_all(&encode_line(&entry)).map_err(Error::at("write", path))?;
         file.sync_all().map_err(Error::at("sync", path))?;
         if let Some(folder) = path.parent().and_then(|folder| File::open(folder).ok()) {
             folder.sync_all().map_err(Error::at("sync the directory of", path))?;
         }
-        let told = JournalContents::new(order, engine);
-        Ok((Self { file, path: path.to_owned() }, told))
+
+        let contents = JournalContents::new(order, engine);
+        Ok((Self { file, path: path.to_owned() }, contents))
     }
 
     /// Writes an entry durably.
@@ -183,7 +189,8 @@ impl JournalContents {
         }
     }
 
-    /// Statistics are written less often than groups, so raise `sent` to at least the rows that the groups name.
+    /// Statistics are written less often than groups, so raise `sent` to at least the rows that the
+    /// groups name.
     fn reconcile_sent(&mut self) {
         let sent = if self.ended { self.tally.acked.count() } else { self.tally.planned };
         self.tally.figures.sent = self.tally.figures.sent.max(sent);
@@ -201,33 +208,34 @@ pub fn read(path: &Path) -> Result<Option<JournalContents>, Error> {
 
 /// Replays a journal's bytes; `path` is for error messages.
 pub fn replay(path: &Path, bytes: &[u8]) -> Result<Option<JournalContents>, Error> {
-    let mut told: Option<JournalContents> = None;
+    let mut contents: Option<JournalContents> = None;
     let mut good_bytes = 0_u64;
     let mut lines = bytes.split_inclusive(|byte| *byte == b'\n').zip(1_u64..).peekable();
     while let Some((text, number)) = lines.next() {
-        match (&mut told, decode_line(text)) {
+        match (&mut contents, decode_line(text)) {
             (None, Some(JournalEntry::Begun { order, engine })) => {
-                told = Some(JournalContents::new(order, engine));
+                contents = Some(JournalContents::new(order, engine));
             }
-            (Some(told), Some(entry)) => told.apply(entry),
+            (Some(contents), Some(entry)) => contents.apply(entry),
             (_, None) if lines.peek().is_none() && is_torn(text) => break,
             // Without its order nobody knows which table the rows are in.
             (None, _) => return Err(Error::Damaged(corruption_message(path, number))),
-            (Some(told), None) => {
-                told.damage.get_or_insert_with(|| corruption_message(path, number));
+            (Some(contents), None) => {
+                contents.damage.get_or_insert_with(|| corruption_message(path, number));
             }
         }
         good_bytes += text.len() as u64;
     }
-    if let Some(told) = &mut told {
-        told.good_bytes = good_bytes;
-        told.reconcile_sent();
+
+    if let Some(contents) = &mut contents {
+        contents.good_bytes = good_bytes;
+        contents.reconcile_sent();
     }
-    Ok(told)
+    Ok(contents)
 }
 
-/// Whether a bad last line is a torn write, on which nothing depended yet: it has no newline, or has holes from a power
-/// loss.
+/// Whether a bad last line is a torn write, on which nothing depended yet: it has no newline, or
+/// has holes from a power loss.
 fn is_torn(text: &[u8]) -> bool {
     !text.ends_with(b"\n") || text.contains(&0)
 }
@@ -235,7 +243,9 @@ fn is_torn(text: &[u8]) -> bool {
 fn corruption_message(path: &Path, number: u64) -> String {
     let path = path.display();
     format!(
-        "the canary's journal `{path}` is damaged at line {number}, so not every acknowledged row is known: put a good copy of it back; or, if there is none, give these rows up: `mv {path} {path}.damaged`"
+        "the canary's journal `{path}` is damaged at line {number}, so not every acknowledged row \
+         is known: put a good copy of it back; or, if there is none, give these rows up: `mv \
+         {path} {path}.damaged`"
     )
 }
 

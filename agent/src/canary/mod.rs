@@ -1,14 +1,17 @@
-//! The canary: a writer that proves, row by row, that what the cluster acknowledged during a rollout is still there
-//! (S11). It detects data loss, but cannot prevent it.
+//! The canary: a writer that proves, row by row, that what the cluster acknowledged during a
+//! rollout is still there (S11). It detects data loss, but cannot prevent it.
 //!
-//! - `writer` sends rows (epoch, sequence, attempt, part, sent) at a steady rate. A row whose outcome is unknown is
-//!   resent with the next attempt number, so it may be duplicated, which is counted separately. Each storage engine
-//!   that holds the site's data has its own table and writer; they share the order's row rate.
-//! - `write_probe` picks the batches that the writer sends through an upgraded data node instead of its own.
-//! - [`journal`] is a writer's durable state, one per epoch and engine. It survives a restart of the host agent, and
-//!   each host keeps the journals of the last rollout that it wrote for.
+//! - `writer` sends rows (epoch, sequence, attempt, part, sent) at a steady rate. A row whose
+//!   outcome is unknown is resent with the next attempt number, so it may be duplicated, which is
+//!   counted separately. Each storage engine that holds the site's data has its own table and
+//!   writer; they share the order's row rate.
+//! - `write_probe` picks the batches that the writer sends through an upgraded data node instead of
+//!   its own.
+//! - [`journal`] is a writer's durable state, one per epoch and engine. It survives a restart of
+//!   the host agent, and each host keeps the journals of the last rollout that it wrote for.
 //! - `table` reads every acknowledged row back and counts verified, lost and duplicate rows.
-//! - This file keeps the statistics, and separates the cluster's gaps from the writer's own outages.
+//! - This file keeps the statistics, and separates the cluster's gaps from the writer's own
+//!   outages.
 
 pub mod journal;
 mod range_set;
@@ -57,8 +60,8 @@ pub use self::range_set::RangeSet;
 
 /// The report interval: well below the age at which facts count as stale.
 const REPORT_EVERY: Duration = Duration::from_millis(500);
-/// The journals' file suffix. For the engine OLAP, or a table of the site, only the epoch precedes it: `3.journal`,
-/// `3.tsdb.journal`. So older host agents find the journals that they know.
+/// The journals' file suffix. For the engine OLAP, or a table of the site, only the epoch precedes
+/// it: `3.journal`, `3.tsdb.journal`. So older host agents find the journals that they know.
 const SUFFIX: &str = ".journal";
 
 /// The timeouts of the canary's calls to DolphinDB.
@@ -66,8 +69,9 @@ const SUFFIX: &str = ".journal";
 pub struct CanaryTimeouts {
     /// To connect and log in.
     pub connect: Duration,
-    /// For one batch to be acknowledged. A transaction waits for a replica that has just died until
-    /// the controller counts it as gone (8 s by default); longer than that a node is hung.
+    /// For one batch to be acknowledged. A transaction waits for a replica that has just died
+    /// until the controller counts it as gone (8 s by default); longer than that a node is
+    /// hung.
     pub insert: Duration,
     /// For one query of a check.
     pub read: Duration,
@@ -98,7 +102,7 @@ pub struct CanaryCluster {
     prober: Prober,
     limits: CanaryTimeouts,
     /// Whether this host is currently locked; its own nodes are not used then.
-    held: Box<dyn Fn() -> bool + Send + Sync>,
+    is_locked: Box<dyn Fn() -> bool + Send + Sync>,
 }
 
 impl fmt::Debug for CanaryCluster {
@@ -108,23 +112,24 @@ impl fmt::Debug for CanaryCluster {
 }
 
 impl CanaryCluster {
-    /// `held` returns whether this host is currently locked.
+    /// `is_locked` returns whether this host is currently locked.
     pub fn new(
         prober: Prober,
         limits: CanaryTimeouts,
-        held: impl Fn() -> bool + Send + Sync + 'static,
+        is_locked: impl Fn() -> bool + Send + Sync + 'static,
     ) -> Self {
-        Self { prober, limits, held: Box::new(held) }
+        Self { prober, limits, is_locked: Box::new(is_locked) }
     }
 
     /// The data nodes to write to and read from, without this host's while it is locked.
     async fn data_nodes(&self) -> Vec<NodeSpec> {
-        let own = if (self.held)() { self.prober.local_nodes().await } else { vec![] };
-        let all = self.prober.nodes().await;
-        let kept = |spec: &NodeSpec| {
-            spec.role == NodeRole::DataNode && !own.iter().any(|node| node.alias == spec.alias)
+        let local_nodes = if (self.is_locked)() { self.prober.local_nodes().await } else { vec![] };
+        let nodes = self.prober.nodes().await;
+        let is_usable = |spec: &NodeSpec| {
+            spec.role == NodeRole::DataNode
+                && !local_nodes.iter().any(|node| node.alias == spec.alias)
         };
-        all.into_iter().filter(kept).collect()
+        nodes.into_iter().filter(is_usable).collect()
     }
 }
 
@@ -161,8 +166,8 @@ pub struct Canaries {
 }
 
 impl Canaries {
-    /// Writes nothing yet. Journals are stored under `state_dir`. Writers send their reports to `reports`, and drop a
-    /// report if the channel is full.
+    /// Writes nothing yet. Journals are stored under `state_dir`. Writers send their reports to
+    /// `reports`, and drop a report if the channel is full.
     pub fn new(
         host: HostId,
         state_dir: &std::path::Path,
@@ -179,30 +184,33 @@ impl coordinator_client::Canary for Canaries {
     fn prune(&self, cluster: &ClusterId, keep: &RolloutId) {
         run_blocking(|| {
             let rollouts = std::fs::read_dir(self.folder.join(cluster.as_str()));
-            let all = rollouts.into_iter().flatten().flatten();
-            for old in all.filter(|it| it.file_name() != keep.as_str()) {
-                if let Err(error) = remove_tree(&RealDisk, &old.path()) {
+            let entries = rollouts.into_iter().flatten().flatten();
+            for entry in entries.filter(|it| it.file_name() != keep.as_str()) {
+                if let Err(error) = remove_tree(&RealDisk, &entry.path()) {
                     tracing::warn!(%cluster, reason = error_chain(&error), "old journals of the canary stay");
                 }
             }
         });
     }
 
-    /// Starts or resumes the writer of an order. If it already runs, only its rate is set; another order's writer is
-    /// stopped first.
+    /// Starts or resumes the writer of an order. If it already runs, only its rate is set; another
+    /// order's writer is stopped first.
     async fn start(&self, cluster: &ClusterId, order: &CanaryOrder) {
         let mut running = self.running.lock().await;
-        if let Some(run) = running.get_mut(cluster).filter(|run| run.order.is_same_writer(order)) {
-            run.order.idle = order.idle;
-            run.command.send_replace(WriterCommand::for_order(order));
+        if let Some(active) =
+            running.get_mut(cluster).filter(|active| active.order.is_same_writer(order))
+        {
+            active.order.idle = order.idle;
+            active.command.send_replace(WriterCommand::for_order(order));
             return;
         }
-        if let Some(other) = running.remove(cluster) {
-            self.stop_writers(cluster, other).await;
+
+        if let Some(previous) = running.remove(cluster) {
+            self.stop_writers(cluster, previous).await;
         }
         match self.spawn_writers(cluster, order).instrument(self.span(cluster, order)).await {
-            Ok(Some(run)) => {
-                running.insert(cluster.clone(), run);
+            Ok(Some(active)) => {
+                running.insert(cluster.clone(), active);
             }
             Ok(None) => {}
             Err(why) => {
@@ -219,39 +227,45 @@ impl coordinator_client::Canary for Canaries {
         }
     }
 
-    /// Stops the writer of an order and returns its status. No row is sent after this returns. The journal stays.
+    /// Stops the writer of an order and returns its status. No row is sent after this returns. The
+    /// journal stays.
     async fn stop(&self, cluster: &ClusterId, order: &CanaryOrder) -> CanaryStatus {
-        let run = {
+        let active = {
             let mut running = self.running.lock().await;
-            let same = running.get(cluster).is_some_and(|run| {
-                (&run.order.rollout, run.order.epoch) == (&order.rollout, order.epoch)
+            let is_same = running.get(cluster).is_some_and(|active| {
+                (&active.order.rollout, active.order.epoch) == (&order.rollout, order.epoch)
             });
-            same.then(|| running.remove(cluster)).flatten()
+            is_same.then(|| running.remove(cluster)).flatten()
         };
-        if let Some(run) = run {
-            self.stop_writers(cluster, run).await;
+        if let Some(active) = active {
+            self.stop_writers(cluster, active).await;
         }
         run_blocking(|| self.persisted_status(cluster, order))
     }
 
-    /// Reads back all rows of the rollout that this host's journals record as acknowledged, whether or not a writer
-    /// runs.
+    /// Reads back all rows of the rollout that this host's journals record as acknowledged, whether
+    /// or not a writer runs.
     async fn check(&self, cluster: &ClusterId, order: &CanaryOrder) -> CanaryStatus {
-        let mut sum = CanaryStatus { host: Some(self.host.clone()), ..CanaryStatus::default() };
+        let mut total = CanaryStatus { host: Some(self.host.clone()), ..CanaryStatus::default() };
         let Some(site) = self.sites.get(cluster) else {
-            sum.problem = Some(format!("this host has no installation of `{cluster}`"));
-            return sum;
+            total.problem = Some(format!("this host has no installation of `{cluster}`"));
+            return total;
         };
+
         let live = {
             let running = self.running.lock().await;
-            let run = running.get(cluster).filter(|run| run.order.rollout == order.rollout);
-            run.map(|run| (run.order.clone(), Arc::clone(&run.writers), run.journals.clone()))
+            let active =
+                running.get(cluster).filter(|active| active.order.rollout == order.rollout);
+            active.map(|active| {
+                (active.order.clone(), Arc::clone(&active.writers), active.journals.clone())
+            })
         };
-        "ended".clone_into(&mut sum.state);
-        let until = Instant::now() + site.limits.check;
+        "ended".clone_into(&mut total.state);
+
+        let deadline = Instant::now() + site.limits.check;
         let journals =
             run_blocking(|| self.list_journals(cluster, &order.rollout)).unwrap_or_else(|error| {
-                sum.problem = Some(format!("the canary's journals cannot be listed: {error}"));
+                total.problem = Some(format!("the canary's journals cannot be listed: {error}"));
                 vec![]
             });
         for (_, path) in journals {
@@ -260,29 +274,31 @@ impl coordinator_client::Canary for Canaries {
                 continue;
             }
             match run_blocking(|| journal::read(&path)) {
-                Ok(Some(told)) => {
-                    let status = journal_status(&told);
-                    let what = (&told.order, engine_name(&told.order, &told.engine));
-                    let status = verify_epoch(site, what, &told.tally, status, until).await;
-                    merge_status(&mut sum, &status);
+                Ok(Some(contents)) => {
+                    let status = journal_status(&contents);
+                    let target = (&contents.order, engine_name(&contents.order, &contents.engine));
+                    let status =
+                        verify_epoch(site, target, &contents.tally, status, deadline).await;
+                    merge_status(&mut total, &status);
                 }
                 Ok(None) => {}
                 Err(error) => {
-                    sum.problem.get_or_insert_with(|| error_chain(&error));
+                    total.problem.get_or_insert_with(|| error_chain(&error));
                 }
             }
         }
+
         if let Some((order, writers, _)) = live {
-            sum.state = writers.status().state;
-            for (engine, shown) in &writers.all {
+            total.state = writers.status().state;
+            for (engine, shared) in &writers.states {
                 // A writer that cannot write now has still written rows: they are read back.
-                let status = CanaryStatus { problem: None, ..shown.status() };
-                let tally = shown.tally();
-                let status = verify_epoch(site, (&order, engine), &tally, status, until).await;
-                merge_status(&mut sum, &status);
+                let status = CanaryStatus { problem: None, ..shared.status() };
+                let tally = shared.tally();
+                let status = verify_epoch(site, (&order, engine), &tally, status, deadline).await;
+                merge_status(&mut total, &status);
             }
         }
-        sum
+        total
     }
 
     async fn check_for_coordinator(
@@ -305,33 +321,36 @@ impl Canaries {
     /// The status of a cluster's writer, if one runs.
     pub async fn status(&self, cluster: &ClusterId) -> Option<(CanaryOrder, CanaryStatus)> {
         let running = self.running.lock().await;
-        let run = running.get(cluster)?;
-        Some((run.order.clone(), run.writers.status()))
+        let active = running.get(cluster)?;
+        Some((active.order.clone(), active.writers.status()))
     }
 
-    /// Whether the rows that a check found missing were dropped with their table when a later rollout began.
+    /// Whether the rows that a check found missing were dropped with their table when a later
+    /// rollout began.
     pub async fn is_superseded(
         &self,
         cluster: &ClusterId,
         rollout: &RolloutId,
-        checked: &CanaryStatus,
+        status: &CanaryStatus,
     ) -> bool {
-        let Some(site) = self.sites.get(cluster).filter(|_| checked.lost > 0) else { return false };
+        let Some(site) = self.sites.get(cluster).filter(|_| status.lost > 0) else { return false };
         let journals = run_blocking(|| self.list_journals(cluster, rollout)).unwrap_or_default();
         let read = |(_, path): (u64, PathBuf)| run_blocking(|| journal::read(&path)).ok().flatten();
-        let Some(last) = journals.into_iter().filter_map(read).max_by_key(|told| told.last_ms)
+        let Some(newest) =
+            journals.into_iter().filter_map(read).max_by_key(|contents| contents.last_ms)
         else {
             return false;
         };
-        let mut explained = 0;
-        for rows in checked.engines.iter().filter(|rows| rows.lost > 0 && rows.verified == 0) {
-            if let Ok(Some(target)) = CanaryTable::from_spec(&last.order.spec, &rows.engine)
-                && target.is_reused(site, epoch_column_value(rollout, 0), last.last_ms).await
+
+        let mut dropped_rows = 0;
+        for rows in status.engines.iter().filter(|rows| rows.lost > 0 && rows.verified == 0) {
+            if let Ok(Some(target)) = CanaryTable::from_spec(&newest.order.spec, &rows.engine)
+                && target.is_reused(site, epoch_column_value(rollout, 0), newest.last_ms).await
             {
-                explained += rows.lost;
+                dropped_rows += rows.lost;
             }
         }
-        explained == checked.lost
+        dropped_rows == status.lost
     }
 
     async fn spawn_writers(
@@ -343,68 +362,100 @@ impl Canaries {
         CanaryTable::from_spec(&order.spec, "")?;
         let site = self.sites.get(cluster);
         let site = site.ok_or_else(|| format!("this host has no installation of `{cluster}`"))?;
-        let mut wanted = writer::target_engines(site, &order.spec).await;
+
+        let mut engines = writer::target_engines(site, &order.spec).await;
         if matches!(order.spec, CanarySpec::New { .. }) {
-            // After a restart, resume every engine that has a journal, even if no node can be queried now.
-            let begun =
+            // After a restart, resume every engine that has a journal, even if no node can be
+            // queried now.
+            let journals =
                 run_blocking(|| self.list_journals(cluster, &order.rollout)).unwrap_or_default();
-            for (_, path) in begun.into_iter().filter(|(epoch, _)| *epoch == order.epoch) {
-                let told =
+            for (_, path) in journals.into_iter().filter(|(epoch, _)| *epoch == order.epoch) {
+                let contents =
                     run_blocking(|| journal::read(&path)).map_err(|error| error_chain(&error))?;
-                let engine = told.map(|told| engine_name(order, &told.engine).to_owned());
-                wanted.extend(engine.filter(|engine| !wanted.contains(engine)));
+                let engine =
+                    contents.map(|contents| engine_name(order, &contents.engine).to_owned());
+                engines.extend(engine.filter(|engine| !engines.contains(engine)));
             }
         }
-        let (mut targets, mut others) = (Vec::new(), Vec::new());
-        for engine in wanted {
+
+        let mut targets = Vec::new();
+        let mut unsupported = Vec::new();
+        for engine in engines {
             match CanaryTable::from_spec(&order.spec, &engine)? {
                 Some(target) => targets.push(target),
                 None => {
                     let why = format!(
-                        "the canary has no table for the engine {engine}: have it write to one of yours, `--canary table DB.TABLE`"
+                        "the canary has no table for the engine {engine}: have it write to one of \
+                         yours, `--canary table DB.TABLE`"
                     );
-                    others.push(EngineRows { engine, problem: Some(why), ..EngineRows::default() });
+                    unsupported.push(EngineRows {
+                        engine,
+                        problem: Some(why),
+                        ..EngineRows::default()
+                    });
                 }
             }
         }
-        if let (true, Some(other)) = (targets.is_empty(), others.first()) {
-            return Err(other.problem.clone().unwrap_or_default());
+        if let (true, Some(rows)) = (targets.is_empty(), unsupported.first()) {
+            return Err(rows.problem.clone().unwrap_or_default());
         }
         if targets.is_empty() {
             return Ok(None);
         }
+
         let (command, commands) = watch::channel(WriterCommand::for_order(order));
         let changed = Arc::new(Notify::new());
-        let (mut all, mut journals, mut writers) = (Vec::new(), Vec::new(), Vec::new());
-        let count = u32::try_from(targets.len()).unwrap_or(u32::MAX);
+        let mut states = Vec::new();
+        let mut journals = Vec::new();
+        let mut writers = Vec::new();
+        let writer_count = u32::try_from(targets.len()).unwrap_or(u32::MAX);
         for target in targets {
             let path = self.journal_path(cluster, order, &target);
             journals.push(path.clone());
-            let (wanted, engine) = (order.clone(), target.engine.clone());
-            let opened =
-                tokio::task::spawn_blocking(move || Journal::open(&path, &wanted, &engine)).await;
-            let opened = opened.map_err(|error| format!("open the canary's journal: {error}"))?;
-            let (journal, told) = opened.map_err(|error| error_chain(&error))?;
-            let (site, engine) = (Arc::clone(site), target.engine.clone());
-            let from = (journal, &told);
-            let mut writer =
-                Writer::new(site, target, count, from, Arc::clone(&changed), commands.clone());
+            let journal_order = order.clone();
+            let engine = target.engine.clone();
+            let result =
+                tokio::task::spawn_blocking(move || Journal::open(&path, &journal_order, &engine))
+                    .await;
+            let result = result.map_err(|error| format!("open the canary's journal: {error}"))?;
+            let (journal, contents) = result.map_err(|error| error_chain(&error))?;
+
+            let site = Arc::clone(site);
+            let engine = target.engine.clone();
+            let resume_from = (journal, &contents);
+            let mut writer = Writer::new(
+                site,
+                target,
+                writer_count,
+                resume_from,
+                Arc::clone(&changed),
+                commands.clone(),
+            );
             // Rows that this writer may have sent before are evidence.
-            writer.reset = order.reset && told.tally.planned == 0;
-            all.push((engine_name(order, &engine).to_owned(), Arc::clone(&writer.shown)));
+            writer.reset = order.reset && contents.tally.planned == 0;
+            states.push((engine_name(order, &engine).to_owned(), Arc::clone(&writer.shared)));
             writers.push(writer);
         }
-        let names: Vec<&str> = all.iter().map(|(engine, _)| engine.as_str()).collect();
+
+        let names: Vec<&str> = states.iter().map(|(engine, _)| engine.as_str()).collect();
         tracing::info!(%cluster, rollout = %order.rollout, epoch = order.epoch, engines = names.join(", "), "the canary's writer starts");
-        let mut helpers: Vec<_> =
-            all.iter().map(|(_, shown)| tokio::spawn(detect_stalls(Arc::clone(shown)))).collect();
-        let shown = Arc::new(Writers { host: self.host.clone(), all, others, changed });
-        let reports =
-            report_loop(cluster.clone(), order.clone(), Arc::clone(&shown), self.reports.clone());
+        let mut helpers: Vec<_> = states
+            .iter()
+            .map(|(_, shared)| tokio::spawn(detect_stalls(Arc::clone(shared))))
+            .collect();
+        let writer_group =
+            Arc::new(Writers { host: self.host.clone(), states, unsupported, changed });
+        let reports = report_loop(
+            cluster.clone(),
+            order.clone(),
+            Arc::clone(&writer_group),
+            self.reports.clone(),
+        );
         helpers.push(tokio::spawn(reports));
+
         Ok(Some(ActiveWriters {
             order: order.clone(),
-            writers: shown,
+            writers: writer_group,
             journals,
             command,
             tasks: writers
@@ -421,43 +472,47 @@ impl Canaries {
     }
 
     /// Stops the writers and waits until no rows are in flight.
-    async fn stop_writers(&self, cluster: &ClusterId, mut run: ActiveWriters) {
-        run.command.send_replace(WriterCommand::Stop);
-        // No timeout here: an in-flight batch has its own deadline, like every other call of the writer.
-        for task in &mut run.tasks {
+    async fn stop_writers(&self, cluster: &ClusterId, mut active: ActiveWriters) {
+        active.command.send_replace(WriterCommand::Stop);
+        // No timeout here: an in-flight batch has its own deadline, like every other call of the
+        // writer.
+        for task in &mut active.tasks {
             if task.await.is_err() {
-                tracing::error!(%cluster, rollout = %run.order.rollout, "the canary's writer broke off");
+                tracing::error!(%cluster, rollout = %active.order.rollout, "the canary's writer broke off");
             }
         }
-        tracing::info!(%cluster, rollout = %run.order.rollout, epoch = run.order.epoch, "the canary's writer stopped");
+        tracing::info!(%cluster, rollout = %active.order.rollout, epoch = active.order.epoch, "the canary's writer stopped");
     }
 
     /// Sums up the journals of an order.
     fn persisted_status(&self, cluster: &ClusterId, order: &CanaryOrder) -> CanaryStatus {
-        let mut sum = CanaryStatus { host: Some(self.host.clone()), ..CanaryStatus::default() };
-        "ended".clone_into(&mut sum.state);
+        let mut total = CanaryStatus { host: Some(self.host.clone()), ..CanaryStatus::default() };
+        "ended".clone_into(&mut total.state);
         let journals = self
             .list_journals(cluster, &order.rollout)
             .map_err(|error| format!("the canary's journals cannot be listed: {error}"));
-        let of_order = |(epoch, _): &(u64, PathBuf)| *epoch == order.epoch;
+        let is_of_order = |(epoch, _): &(u64, PathBuf)| *epoch == order.epoch;
         let read =
             |(_, path): (u64, PathBuf)| journal::read(&path).map_err(|error| error_chain(&error));
-        let told: Result<Vec<_>, _> =
-            journals.and_then(|journals| journals.into_iter().filter(of_order).map(read).collect());
-        match told {
-            Ok(told) => {
-                for told in told.iter().flatten() {
-                    let status =
-                        with_engine(journal_status(told), engine_name(&told.order, &told.engine));
-                    merge_status(&mut sum, &status);
+        let result: Result<Vec<_>, _> = journals
+            .and_then(|journals| journals.into_iter().filter(is_of_order).map(read).collect());
+
+        match result {
+            Ok(journals) => {
+                for contents in journals.iter().flatten() {
+                    let status = with_engine(
+                        journal_status(contents),
+                        engine_name(&contents.order, &contents.engine),
+                    );
+                    merge_status(&mut total, &status);
                 }
             }
             Err(why) => {
-                "failed".clone_into(&mut sum.state);
-                sum.problem = Some(why);
+                "failed".clone_into(&mut total.state);
+                total.problem = Some(why);
             }
         }
-        sum
+        total
     }
 
     /// The journal file for one table's rows.
@@ -468,7 +523,7 @@ impl Canaries {
         target: &CanaryTable,
     ) -> PathBuf {
         let engine = match engine_name(order, &target.engine) {
-            engine if target.own && engine != OLAP => format!(".{}", engine.to_lowercase()),
+            engine if target.is_own && engine != OLAP => format!(".{}", engine.to_lowercase()),
             _ => String::new(),
         };
         let folder = self.folder.join(cluster.as_str()).join(order.rollout.as_str());
@@ -487,7 +542,8 @@ impl Canaries {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(vec![]),
             Err(error) => return Err(error),
         };
-        let mut found: Vec<(u64, PathBuf)> = entries
+
+        let mut journals: Vec<(u64, PathBuf)> = entries
             .into_iter()
             .filter_map(|entry| {
                 let name = entry.file_name().into_string().ok()?;
@@ -495,8 +551,8 @@ impl Canaries {
                 Some((epoch.parse().ok()?, entry.path()))
             })
             .collect();
-        found.sort();
-        Ok(found)
+        journals.sort();
+        Ok(journals)
     }
 }
 
@@ -511,15 +567,15 @@ async fn verify_epoch(
     (order, engine): (&CanaryOrder, &str),
     tally: &Tally,
     mut status: CanaryStatus,
-    until: Instant,
+    deadline: Instant,
 ) -> CanaryStatus {
     if let Ok(Some(target)) = CanaryTable::from_spec(&order.spec, engine) {
         let column = epoch_column_value(&order.rollout, order.epoch);
-        let found = table::read_back(site, &target, order.epoch, column, tally, until).await;
-        found.apply_to(&mut status);
+        let result = table::read_back(site, &target, order.epoch, column, tally, deadline).await;
+        result.apply_to(&mut status);
         // A live writer may have had more rows acknowledged since the tally was taken.
         status.acknowledged = tally.acked.count();
-        if target.own && engine != OLAP {
+        if target.is_own && engine != OLAP {
             status
                 .lost_examples
                 .iter_mut()
@@ -559,8 +615,8 @@ fn build_report(
     }
 }
 
-/// Latencies below this many milliseconds have a histogram bucket each. Above it there are eight buckets per doubling,
-/// so the error is at most an eighth.
+/// Latencies below this many milliseconds have a histogram bucket each. Above it there are eight
+/// buckets per doubling, so the error is at most an eighth.
 const EXACT_MS: u64 = 16;
 
 /// A writer's counters. They are journaled periodically, so that they survive a restart.
@@ -592,19 +648,19 @@ pub struct Tally {
 }
 
 impl Tally {
-    /// Records that a batch is sent to a node, for the first time or again. `unknown` means that an earlier attempt may
-    /// have been applied.
-    pub fn record_send(&mut self, rows: u64, first: bool, unknown: bool) {
-        if first {
+    /// Records that a batch is sent to a node, for the first time or again. `may_be_applied` means
+    /// that an earlier attempt may have been applied.
+    pub fn record_send(&mut self, rows: u64, is_first: bool, may_be_applied: bool) {
+        if is_first {
             self.figures.sent += rows;
         }
-        if unknown && !mutant_active("retries-counted") {
+        if may_be_applied && !mutant_active("retries-counted") {
             self.figures.retries += rows;
         }
     }
 
-    /// Records that a batch was acknowledged after `latency_ms`. `gap_ms` is the time since the previous
-    /// acknowledgement, excluding the writer's own outages.
+    /// Records that a batch was acknowledged after `latency_ms`. `gap_ms` is the time since the
+    /// previous acknowledgement, excluding the writer's own outages.
     pub fn record_ack(&mut self, from: u64, to: u64, latency_ms: u64, gap_ms: Option<u64>) {
         self.acked.add(from, to);
         *self.figures.latency.entry(latency_bucket(latency_ms)).or_default() +=
@@ -626,13 +682,14 @@ impl Tally {
 
     /// The latency quantile of the acknowledged rows, given in thousandths.
     pub fn latency_quantile_ms(&self, per_mille: u64) -> u64 {
-        let all = self.figures.latency.values().fold(0_u64, |all, rows| all.saturating_add(*rows));
-        let wanted = (all.saturating_mul(per_mille)).div_ceil(1000).max(1);
-        let mut seen = 0_u64;
-        for (class, rows) in &self.figures.latency {
-            seen = seen.saturating_add(*rows);
-            if seen >= wanted {
-                return bucket_upper_ms(*class);
+        let total =
+            self.figures.latency.values().fold(0_u64, |total, rows| total.saturating_add(*rows));
+        let rank = (total.saturating_mul(per_mille)).div_ceil(1000).max(1);
+        let mut cumulative = 0_u64;
+        for (bucket, rows) in &self.figures.latency {
+            cumulative = cumulative.saturating_add(*rows);
+            if cumulative >= rank {
+                return bucket_upper_ms(*bucket);
             }
         }
         0
@@ -679,33 +736,34 @@ pub fn with_engine(mut status: CanaryStatus, engine: &str) -> CanaryStatus {
 }
 
 /// Adds one writer's statistics to the sum, in total and per storage engine.
-pub fn merge_status(sum: &mut CanaryStatus, one: &CanaryStatus) {
-    for one in &one.engines {
-        let sum = EngineRows::get_or_insert(&mut sum.engines, &one.engine);
-        sum.acknowledged += one.acknowledged;
-        sum.verified += one.verified;
-        sum.lost += one.lost;
-        sum.duplicates += one.duplicates;
-        sum.longest_gap_ms = sum.longest_gap_ms.max(one.longest_gap_ms);
-        if sum.problem.is_none() {
-            sum.problem.clone_from(&one.problem);
+pub fn merge_status(total: &mut CanaryStatus, status: &CanaryStatus) {
+    for rows in &status.engines {
+        let engine_total = EngineRows::get_or_insert(&mut total.engines, &rows.engine);
+        engine_total.acknowledged += rows.acknowledged;
+        engine_total.verified += rows.verified;
+        engine_total.lost += rows.lost;
+        engine_total.duplicates += rows.duplicates;
+        engine_total.longest_gap_ms = engine_total.longest_gap_ms.max(rows.longest_gap_ms);
+        if engine_total.problem.is_none() {
+            engine_total.problem.clone_from(&rows.problem);
         }
     }
-    sum.sent += one.sent;
-    sum.table_vanished |= one.table_vanished;
-    sum.acknowledged += one.acknowledged;
-    sum.unknown += one.unknown;
-    sum.verified += one.verified;
-    sum.lost += one.lost;
-    sum.duplicates += one.duplicates;
-    sum.retries += one.retries;
-    sum.longest_gap_ms = sum.longest_gap_ms.max(one.longest_gap_ms);
-    sum.writer_outage_ms = sum.writer_outage_ms.max(one.writer_outage_ms);
-    sum.p50_ms = sum.p50_ms.max(one.p50_ms);
-    sum.p99_ms = sum.p99_ms.max(one.p99_ms);
-    sum.lost_examples.extend(one.lost_examples.iter().cloned());
-    if sum.problem.is_none() {
-        sum.problem.clone_from(&one.problem);
+
+    total.sent += status.sent;
+    total.table_vanished |= status.table_vanished;
+    total.acknowledged += status.acknowledged;
+    total.unknown += status.unknown;
+    total.verified += status.verified;
+    total.lost += status.lost;
+    total.duplicates += status.duplicates;
+    total.retries += status.retries;
+    total.longest_gap_ms = total.longest_gap_ms.max(status.longest_gap_ms);
+    total.writer_outage_ms = total.writer_outage_ms.max(status.writer_outage_ms);
+    total.p50_ms = total.p50_ms.max(status.p50_ms);
+    total.p99_ms = total.p99_ms.max(status.p99_ms);
+    total.lost_examples.extend(status.lost_examples.iter().cloned());
+    if total.problem.is_none() {
+        total.problem.clone_from(&status.problem);
     }
 }
 
@@ -720,12 +778,13 @@ fn latency_bucket(ms: u64) -> u32 {
 }
 
 /// The largest latency in a bucket.
-fn bucket_upper_ms(class: u32) -> u64 {
+fn bucket_upper_ms(bucket: u32) -> u64 {
     let exact = u32::try_from(EXACT_MS).unwrap_or(u32::MAX);
-    if class < exact {
-        return u64::from(class);
+    if bucket < exact {
+        return u64::from(bucket);
     }
-    let (doublings, eighth) = ((class - exact) / 8, u64::from((class - exact) % 8));
+    let doublings = (bucket - exact) / 8;
+    let eighth = u64::from((bucket - exact) % 8);
     let shift = (doublings + EXACT_MS.ilog2()).saturating_sub(3).min(59);
     ((8 + eighth + 1) << shift) - 1
 }

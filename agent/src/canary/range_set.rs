@@ -13,6 +13,7 @@ impl RangeSet {
         if from >= to {
             return;
         }
+
         // The first range that ends at or after `from`, and the first that begins after `to`.
         let first = self.ranges.partition_point(|(_, end)| *end < from);
         let after = self.ranges.partition_point(|(begin, _)| *begin <= to);
@@ -23,6 +24,7 @@ impl RangeSet {
             end = end.max(*old_end);
             replaced += old_end - old_begin;
         }
+
         self.ranges.splice(first..after.max(first), [(begin, end)]);
         self.count = self.count - replaced + (end - begin);
     }
@@ -33,8 +35,8 @@ impl RangeSet {
     }
 
     pub fn contains(&self, number: u64) -> bool {
-        let at = self.ranges.partition_point(|(_, end)| *end <= number);
-        self.ranges.get(at).is_some_and(|(begin, _)| *begin <= number)
+        let index = self.ranges.partition_point(|(_, end)| *end <= number);
+        self.ranges.get(index).is_some_and(|(begin, _)| *begin <= number)
     }
 
     /// Returns the ranges in order.

@@ -21,14 +21,14 @@ const BEAT: Duration = Duration::from_millis(20);
 pub(super) struct PartitionPicker {
     base: u32,
     turn: u32,
-    fresh: Vec<u32>,
-    last_fresh: Instant,
-    own: bool,
+    new_parts: Vec<u32>,
+    last_created: Instant,
+    owns_table: bool,
 }
 
 impl PartitionPicker {
-    pub(super) fn new(base: u32, own: bool) -> Self {
-        Self { base, turn: 0, fresh: Vec::new(), last_fresh: Instant::now(), own }
+    pub(super) fn new(base: u32, owns_table: bool) -> Self {
+        Self { base, turn: 0, new_parts: Vec::new(), last_created: Instant::now(), owns_table }
     }
 
     /// Sets the number of partitions in the round-robin, not counting the new ones.
@@ -38,15 +38,15 @@ impl PartitionPicker {
 
     /// The next partition in the round-robin, or periodically a new one.
     pub(super) fn pick(&mut self) -> u32 {
-        if self.own && self.last_fresh.elapsed() >= FRESH_EVERY {
-            self.last_fresh = Instant::now();
+        if self.owns_table && self.last_created.elapsed() >= FRESH_EVERY {
+            self.last_created = Instant::now();
             let slot = wall_ms() / millis(FRESH_EVERY);
-            let room = u64::from(PARTS.saturating_sub(self.base).max(1));
-            let part = self.base + u32::try_from(slot % room).unwrap_or(0);
-            if self.fresh.len() >= FRESH_KEPT {
-                self.fresh.remove(0);
+            let spare_parts = u64::from(PARTS.saturating_sub(self.base).max(1));
+            let part = self.base + u32::try_from(slot % spare_parts).unwrap_or(0);
+            if self.new_parts.len() >= FRESH_KEPT {
+                self.new_parts.remove(0);
             }
-            self.fresh.push(part);
+            self.new_parts.push(part);
             return part;
         }
         self.pick_existing()
@@ -55,45 +55,50 @@ impl PartitionPicker {
     /// The next partition in the round-robin, never a new one.
     pub(super) fn pick_existing(&mut self) -> u32 {
         self.turn = self.turn.wrapping_add(1);
-        let all = self.base + u32::try_from(self.fresh.len()).unwrap_or(0);
-        let at = self.turn % all.max(1);
-        let fresh = at.checked_sub(self.base).and_then(|at| self.fresh.get(at as usize).copied());
-        fresh.unwrap_or(at)
+        let count = self.base + u32::try_from(self.new_parts.len()).unwrap_or(0);
+        let index = self.turn % count.max(1);
+        let new_part = index
+            .checked_sub(self.base)
+            .and_then(|offset| self.new_parts.get(offset as usize).copied());
+        new_part.unwrap_or(index)
     }
 
-    /// Picks another partition after a refusal: a new partition needs as many data nodes as there are replicas, and
-    /// there may be too few right now.
-    pub(super) fn pick_fallback(&mut self, refused: u32) -> u32 {
-        self.fresh.retain(|part| *part != refused);
+    /// Picks another partition after a refusal: a new partition needs as many data nodes as there
+    /// are replicas, and there may be too few right now.
+    pub(super) fn pick_fallback(&mut self, refused_part: u32) -> u32 {
+        self.new_parts.retain(|part| *part != refused_part);
         self.pick_existing()
     }
 }
 
-/// Rate limiter for the canary's rows. After a slow node the writer catches up, by one second's rows at most.
+/// Rate limiter for the canary's rows. After a slow node the writer catches up, by one second's
+/// rows at most.
 #[derive(Debug)]
 pub(super) struct RowScheduler {
     /// Rows per second, over all writers.
     rate: u64,
     /// How many writers share them.
     writers: u64,
-    began: Instant,
-    taken: u64,
-    last: Instant,
+    started_at: Instant,
+    rows_taken: u64,
+    last_batch_at: Instant,
 }
 
 impl RowScheduler {
     pub(super) fn new(rows_per_second: u32, writers: u32) -> Self {
         let now = Instant::now();
-        let (rate, writers) = (u64::from(rows_per_second.max(1)), u64::from(writers.max(1)));
-        Self { rate, writers, began: now, taken: 0, last: now }
+        let rate = u64::from(rows_per_second.max(1));
+        let writers = u64::from(writers.max(1));
+        Self { rate, writers, started_at: now, rows_taken: 0, last_batch_at: now }
     }
 
     /// Resets the schedule, so that the writer does not catch up on an idle period.
     pub(super) fn reset(&mut self) {
-        (self.began, self.taken) = (Instant::now(), 0);
+        (self.started_at, self.rows_taken) = (Instant::now(), 0);
     }
 
-    /// The time between two rows of each writer, so that all together write at most one row per data node in `idle`.
+    /// The time between two rows of each writer, so that all together write at most one row per
+    /// data node in `idle`.
     pub(super) fn idle_interval(&self, idle: Duration, data_nodes: usize) -> Duration {
         let turns = self.writers.div_ceil((data_nodes as u64).max(1));
         idle.saturating_mul(u32::try_from(turns).unwrap_or(u32::MAX))
@@ -101,26 +106,27 @@ impl RowScheduler {
 
     /// When the next batch may be sent.
     pub(super) fn next_due(&self) -> Instant {
-        let due =
-            self.began + Duration::from_micros(self.taken * self.writers * 1_000_000 / self.rate);
-        due.max(self.last + BEAT)
+        let due = self.started_at
+            + Duration::from_micros(self.rows_taken * self.writers * 1_000_000 / self.rate);
+        due.max(self.last_batch_at + BEAT)
     }
 
     /// Takes the rows that are due now, at least one.
     pub(super) fn take_due(&mut self) -> u64 {
-        self.last = Instant::now();
+        self.last_batch_at = Instant::now();
         let due =
-            millis(self.began.elapsed()).saturating_mul(self.rate) / (1000 * self.writers) + 1;
-        let arrears = due.saturating_sub(self.taken);
-        let second = (self.rate / self.writers).max(1);
-        if arrears > second {
+            millis(self.started_at.elapsed()).saturating_mul(self.rate) / (1000 * self.writers) + 1;
+        let backlog = due.saturating_sub(self.rows_taken);
+        let rows_per_second = (self.rate / self.writers).max(1);
+        if backlog > rows_per_second {
             // Too far behind: reset, with one second's worth of rows.
-            self.began = self.last;
-            self.taken = 0;
-            return second.min(BATCH_MAX);
+            self.started_at = self.last_batch_at;
+            self.rows_taken = 0;
+            return rows_per_second.min(BATCH_MAX);
         }
-        let rows = arrears.clamp(1, BATCH_MAX);
-        self.taken += rows;
+
+        let rows = backlog.clamp(1, BATCH_MAX);
+        self.rows_taken += rows;
         rows
     }
 }
@@ -134,17 +140,17 @@ mod tests {
         let at = |ms: u64| Instant::now().checked_sub(Duration::from_millis(ms)).unwrap();
         // The test itself may take a moment between any two lines: nothing more is due before this.
         let later = Instant::now() + Duration::from_secs(60);
-        let mut pace = RowScheduler { began: later, ..RowScheduler::new(50, 1) };
+        let mut pace = RowScheduler { started_at: later, ..RowScheduler::new(50, 1) };
         assert_eq!(pace.take_due(), 1);
-        pace.began = at(200);
+        pace.started_at = at(200);
         // Eleven are due after 200 ms, one was taken.
         let taken = pace.take_due();
         assert!((10..=49).contains(&taken), "{taken}");
-        assert_eq!(pace.taken, taken + 1);
+        assert_eq!(pace.rows_taken, taken + 1);
         assert!(pace.next_due() <= Instant::now() + BEAT);
-        pace.began = at(60_000);
+        pace.started_at = at(60_000);
         assert_eq!(pace.take_due(), 50, "an outage is not made up for");
-        pace.began = later;
+        pace.started_at = later;
         assert_eq!(pace.take_due(), 1);
         let mut slow = RowScheduler::new(1, 1);
         assert_eq!(slow.take_due(), 1);
@@ -160,7 +166,7 @@ mod tests {
         let mut parts = PartitionPicker::new(8, true);
         let seen: std::collections::BTreeSet<u32> = (0..16).map(|_| parts.pick()).collect();
         assert_eq!(seen, (0..8).collect());
-        parts.last_fresh = Instant::now().checked_sub(FRESH_EVERY).unwrap();
+        parts.last_created = Instant::now().checked_sub(FRESH_EVERY).unwrap();
         let fresh = parts.pick();
         assert!((8..PARTS).contains(&fresh));
         let seen: std::collections::BTreeSet<u32> = (0..9).map(|_| parts.pick()).collect();

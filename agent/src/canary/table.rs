@@ -1,13 +1,14 @@
 //! The canary's tables: its own, created on first use, or one that the site provides.
 //!
-//! The canary has its own table for each storage engine that holds the site's data, because each engine has its own
-//! files, caches and logs, which an upgrade can break independently. The database has one partition per value of
-//! `part`. Thousands are declared up front and each is created by its first row. So the writer gets a new partition
-//! whenever it wants one, without `newValuePartitionPolicy=add`, which is off by default and without which rows of an
-//! undeclared partition vanish silently.
+//! The canary has its own table for each storage engine that holds the site's data, because each
+//! engine has its own files, caches and logs, which an upgrade can break independently. The
+//! database has one partition per value of `part`. Thousands are declared up front and each is
+//! created by its first row. So the writer gets a new partition whenever it wants one, without
+//! `newValuePartitionPolicy=add`, which is off by default and without which rows of an undeclared
+//! partition vanish silently.
 //!
-//! The first writer of a rollout drops and recreates the canary's own table, so that it holds the rows of one rollout
-//! only.
+//! The first writer of a rollout drops and recreates the canary's own table, so that it holds the
+//! rows of one rollout only.
 
 use std::{
     collections::HashMap,
@@ -48,8 +49,9 @@ pub(super) struct CanaryTable {
     table: String,
     /// Its storage engine; empty if that is not known.
     pub(super) engine: String,
-    /// The canary owns the table: it creates it if missing, and periodically writes to new partitions.
-    pub(super) own: bool,
+    /// The canary owns the table: it creates it if missing, and periodically writes to new
+    /// partitions.
+    pub(super) is_own: bool,
     /// The total over all tables.
     pub(super) rows_per_second: u32,
 }
@@ -64,8 +66,8 @@ pub(super) enum CanaryTableError {
 }
 
 impl CanaryTable {
-    /// Returns the table that `spec` selects in a storage engine; `None` if the canary is off or cannot write to the
-    /// engine.
+    /// Returns the table that `spec` selects in a storage engine; `None` if the canary is off or
+    /// cannot write to the engine.
     pub(super) fn from_spec(spec: &CanarySpec, engine: &str) -> Result<Option<Self>, String> {
         match spec {
             CanarySpec::Off => Ok(None),
@@ -73,7 +75,7 @@ impl CanaryTable {
                 database,
                 table: OWN_TABLE.to_owned(),
                 engine: engine.to_owned(),
-                own: true,
+                is_own: true,
                 rows_per_second: (*rows_per_second).max(1),
             })),
             CanarySpec::Table { database, table, rows_per_second } => {
@@ -82,7 +84,7 @@ impl CanaryTable {
                     database: database.clone(),
                     table: table.clone(),
                     engine: engine.to_owned(),
-                    own: false,
+                    is_own: false,
                     rows_per_second: (*rows_per_second).max(1),
                 }))
             }
@@ -96,13 +98,14 @@ impl CanaryTable {
         lease: &mut PooledConnection<'_>,
         deadline: Duration,
     ) -> Result<bool, CanaryTableError> {
-        if !self.own {
+        if !self.is_own {
             return Ok(false);
         }
+
         let call = CallOptions::normal(deadline);
         let names = [Value::text(self.database.as_str()), Value::text(self.table.as_str())];
-        let there = lease.call_function(&EXISTS_TABLE, &names, &call).await;
-        match there.map(|value| value.boolean()) {
+        let exists = lease.call_function(&EXISTS_TABLE, &names, &call).await;
+        match exists.map(|value| value.boolean()) {
             Ok(Some(true)) => return Ok(false),
             Ok(Some(false)) => {}
             Ok(None) => {
@@ -111,10 +114,12 @@ impl CanaryTable {
             }
             Err(error) => return Err(CanaryTableError::Unknown(error_chain(&error))),
         }
+
         let script =
             catalogue::create_canary_table(&self.database, &self.table, &self.engine, PARTS);
-        let made = lease.run_script(&script, &call).await;
-        let Err(error) = made else { return Ok(true) };
+        let result = lease.run_script(&script, &call).await;
+        let Err(error) = result else { return Ok(true) };
+
         // Another writer may have created it concurrently.
         match lease.call_function(&EXISTS_TABLE, &names, &call).await.map(|value| value.boolean()) {
             Ok(Some(true)) => Ok(false),
@@ -128,8 +133,9 @@ impl CanaryTable {
         }
     }
 
-    /// Drops the canary's own table if it has rows and none are from this rollout. Never drops a table of the site, nor
-    /// one with the same name but other columns. If DolphinDB refuses, the rows stay, which only costs disk space.
+    /// Drops the canary's own table if it has rows and none are from this rollout. Never drops a
+    /// table of the site, nor one with the same name but other columns. If DolphinDB refuses,
+    /// the rows stay, which only costs disk space.
     ///
     /// # Errors
     /// The outcome is unknown. No row may be written then: the drop may still take effect.
@@ -139,7 +145,7 @@ impl CanaryTable {
         epoch: i64,
         deadline: Duration,
     ) -> Result<(), String> {
-        if !self.own {
+        if !self.is_own {
             return Ok(());
         }
         match self.drop_if_ours(lease, epoch, &CallOptions::normal(deadline)).await {
@@ -162,11 +168,13 @@ impl CanaryTable {
         epoch: i64,
         call: &CallOptions,
     ) -> Result<(), Error> {
-        let (database, table) = (self.database.as_str(), self.table.as_str());
+        let database = self.database.as_str();
+        let table = self.table.as_str();
         let names = [Value::text(database), Value::text(table)];
         if lease.call_function(&EXISTS_TABLE, &names, call).await?.boolean() != Some(true) {
             return Ok(());
         }
+
         let sample = lease.run_script(&catalogue::sample_row(database, table), call).await?;
         let is_ours = |it: &Table| it.columns.iter().map(|(name, _)| name.as_str()).eq(COLUMNS);
         if sample.table().is_some_and(|it| it.rows > 0 && is_ours(it)) {
@@ -176,13 +184,14 @@ impl CanaryTable {
         Ok(())
     }
 
-    /// Whether another rollout wrote to the canary's own table after `after_ms`; false if no data node confirms it.
+    /// Whether another rollout wrote to the canary's own table after `after_ms`; false if no data
+    /// node confirms it.
     pub(super) async fn is_reused(&self, site: &CanaryCluster, epoch: i64, after_ms: u64) -> bool {
         let query =
             catalogue::newest_other_row(&self.database, &self.table, rollout_epoch_range(epoch));
-        for node in site.data_nodes().await.iter().filter(|_| self.own) {
-            let Ok(answer) = query_node(site, node, &query).await else { continue };
-            let newest = answer.table().and_then(|it| it.column("newest")?.integer(0));
+        for node in site.data_nodes().await.iter().filter(|_| self.is_own) {
+            let Ok(response) = query_node(site, node, &query).await else { continue };
+            let newest = response.table().and_then(|it| it.column("newest")?.integer(0));
             return newest.and_then(|it| u64::try_from(it).ok()).is_some_and(|it| it > after_ms);
         }
         false
@@ -190,17 +199,21 @@ impl CanaryTable {
 
     /// Explains why the table could not be created, with a remedy.
     fn describe_create_error(&self, error: &Error) -> String {
-        let (database, table, engine) = (&self.database, &self.table, &self.engine);
+        let database = &self.database;
+        let table = &self.table;
+        let engine = &self.engine;
         let engine = if engine.is_empty() { OLAP } else { engine };
         let remedy = if error.is_permission_denied() {
             "give the account `operate` the right DB_OWNER".to_owned()
         } else {
             format!(
-                "correct what it says, or have the canary write to a {engine} table of yours: `--canary table DB.TABLE`"
+                "correct what it says, or have the canary write to a {engine} table of yours: \
+                 `--canary table DB.TABLE`"
             )
         };
         format!(
-            "`{database}` with the table `{table}` cannot be made in the engine {engine}: {}; {remedy}",
+            "`{database}` with the table `{table}` cannot be made in the engine {engine}: {}; \
+             {remedy}",
             error_chain(error)
         )
     }
@@ -233,13 +246,13 @@ impl Batch {
     pub(super) fn to_table(&self, epoch: i64, sent_ms: u64) -> Table {
         let count = usize::try_from(self.rows()).unwrap_or(0);
         let seqs = (self.from..self.to).map(|seq| i64::try_from(seq).unwrap_or(i64::MAX)).collect();
-        let small = |number: u32| vec![i32::try_from(number).unwrap_or(i32::MAX); count];
+        let int_column = |number: u32| vec![i32::try_from(number).unwrap_or(i32::MAX); count];
         let sent = i64::try_from(sent_ms).unwrap_or(0);
         let values = [
             Vector::long(vec![epoch; count]),
             Vector::long(seqs),
-            Vector::int(small(self.attempt)),
-            Vector::int(small(self.part)),
+            Vector::int(int_column(self.attempt)),
+            Vector::int(int_column(self.part)),
             Vector::timestamp(vec![sent; count]),
         ];
         let columns = COLUMNS.map(str::to_owned).into_iter().zip(values).collect();
@@ -247,15 +260,15 @@ impl Batch {
     }
 }
 
-/// The value of the column `epoch`. It includes a hash of the rollout's id, because rows of different rollouts share a
-/// table.
+/// The value of the column `epoch`. It includes a hash of the rollout's id, because rows of
+/// different rollouts share a table.
 pub(super) fn epoch_column_value(rollout: &RolloutId, epoch: u64) -> i64 {
     let mut hasher = Hasher::default();
     hasher.update(rollout.as_str().as_bytes());
     let digest = hasher.finish();
     // 47 bits of the digest above 16 bits of the epoch: always positive, never null.
-    let front = digest.get(..12).and_then(|text| u64::from_str_radix(text, 16).ok()).unwrap_or(1);
-    let number = ((front >> 1) << 16) | (epoch & 0xffff);
+    let prefix = digest.get(..12).and_then(|text| u64::from_str_radix(text, 16).ok()).unwrap_or(1);
+    let number = ((prefix >> 1) << 16) | (epoch & 0xffff);
     i64::try_from(number).unwrap_or(i64::MAX)
 }
 
@@ -264,8 +277,9 @@ const fn rollout_epoch_range(epoch: i64) -> (i64, i64) {
     (epoch & !0xffff, epoch | 0xffff)
 }
 
-/// Row numbers per query: the response has at most this many rows of 16 bytes. Each query scans the entire table, and
-/// the coordinator retries after a minute, so there must be few queries, even after days.
+/// Row numbers per query: the response has at most this many rows of 16 bytes. Each query scans the
+/// entire table, and the coordinator retries after a minute, so there must be few queries, even
+/// after days.
 const WINDOW: u64 = 500_000;
 /// The maximum number of missing ranges that are listed.
 const EXAMPLES_MAX: usize = 10;
@@ -297,37 +311,37 @@ impl ReadBackResult {
 }
 
 /// Compares all acknowledged rows of one epoch with what is in the table. Tries every data node
-/// until `until`, and reports what it could not read.
+/// until `deadline`, and reports what it could not read.
 pub(super) async fn read_back(
     site: &CanaryCluster,
     target: &CanaryTable,
     epoch: u64,
     column: i64,
     tally: &Tally,
-    until: Instant,
+    deadline: Instant,
 ) -> ReadBackResult {
-    let mut found = ReadBackResult::default();
+    let mut result = ReadBackResult::default();
     let end = tally.acked.iter().last().map_or(0, |(_, to)| to).max(tally.planned);
     let mut from = 0;
     let mut turn = 0;
     while from < end {
         let to = end.min(from.saturating_add(WINDOW));
         if tally.acked.intersect(from, to).next().is_some() {
-            match fetch_row_counts(site, &target.count_query(column, from, to), &mut turn, until)
+            match fetch_row_counts(site, &target.count_query(column, from, to), &mut turn, deadline)
                 .await
             {
-                Ok(counts) => compare_window(&mut found, epoch, tally, from, to, &counts),
+                Ok(counts) => compare_window(&mut result, epoch, tally, from, to, &counts),
                 Err(why) => {
-                    let unread = tally.acked.count() - found.verified - found.lost;
-                    found.problem =
+                    let unread = tally.acked.count() - result.verified - result.lost;
+                    result.problem =
                         Some(format!("{unread} acknowledged rows could not be read back: {why}"));
-                    return found;
+                    return result;
                 }
             }
         }
         from = to;
     }
-    found
+    result
 }
 
 /// Queries the data nodes in turn until one responds.
@@ -335,7 +349,7 @@ async fn fetch_row_counts(
     site: &CanaryCluster,
     query: &Script,
     turn: &mut usize,
-    until: Instant,
+    deadline: Instant,
 ) -> Result<HashMap<u64, u64>, String> {
     let mut failures = 0_usize;
     loop {
@@ -344,16 +358,17 @@ async fn fetch_row_counts(
         let why = match node {
             Some(node) => match query_node(site, node, query)
                 .await
-                .and_then(|answer| parse_row_counts(&answer))
+                .and_then(|response| parse_row_counts(&response))
             {
                 Ok(counts) => return Ok(counts),
                 Err(why) => format!("`{}`: {why}", node.alias),
             },
             None => "no data node is known".to_owned(),
         };
+
         *turn = turn.wrapping_add(1);
         failures += 1;
-        if Instant::now() >= until {
+        if Instant::now() >= deadline {
             return Err(why);
         }
         if failures.is_multiple_of(nodes.len().max(1)) {
@@ -375,19 +390,19 @@ async fn query_node(
 }
 
 /// Parses the number of copies of each row.
-fn parse_row_counts(answer: &Value) -> Result<HashMap<u64, u64>, String> {
-    let table = answer.table().ok_or("it answered no table")?;
-    let number = |name: &str, at: usize| {
-        let value = table.column(name).and_then(|column| column.integer(at));
+fn parse_row_counts(response: &Value) -> Result<HashMap<u64, u64>, String> {
+    let table = response.table().ok_or("it answered no table")?;
+    let number = |name: &str, row: usize| {
+        let value = table.column(name).and_then(|column| column.integer(row));
         value
             .and_then(|number| u64::try_from(number).ok())
             .ok_or_else(|| format!("a row of its answer has no good `{name}`"))
     };
-    (0..table.rows).map(|at| Ok((number("seq", at)?, number("n", at)?))).collect()
+    (0..table.rows).map(|row| Ok((number("seq", row)?, number("n", row)?))).collect()
 }
 
 fn compare_window(
-    found: &mut ReadBackResult,
+    result: &mut ReadBackResult,
     epoch: u64,
     tally: &Tally,
     from: u64,
@@ -395,27 +410,28 @@ fn compare_window(
     counts: &HashMap<u64, u64>,
 ) {
     if !mutant_active("repeats-counted") {
-        found.duplicates += counts.values().map(|count| count.saturating_sub(1)).sum::<u64>();
+        result.duplicates += counts.values().map(|count| count.saturating_sub(1)).sum::<u64>();
     }
+
     let mut missing: Option<(u64, u64)> = None;
     for seq in tally.acked.intersect(from, to).flat_map(|(from, to)| from..to) {
-        let there = counts.get(&seq).is_some_and(|count| *count > 0);
-        if check_rule("missing-row-is-lost", there) {
-            found.verified += 1;
+        let is_present = counts.get(&seq).is_some_and(|count| *count > 0);
+        if check_rule("missing-row-is-lost", is_present) {
+            result.verified += 1;
             continue;
         }
-        found.lost += 1;
+        result.lost += 1;
         match &mut missing {
             Some((_, end)) if *end == seq => *end = seq + 1,
             Some(range) => {
-                push_example(&mut found.examples, epoch, *range);
+                push_example(&mut result.examples, epoch, *range);
                 *range = (seq, seq + 1);
             }
             None => missing = Some((seq, seq + 1)),
         }
     }
     if let Some(range) = missing {
-        push_example(&mut found.examples, epoch, range);
+        push_example(&mut result.examples, epoch, range);
     }
 }
 

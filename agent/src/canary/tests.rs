@@ -359,7 +359,8 @@ async fn the_rows_of_a_day_are_read_back_with_few_questions() {
     assert!((1..=20).contains(&asked), "{asked} questions");
 }
 
-/// Nothing is known of rows that a damaged line alone called acknowledged, and unknown is never fine.
+/// Nothing is known of rows that a damaged line alone called acknowledged, and unknown is never
+/// fine.
 #[tokio::test]
 async fn a_damaged_journal_is_told_by_every_check_until_it_is_put_aside() {
     let bench = Bench::start().await;

@@ -22,31 +22,33 @@ pub(super) struct WriteProbes(BTreeMap<NodeAlias, Target>);
 struct Target {
     created: Instant,
     /// When the last probe ended, and the extra backoff after it.
-    last: Option<(Instant, Duration)>,
+    last_probe: Option<(Instant, Duration)>,
     window: ProbeWindow,
 }
 
 impl WriteProbes {
-    /// Forgets the nodes that are no longer named, and returns the one whose probe is longest overdue.
+    /// Forgets the nodes that are no longer named, and returns the one whose probe is longest
+    /// overdue.
     pub(super) fn next_due(
         &mut self,
-        named: Vec<NodeAlias>,
+        aliases: Vec<NodeAlias>,
         interval: Duration,
     ) -> Option<NodeAlias> {
-        let mut before = std::mem::take(&mut self.0);
-        for alias in named {
-            let target = before.remove(&alias).unwrap_or_else(|| Target {
+        let mut previous = std::mem::take(&mut self.0);
+        for alias in aliases {
+            let target = previous.remove(&alias).unwrap_or_else(|| Target {
                 created: Instant::now(),
-                last: None,
+                last_probe: None,
                 window: ProbeWindow::default(),
             });
             self.0.insert(alias, target);
         }
+
         let is_due = |target: &Target| {
-            target.last.is_none_or(|(at, backoff)| at.elapsed() >= interval + backoff)
+            target.last_probe.is_none_or(|(at, backoff)| at.elapsed() >= interval + backoff)
         };
         let due = self.0.iter().filter(|(_, target)| is_due(target));
-        due.min_by_key(|(_, target)| target.last).map(|(alias, _)| alias.clone())
+        due.min_by_key(|(_, target)| target.last_probe).map(|(alias, _)| alias.clone())
     }
 
     /// A node that hangs gets a backoff, so that it takes at most half of the writer's time.
@@ -54,10 +56,11 @@ impl WriteProbes {
         &mut self,
         alias: &NodeAlias,
         outcome: Result<(), String>,
-        took: Duration,
+        elapsed: Duration,
     ) {
         let Some(target) = self.0.get_mut(alias) else { return };
-        target.last = Some((Instant::now(), if outcome.is_ok() { Duration::ZERO } else { took }));
+        target.last_probe =
+            Some((Instant::now(), if outcome.is_ok() { Duration::ZERO } else { elapsed }));
         match outcome {
             // The latency of writes is not judged: it depends on the replicas.
             Ok(()) => target.window.record_success(Latency::default()),
@@ -73,13 +76,13 @@ impl WriteProbes {
     }
 
     /// Adds the results to those of other engines' writers; the worse one counts.
-    pub(super) fn merge_into(&self, all: &mut BTreeMap<NodeAlias, ProbeResults>) {
-        let badness =
+    pub(super) fn merge_into(&self, merged: &mut BTreeMap<NodeAlias, ProbeResults>) {
+        let severity =
             |it: &ProbeResults| (it.failure.as_ref().map(|streak| streak.count), it.is_empty());
         for (alias, target) in &self.0 {
             let results = target.window.results();
-            if all.get(alias).is_none_or(|known| badness(known) < badness(&results)) {
-                all.insert(alias.clone(), results);
+            if merged.get(alias).is_none_or(|existing| severity(existing) < severity(&results)) {
+                merged.insert(alias.clone(), results);
             }
         }
     }

@@ -1,5 +1,5 @@
-//! The writer: sends rows at a steady rate to one data node at a time, and fails over to the next. Row numbers are
-//! journaled durably before the rows are sent.
+//! The writer: sends rows at a steady rate to one data node at a time, and fails over to the next.
+//! Row numbers are journaled durably before the rows are sent.
 
 use std::{
     collections::BTreeMap,
@@ -44,7 +44,8 @@ use crate::{
 const GROUP: Duration = Duration::from_millis(250);
 /// Statistics are journaled once per this many groups.
 const FIGURES_EVERY: u32 = 20;
-/// How often the list of data nodes is refreshed while the writer searches for one that accepts rows.
+/// How often the list of data nodes is refreshed while the writer searches for one that accepts
+/// rows.
 const LIST_AGE_MAX: Duration = Duration::from_secs(1);
 /// A node that timed out is avoided for this long, if there are others.
 const SLOW_FOR: Duration = Duration::from_secs(10);
@@ -83,8 +84,8 @@ pub(super) struct SharedWriterState {
     state: Mutex<WriterState>,
     /// The total time that the writer itself was stalled.
     stalled_ms: AtomicU64,
-    /// Fires at the first acknowledged row, and at the first after a problem or a change of rate. One task waits on it
-    /// for all writers.
+    /// Fires at the first acknowledged row, and at the first after a problem or a change of rate.
+    /// One task waits on it for all writers.
     pub(super) changed: Arc<Notify>,
 }
 
@@ -110,8 +111,8 @@ struct WriterState {
     /// The writer has slowed down, and no row was acknowledged at the full rate since.
     idle: bool,
     probes: WriteProbes,
-    /// The time that a probe has cost since the last acknowledgement. It is no gap of the cluster, if the usual node
-    /// then accepts the same rows much faster.
+    /// The time that a probe has cost since the last acknowledgement. It is no gap of the cluster,
+    /// if the usual node then accepts the same rows much faster.
     probe_ms: u64,
 }
 
@@ -119,11 +120,13 @@ impl SharedWriterState {
     fn new(journal: &JournalContents, changed: Arc<Notify>) -> Self {
         let mut tally = journal.tally.clone();
         if journal.last_ms > 0 && !journal.ended {
-            // The writer's process died. Nothing was written between its last journal entry and now.
+            // The writer's process died. Nothing was written between its last journal entry and
+            // now.
             tally.record_outage(wall_ms().saturating_sub(journal.last_ms));
         }
-        let resumed = tally.acked.count() > 0;
-        let last_ack = resumed.then(|| (Instant::now(), 0));
+
+        let is_resumed = tally.acked.count() > 0;
+        let last_ack = is_resumed.then(|| (Instant::now(), 0));
         let started = Instant::now();
         let state = WriterState {
             tally,
@@ -148,9 +151,9 @@ impl SharedWriterState {
 
     /// The time since the last acknowledgement, excluding the writer's own outages and idle waits.
     fn gap_ms(&self, state: &WriterState) -> Option<u64> {
-        let (at, stalled) = state.last_ack.filter(|_| !state.resting)?;
-        let own = self.stalled_ms.load(Ordering::Relaxed).saturating_sub(stalled);
-        Some(millis(at.elapsed()).saturating_sub(own).saturating_sub(state.probe_ms))
+        let (acked_at, stalled_before_ms) = state.last_ack.filter(|_| !state.resting)?;
+        let stalled_ms = self.stalled_ms.load(Ordering::Relaxed).saturating_sub(stalled_before_ms);
+        Some(millis(acked_at.elapsed()).saturating_sub(stalled_ms).saturating_sub(state.probe_ms))
     }
 
     pub(super) fn status(&self) -> CanaryStatus {
@@ -158,8 +161,9 @@ impl SharedWriterState {
         let mut tally = state.tally.clone();
         let gap = self.gap_ms(&state);
         tally.record_gap(gap.unwrap_or(0));
-        let quiet = state.last_ack.map_or(state.started, |(at, _)| at).elapsed();
-        let word = if state.broken || quiet > FAILED_AFTER && !state.resting {
+
+        let since_ack = state.last_ack.map_or(state.started, |(at, _)| at).elapsed();
+        let state_name = if state.broken || since_ack > FAILED_AFTER && !state.resting {
             "failed"
         } else if state.last_ack.is_none() {
             "starting"
@@ -168,7 +172,8 @@ impl SharedWriterState {
         } else {
             "writing"
         };
-        let status = tally.status(word);
+
+        let status = tally.status(state_name);
         let unknown = status.unknown.saturating_sub(state.in_flight);
         CanaryStatus {
             unknown,
@@ -213,41 +218,43 @@ impl SharedWriterState {
 
     /// Ends an idle wait: the gap is measured from now, when the next row is due.
     fn wake(&self) {
-        let (now, stalled) = (Instant::now(), self.stalled_ms.load(Ordering::Relaxed));
+        let now = Instant::now();
+        let stalled_ms = self.stalled_ms.load(Ordering::Relaxed);
         let mut state = self.state();
         state.resting = false;
         state.started = now;
-        state.last_ack = state.last_ack.map(|_| (now, stalled));
+        state.last_ack = state.last_ack.map(|_| (now, stalled_ms));
     }
 
-    fn record_ack(&self, batch: &Batch, took: Duration, idle: bool) {
-        let stalled = self.stalled_ms.load(Ordering::Relaxed);
+    fn record_ack(&self, batch: &Batch, latency: Duration, is_idle: bool) {
+        let stalled_ms = self.stalled_ms.load(Ordering::Relaxed);
         let mut state = self.state();
-        if batch.attempt != 2 || millis(took) > state.probe_ms / 2 {
+        if batch.attempt != 2 || millis(latency) > state.probe_ms / 2 {
             state.probe_ms = 0;
         }
         let gap = self.gap_ms(&state);
         state.probe_ms = 0;
-        state.tally.record_ack(batch.from, batch.to, millis(took), gap);
-        if state.last_ack.is_none() || state.problem.is_some() || state.idle != idle {
+        state.tally.record_ack(batch.from, batch.to, millis(latency), gap);
+
+        if state.last_ack.is_none() || state.problem.is_some() || state.idle != is_idle {
             self.changed.notify_one();
         }
-        state.idle = idle;
-        state.last_ack = Some((Instant::now(), stalled));
+        state.idle = is_idle;
+        state.last_ack = Some((Instant::now(), stalled_ms));
         state.in_flight = 0;
         state.problem = None;
     }
 }
 
 /// Detects stalls of this process: stopped, starved, or its machine suspended.
-pub(super) async fn detect_stalls(shown: Arc<SharedWriterState>) {
+pub(super) async fn detect_stalls(shared: Arc<SharedWriterState>) {
     loop {
-        let began = Instant::now();
+        let started_at = Instant::now();
         tokio::time::sleep(PULSE).await;
-        let late = began.elapsed().saturating_sub(PULSE);
-        if late > LATE {
-            shown.stalled_ms.fetch_add(millis(late), Ordering::Relaxed);
-            shown.state().tally.record_outage(millis(late));
+        let delay = started_at.elapsed().saturating_sub(PULSE);
+        if delay > LATE {
+            shared.stalled_ms.fetch_add(millis(delay), Ordering::Relaxed);
+            shared.state().tally.record_outage(millis(delay));
         }
     }
 }
@@ -267,7 +274,7 @@ enum Disconnect {
 pub(super) struct Writer {
     site: Arc<CanaryCluster>,
     pub(super) target: CanaryTable,
-    pub(super) shown: Arc<SharedWriterState>,
+    pub(super) shared: Arc<SharedWriterState>,
     /// The rows of earlier rollouts are still to be removed.
     pub(super) reset: bool,
     command: watch::Receiver<WriterCommand>,
@@ -280,14 +287,14 @@ pub(super) struct Writer {
     last_group: Instant,
     groups: u32,
     parts: PartitionPicker,
-    pace: RowScheduler,
+    scheduler: RowScheduler,
     pending: Option<(Batch, bool)>,
     /// The time between two rows while idle.
-    rest: Duration,
+    idle_interval: Duration,
     /// A row was acknowledged since the last idle wait.
-    rest_due: bool,
+    is_idle_wait_due: bool,
     /// An insert of this round over all nodes has an unknown outcome.
-    unsure: bool,
+    has_unknown_outcome: bool,
 }
 
 impl Writer {
@@ -295,21 +302,21 @@ impl Writer {
         site: Arc<CanaryCluster>,
         target: CanaryTable,
         writers: u32,
-        (journal, told): (Journal, &JournalContents),
+        (journal, contents): (Journal, &JournalContents),
         changed: Arc<Notify>,
         command: watch::Receiver<WriterCommand>,
     ) -> Self {
-        let epoch = epoch_column_value(&told.order.rollout, told.order.epoch);
-        let planned = told.tally.planned;
+        let epoch = epoch_column_value(&contents.order.rollout, contents.order.epoch);
+        let planned = contents.tally.planned;
         Self {
-            parts: PartitionPicker::new(8, target.own),
-            pace: RowScheduler::new(target.rows_per_second, writers),
-            rest: site.limits.idle,
-            rest_due: false,
-            unsure: false,
+            parts: PartitionPicker::new(8, target.is_own),
+            scheduler: RowScheduler::new(target.rows_per_second, writers),
+            idle_interval: site.limits.idle,
+            is_idle_wait_due: false,
+            has_unknown_outcome: false,
             reset: false,
             site,
-            shown: Arc::new(SharedWriterState::new(told, changed)),
+            shared: Arc::new(SharedWriterState::new(contents, changed)),
             command,
             journal: Arc::new(Mutex::new(journal)),
             epoch,
@@ -329,74 +336,84 @@ impl Writer {
         let mut turn = 0_usize;
         let mut failures = 0_usize;
         // Nodes that timed out recently. The others are tried first.
-        let mut slow: BTreeMap<NodeAlias, Instant> = BTreeMap::new();
-        let mut listed: Option<(Instant, Vec<NodeSpec>)> = None;
+        let mut slow_nodes: BTreeMap<NodeAlias, Instant> = BTreeMap::new();
+        let mut cached_nodes: Option<(Instant, Vec<NodeSpec>)> = None;
         while !self.is_stopped() {
-            let nodes = match &listed {
-                Some((at, nodes)) if at.elapsed() < LIST_AGE_MAX => nodes.clone(),
+            let nodes = match &cached_nodes {
+                Some((listed_at, nodes)) if listed_at.elapsed() < LIST_AGE_MAX => nodes.clone(),
                 Some(_) | None => {
                     let nodes = self.site.data_nodes().await;
-                    listed = Some((Instant::now(), nodes.clone()));
+                    cached_nodes = Some((Instant::now(), nodes.clone()));
                     nodes
                 }
             };
             if nodes.is_empty() {
-                self.shown.set_problem("no data node is known to write to".to_owned());
+                self.shared.set_problem("no data node is known to write to".to_owned());
                 self.backoff(PAUSE).await;
                 continue;
             }
-            let data = u32::try_from(nodes.len()).unwrap_or(u32::MAX);
+
+            let node_count = u32::try_from(nodes.len()).unwrap_or(u32::MAX);
             // Four partitions per node: with two replicas each, a node without any chunk is one in
             // a million for three nodes.
-            self.parts.set_base(data.saturating_mul(4).clamp(8, 200));
-            self.rest = self.pace.idle_interval(self.site.limits.idle, nodes.len());
-            slow.retain(|_, since| since.elapsed() < SLOW_FOR);
-            let in_turn = nodes.iter().cycle().skip(turn % nodes.len()).take(nodes.len());
-            let quick = in_turn.clone().find(|node| !slow.contains_key(&node.alias));
-            let Some(node) = quick.or_else(|| in_turn.clone().next()) else { continue };
-            let (before, began) = (self.shown.tally().acked.count(), Instant::now());
+            self.parts.set_base(node_count.saturating_mul(4).clamp(8, 200));
+            self.idle_interval = self.scheduler.idle_interval(self.site.limits.idle, nodes.len());
+
+            slow_nodes.retain(|_, since| since.elapsed() < SLOW_FOR);
+            let candidates = nodes.iter().cycle().skip(turn % nodes.len()).take(nodes.len());
+            let fast_node = candidates.clone().find(|node| !slow_nodes.contains_key(&node.alias));
+            let Some(node) = fast_node.or_else(|| candidates.clone().next()) else { continue };
+
+            let acked_before = self.shared.tally().acked.count();
+            let started_at = Instant::now();
             match self.write_to(node, &nodes).await {
                 Disconnect::Stopped => break,
                 Disconnect::Journal(why) => {
-                    self.shown.mark_broken(why);
+                    self.shared.mark_broken(why);
                     return;
                 }
                 Disconnect::Table(why) => {
-                    self.shown.set_table_error(Some(format!("`{}`: {why}", node.alias)));
+                    self.shared.set_table_error(Some(format!("`{}`: {why}", node.alias)));
                     self.backoff(TABLE_PAUSE).await;
                 }
                 Disconnect::Node(why) => {
-                    self.shown.set_problem(format!("`{}`: {why}", node.alias));
-                    turn = nodes.iter().position(|n| n.alias == node.alias).map_or(0, |at| at + 1);
+                    self.shared.set_problem(format!("`{}`: {why}", node.alias));
+                    turn = nodes
+                        .iter()
+                        .position(|n| n.alias == node.alias)
+                        .map_or(0, |index| index + 1);
                     failures += 1;
-                    if self.shown.tally().acked.count() > before {
+                    if self.shared.tally().acked.count() > acked_before {
                         failures = 0;
-                    } else if began.elapsed() >= self.site.limits.connect {
-                        slow.insert(node.alias.clone(), Instant::now());
+                    } else if started_at.elapsed() >= self.site.limits.connect {
+                        slow_nodes.insert(node.alias.clone(), Instant::now());
                     }
                     if failures >= nodes.len() {
                         failures = 0;
                         self.backoff(PAUSE).await;
                         // Each attempt may have left a copy of the row.
-                        if std::mem::take(&mut self.unsure) {
-                            self.wait_while_idle(self.pace.idle_interval(self.site.limits.idle, 1))
-                                .await;
+                        if std::mem::take(&mut self.has_unknown_outcome) {
+                            self.wait_while_idle(
+                                self.scheduler.idle_interval(self.site.limits.idle, 1),
+                            )
+                            .await;
                         }
                     }
                 }
             }
         }
+
         self.finalize_stats();
         if let Err(why) = self.commit_group(true).await {
-            self.shown.mark_broken(why);
+            self.shared.mark_broken(why);
         }
     }
 
-    /// Accounts for what was pending at the stop: the time since the last acknowledgement, and rows that were
-    /// definitely not applied.
+    /// Accounts for what was pending at the stop: the time since the last acknowledgement, and rows
+    /// that were definitely not applied.
     fn finalize_stats(&mut self) {
-        let mut state = self.shown.state();
-        let gap = self.shown.gap_ms(&state);
+        let mut state = self.shared.state();
+        let gap = self.shared.gap_ms(&state);
         state.tally.record_gap(gap.unwrap_or(0));
         state.in_flight = 0;
         if let Some((batch, false)) = self.pending.take() {
@@ -423,21 +440,23 @@ impl Writer {
     /// Waits until the next rows are due.
     async fn wait_for_next(&mut self) -> Result<(), String> {
         if !self.is_idle() {
-            tokio::time::sleep_until(self.pace.next_due().into()).await;
+            tokio::time::sleep_until(self.scheduler.next_due().into()).await;
         }
-        if !self.is_idle() || !std::mem::take(&mut self.rest_due) {
+        if !self.is_idle() || !std::mem::take(&mut self.is_idle_wait_due) {
             return Ok(());
         }
+
         // A crash during the idle wait must not turn the last rows into rows of unknown outcome.
         self.planned = self.planned.max(self.next_seq + 1);
         self.commit_group(false).await?;
+
         {
-            let mut state = self.shown.state();
+            let mut state = self.shared.state();
             (state.resting, state.idle) = (true, true);
         }
-        self.wait_while_idle(self.rest).await;
-        self.shown.wake();
-        self.pace.reset();
+        self.wait_while_idle(self.idle_interval).await;
+        self.shared.wake();
+        self.scheduler.reset();
         Ok(())
     }
 
@@ -447,10 +466,10 @@ impl Writer {
             return Ok(());
         }
         // A large table takes a while, and that is no failure.
-        self.shown.state().resting = true;
+        self.shared.state().resting = true;
         let outcome = self.target.reset(lease, self.epoch, self.site.limits.reset).await;
-        self.shown.wake();
-        self.pace.reset();
+        self.shared.wake();
+        self.scheduler.reset();
         self.reset = outcome.is_err();
         outcome
     }
@@ -465,25 +484,27 @@ impl Writer {
     }
 
     /// Writes over one connection until it fails or the writer is stopped.
-    async fn write_to(&mut self, node: &NodeSpec, all: &[NodeSpec]) -> Disconnect {
+    async fn write_to(&mut self, node: &NodeSpec, nodes: &[NodeSpec]) -> Disconnect {
         let site = Arc::clone(&self.site);
-        let opened = site.prober.pool().open(node, Account::Operate, site.limits.connect).await;
-        let mut lease = match opened {
+        let connection = site.prober.pool().open(node, Account::Operate, site.limits.connect).await;
+        let mut lease = match connection {
             Ok(lease) => lease,
             Err(error) => return Disconnect::Node(error.describe()),
         };
+
         if let Err(why) = self.reset_table(&mut lease).await {
             return Disconnect::Node(why);
         }
         match self.target.ensure_exists(&mut lease, site.limits.insert).await {
             Ok(is_new) => {
-                self.shown.set_table_error(None);
-                let mut state = self.shown.state();
+                self.shared.set_table_error(None);
+                let mut state = self.shared.state();
                 state.table_vanished |= is_new && state.tally.acked.count() > 0;
             }
             Err(CanaryTableError::NotMade(why)) => return Disconnect::Table(why),
             Err(CanaryTableError::Unknown(why)) => return Disconnect::Node(why),
         }
+
         let mut refusals = 0;
         loop {
             if self.pending.is_none()
@@ -494,68 +515,77 @@ impl Writer {
             if self.is_stopped() {
                 return Disconnect::Stopped;
             }
-            let (batch, unknown) = match self.pending.take() {
+
+            let (batch, may_be_applied) = match self.pending.take() {
                 Some(pending) => pending,
                 None => match self.next_batch().await {
                     Ok(batch) => (batch, false),
                     Err(why) => return Disconnect::Journal(why),
                 },
             };
-            if batch.attempt == 1 && self.probe_if_due(&batch, all).await {
+            if batch.attempt == 1 && self.probe_if_due(&batch, nodes).await {
                 continue;
             }
-            match self.insert(&mut lease, &batch, unknown, site.limits.insert).await {
+
+            match self.insert(&mut lease, &batch, may_be_applied, site.limits.insert).await {
                 Ok(()) => refusals = 0,
                 Err(error) if error.is_server() => {
                     let part = self.parts.pick_fallback(batch.part);
                     self.pending =
-                        Some((Batch { part, attempt: batch.attempt + 1, ..batch }, unknown));
+                        Some((Batch { part, attempt: batch.attempt + 1, ..batch }, may_be_applied));
                     refusals += 1;
                     if refusals >= REFUSALS_MAX || is_node_unavailable(&error) {
                         return Disconnect::Node(error_chain(&error));
                     }
-                    self.shown.set_problem(error_chain(&error));
+                    self.shared.set_problem(error_chain(&error));
                     self.backoff(PAUSE).await;
                 }
                 Err(error) => {
-                    self.unsure |= error.is_outcome_unknown();
-                    let maybe = unknown || error.is_outcome_unknown();
-                    if maybe {
-                        self.shown.state().in_flight = 0;
+                    self.has_unknown_outcome |= error.is_outcome_unknown();
+                    let may_be_applied = may_be_applied || error.is_outcome_unknown();
+                    if may_be_applied {
+                        self.shared.state().in_flight = 0;
                     }
-                    self.pending = Some((Batch { attempt: batch.attempt + 1, ..batch }, maybe));
+                    self.pending =
+                        Some((Batch { attempt: batch.attempt + 1, ..batch }, may_be_applied));
                     return Disconnect::Node(error_chain(&error));
                 }
             }
         }
     }
 
-    /// Sends new rows through a node whose probe is due, and returns whether one was. If that fails, they are pending.
-    async fn probe_if_due(&mut self, batch: &Batch, all: &[NodeSpec]) -> bool {
+    /// Sends new rows through a node whose probe is due, and returns whether one was. If that
+    /// fails, they are pending.
+    async fn probe_if_due(&mut self, batch: &Batch, nodes: &[NodeSpec]) -> bool {
         let interval = if self.is_idle() { self.site.limits.idle } else { write_probe::INTERVAL };
-        let named = self.site.prober.write_targets();
-        let Some(alias) = self.shown.state().probes.next_due(named, interval) else { return false };
-        let (site, began, limit) =
-            (Arc::clone(&self.site), Instant::now(), self.site.limits.insert / 2);
-        self.shown.state().probe_ms = millis(limit);
-        let outcome = match connect(&site, all, &alias, limit).await {
+        let targets = self.site.prober.write_targets();
+        let Some(alias) = self.shared.state().probes.next_due(targets, interval) else {
+            return false;
+        };
+
+        let site = Arc::clone(&self.site);
+        let started_at = Instant::now();
+        let limit = self.site.limits.insert / 2;
+        self.shared.state().probe_ms = millis(limit);
+        let outcome = match connect(&site, nodes, &alias, limit).await {
             Ok(mut lease) => {
-                let inserted = self.insert(&mut lease, batch, false, limit).await;
-                inserted.map_err(|error| (error_chain(&error), error.is_outcome_unknown()))
+                let result = self.insert(&mut lease, batch, false, limit).await;
+                result.map_err(|error| (error_chain(&error), error.is_outcome_unknown()))
             }
             Err(why) => {
-                self.shown.state().tally.record_send(batch.rows(), true, false);
+                self.shared.state().tally.record_send(batch.rows(), true, false);
                 Err((why, false))
             }
         };
+
         let lacks_login = outcome.is_err() && site.prober.login_failure().await.is_some();
-        let mut state = self.shown.state();
-        if let Err((_, unknown)) = outcome {
-            state.probe_ms = millis(began.elapsed());
-            state.in_flight = if unknown { 0 } else { batch.rows() };
-            self.pending = Some((Batch { attempt: 2, ..batch.clone() }, unknown));
+        let mut state = self.shared.state();
+        if let Err((_, may_be_applied)) = outcome {
+            state.probe_ms = millis(started_at.elapsed());
+            state.in_flight = if may_be_applied { 0 } else { batch.rows() };
+            self.pending = Some((Batch { attempt: 2, ..batch.clone() }, may_be_applied));
         }
-        state.probes.record(&alias, outcome.map_err(|(why, _)| why), began.elapsed());
+        state.probes.record(&alias, outcome.map_err(|(why, _)| why), started_at.elapsed());
         if lacks_login {
             state.probes.discard_results(&alias);
         }
@@ -564,18 +594,19 @@ impl Writer {
 
     /// Takes the next rows: as many as the rate limiter allows since the last batch.
     async fn next_batch(&mut self) -> Result<Batch, String> {
-        let idle = self.is_idle();
-        let rows = if idle { 1 } else { self.pace.take_due() };
-        if self.next_seq + rows > self.planned || !idle && self.last_group.elapsed() >= GROUP {
+        let is_idle = self.is_idle();
+        let rows = if is_idle { 1 } else { self.scheduler.take_due() };
+        if self.next_seq + rows > self.planned || !is_idle && self.last_group.elapsed() >= GROUP {
             // Half a second ahead: a group is due twice in that time.
-            let ahead = u64::from(self.target.rows_per_second) / 2;
-            self.planned = self.planned.max(self.next_seq + rows + ahead);
+            let lookahead = u64::from(self.target.rows_per_second) / 2;
+            self.planned = self.planned.max(self.next_seq + rows + lookahead);
             self.commit_group(false).await?;
         }
+
         let from = self.next_seq;
         self.next_seq += rows;
         // New partitions are as frequent as idle rows, so each idle row would create one.
-        let part = if idle { self.parts.pick_existing() } else { self.parts.pick() };
+        let part = if is_idle { self.parts.pick_existing() } else { self.parts.pick() };
         Ok(Batch { from, to: from + rows, part, attempt: 1 })
     }
 
@@ -584,34 +615,37 @@ impl Writer {
         &mut self,
         lease: &mut PooledConnection<'_>,
         batch: &Batch,
-        unknown: bool,
+        may_be_applied: bool,
         limit: Duration,
     ) -> Result<(), Error> {
         {
-            let mut state = self.shown.state();
-            state.tally.record_send(batch.rows(), batch.attempt == 1, unknown);
-            state.in_flight = if unknown { 0 } else { batch.rows() };
+            let mut state = self.shared.state();
+            state.tally.record_send(batch.rows(), batch.attempt == 1, may_be_applied);
+            state.in_flight = if may_be_applied { 0 } else { batch.rows() };
         }
+
         let call = CallOptions::normal(limit);
         let rows = Value::Table(batch.to_table(self.epoch, wall_ms()));
-        let began = Instant::now();
-        let answer = lease.call_partial(&self.target.insert_function(), &[rows], &call).await?;
-        let taken = answer.integer().and_then(|count| u64::try_from(count).ok());
-        if taken.is_some_and(|count| count < batch.rows()) {
+        let started_at = Instant::now();
+        let response = lease.call_partial(&self.target.insert_function(), &[rows], &call).await?;
+
+        let accepted_rows = response.integer().and_then(|count| u64::try_from(count).ok());
+        if accepted_rows.is_some_and(|count| count < batch.rows()) {
             // Rows outside the declared partitions are dropped by default.
             return Err(Error::Server {
                 endpoint: crate::ddb::Endpoint::new("the data node", 0),
                 text: format!(
                     "only {} of {} rows were taken: the table has no partition for `part` {}",
-                    taken.unwrap_or(0),
+                    accepted_rows.unwrap_or(0),
                     batch.rows(),
                     batch.part
                 ),
                 tag: None,
             });
         }
-        self.shown.record_ack(batch, began.elapsed(), self.is_idle());
-        (self.rest_due, self.unsure) = (true, false);
+
+        self.shared.record_ack(batch, started_at.elapsed(), self.is_idle());
+        (self.is_idle_wait_due, self.has_unknown_outcome) = (true, false);
         self.acked.add(batch.from, batch.to);
         Ok(())
     }
@@ -619,17 +653,19 @@ impl Writer {
     /// Durably journals the planned row numbers and the acknowledged rows.
     async fn commit_group(&mut self, ended: bool) -> Result<(), String> {
         self.groups = self.groups.wrapping_add(1);
-        let full = ended || self.groups.is_multiple_of(FIGURES_EVERY);
-        let figures = full.then(|| self.shown.tally().figures);
+        let has_figures = ended || self.groups.is_multiple_of(FIGURES_EVERY);
+        let figures = has_figures.then(|| self.shared.tally().figures);
         let acked = std::mem::take(&mut self.acked).iter().collect();
-        let (at_ms, planned) = (wall_ms(), self.planned);
+        let at_ms = wall_ms();
+        let planned = self.planned;
         let entry = JournalEntry::Group { at_ms, planned, acked, figures, ended };
+
         let journal = Arc::clone(&self.journal);
-        let written = tokio::task::spawn_blocking(move || journal.lock().append(&entry));
+        let append_task = tokio::task::spawn_blocking(move || journal.lock().append(&entry));
         self.last_group = Instant::now();
-        match written.await {
+        match append_task.await {
             Ok(Ok(())) => {
-                self.shown.state().tally.planned = planned;
+                self.shared.state().tally.planned = planned;
                 Ok(())
             }
             Ok(Err(error)) => Err(error_chain(&error)),
@@ -638,16 +674,18 @@ impl Writer {
     }
 }
 
-/// Returns a connection that has just worked: an insert into one that died with its node has an unknown outcome.
+/// Returns a connection that has just worked: an insert into one that died with its node has an
+/// unknown outcome.
 async fn connect<'a>(
     site: &'a CanaryCluster,
-    all: &[NodeSpec],
+    nodes: &[NodeSpec],
     alias: &NodeAlias,
     limit: Duration,
 ) -> Result<PooledConnection<'a>, String> {
-    let spec = all.iter().find(|spec| spec.alias == *alias);
+    let spec = nodes.iter().find(|spec| spec.alias == *alias);
     let spec = spec.ok_or("the host of the canary does not know this data node")?;
-    let (pool, call) = (site.prober.pool(), CallOptions::normal(limit));
+    let pool = site.prober.pool();
+    let call = CallOptions::normal(limit);
     if let Err(error) = pool.query_as(spec, Account::Operate, &VERSION, &[], &call).await
         && !error.is_unreadable()
     {
@@ -694,9 +732,9 @@ pub(super) async fn target_engines(site: &CanaryCluster, spec: &CanarySpec) -> V
 pub(super) struct Writers {
     pub(super) host: HostId,
     /// Each writer's engine and state.
-    pub(super) all: Vec<(String, Arc<SharedWriterState>)>,
+    pub(super) states: Vec<(String, Arc<SharedWriterState>)>,
     /// Engines in use that the canary cannot write to.
-    pub(super) others: Vec<EngineRows>,
+    pub(super) unsupported: Vec<EngineRows>,
     /// Fires when a writer's status should be reported immediately.
     pub(super) changed: Arc<Notify>,
 }
@@ -704,42 +742,45 @@ pub(super) struct Writers {
 impl Writers {
     /// Their combined status.
     pub(super) fn status(&self) -> CanaryStatus {
-        let one = |(engine, shown): &(String, Arc<SharedWriterState>)| {
-            (with_engine(shown.status(), engine), shown.is_table_missing())
+        let writer_status = |(engine, shared): &(String, Arc<SharedWriterState>)| {
+            (with_engine(shared.status(), engine), shared.is_table_missing())
         };
-        let mut sum = combine_statuses(self.all.iter().map(one).collect());
-        sum.engines.extend(self.others.iter().cloned());
-        sum.host = Some(self.host.clone());
-        let nodes = sum.nodes.insert(BTreeMap::new());
-        self.all.iter().for_each(|(_, shown)| shown.state().probes.merge_into(nodes));
-        sum
+        let mut total = combine_statuses(self.states.iter().map(writer_status).collect());
+        total.engines.extend(self.unsupported.iter().cloned());
+        total.host = Some(self.host.clone());
+        let nodes = total.nodes.insert(BTreeMap::new());
+        self.states.iter().for_each(|(_, shared)| shared.state().probes.merge_into(nodes));
+        total
     }
 }
 
-/// Merges the writers' statuses. An engine whose table cannot be created is listed, but blocks nothing as long as
-/// another engine accepts rows.
+/// Merges the writers' statuses. An engine whose table cannot be created is listed, but blocks
+/// nothing as long as another engine accepts rows.
 fn combine_statuses(writers: Vec<(CanaryStatus, bool)>) -> CanaryStatus {
-    let some_write = writers.iter().any(|(_, without_table)| !without_table);
-    let several = writers.len() > 1;
-    let mut sum = CanaryStatus::default();
-    let mut words = Vec::new();
+    let has_any_table = writers.iter().any(|(_, without_table)| !without_table);
+    let has_several = writers.len() > 1;
+
+    let mut total = CanaryStatus::default();
+    let mut states = Vec::new();
     for (mut status, without_table) in writers {
-        if without_table && some_write {
+        if without_table && has_any_table {
             status.problem = None;
         } else {
-            words.push(std::mem::take(&mut status.state));
+            states.push(std::mem::take(&mut status.state));
         }
         if let (Some(problem), Some(rows), true) =
-            (&mut status.problem, status.engines.first(), several)
+            (&mut status.problem, status.engines.first(), has_several)
         {
             *problem = format!("{}: {problem}", rows.engine);
         }
-        merge_status(&mut sum, &status);
+        merge_status(&mut total, &status);
     }
-    let word =
-        ["failed", "starting", "idle"].into_iter().find(|word| words.iter().any(|it| it == word));
-    word.unwrap_or("writing").clone_into(&mut sum.state);
-    sum
+
+    let state = ["failed", "starting", "idle"]
+        .into_iter()
+        .find(|state| states.iter().any(|it| it == state));
+    state.unwrap_or("writing").clone_into(&mut total.state);
+    total
 }
 
 #[cfg(test)]

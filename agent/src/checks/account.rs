@@ -1,4 +1,5 @@
-//! The account that starts a node: whether root may safely run its scripts, and can still switch to its account.
+//! The account that starts a node: whether root may safely run its scripts, and can still switch to
+//! its account.
 
 use std::path::{Path, PathBuf};
 
@@ -27,28 +28,30 @@ pub(crate) fn check_root_command(
     if owner.uid != 0 {
         return Ok(());
     }
+
     let folder = &installation.work_dir;
     let files = command.iter().map(|word| folder.join(word)).filter(|path| path.is_regular_file());
     for path in files.chain([folder.clone()]) {
-        let found = find_untrusted_component(&path).map_err(|e| {
-            let error = FilesError::with_context("inspect", &path)(e);
+        let untrusted = find_untrusted_component(&path).map_err(|error| {
+            let error = FilesError::with_context("inspect", &path)(error);
             StepError::new(Code::RootScript, error_chain(&error))
         })?;
-        if let Some(part) = found {
-            let text = format!(
-                "`{}` would run as root, and accounts other than root can change {}: run DolphinDB as its \
-                 own account, named with `user` in agent.toml, or give this to root alone",
+        if let Some(component) = untrusted {
+            let message = format!(
+                "`{}` would run as root, and accounts other than root can change {}: run \
+                 DolphinDB as its own account, named with `user` in agent.toml, or give this to \
+                 root alone",
                 command.join(" "),
-                part.display()
+                component.display()
             );
-            return Err(StepError::new(Code::RootScript, text));
+            return Err(StepError::new(Code::RootScript, message));
         }
     }
     Ok(())
 }
 
-/// Refuses a start script that switches to the node's account with `su`: only root may, and the script already runs as
-/// that account.
+/// Refuses a start script that switches to the node's account with `su`: only root may, and the
+/// script already runs as that account.
 pub(crate) fn check_no_su(
     owner: &Owner,
     installation: &Installation,
@@ -58,14 +61,14 @@ pub(crate) fn check_no_su(
     for file in files.filter(|file| owner.uid != 0 && file.is_regular_file()) {
         let script = files::read_text(&file, SCRIPT_BYTES_MAX).ok().flatten();
         if script.is_some_and(|script| needs_root(&script.text)) {
-            let text = format!(
-                "{} changes the account with `su` or `runuser`, which only root may. Grayfin runs it as {} already, so \
-                 the node could not start again: name a script without that in agent.toml (`start_controller`, \
-                 `start_ddb_agent`) and restart the host agent",
+            let message = format!(
+                "{} changes the account with `su` or `runuser`, which only root may. Grayfin runs \
+                 it as {} already, so the node could not start again: name a script without that \
+                 in agent.toml (`start_controller`, `start_ddb_agent`) and restart the host agent",
                 display_path(&file),
                 user_name(owner.uid).unwrap_or_else(|| format!("user {}", owner.uid)),
             );
-            return Err(StepError::new(Code::MayNotRestart, text));
+            return Err(StepError::new(Code::MayNotRestart, message));
         }
     }
     Ok(())
@@ -76,20 +79,22 @@ fn needs_root(script: &str) -> bool {
     if script.starts_with("\u{7f}ELF") {
         return false;
     }
+
     let commands = shell::parse_script(script).commands;
     let name_is = |command: &ShellCommand, names: &[&str]| {
         command.name().is_some_and(|name| names.contains(&&*name))
     };
     // A script that first checks who runs it may not need `su`.
     let names_user = |part: &WordPart| matches!(part, WordPart::Variable(name) if name.contains("USER") || name.contains("UID"));
-    let asks = |command: &ShellCommand| {
+    let checks_user = |command: &ShellCommand| {
         name_is(command, &["whoami", "id"])
             || name_is(command, &["[", "[[", "test"])
                 && command.words.iter().flat_map(|word| &word.0).any(names_user)
     };
-    let changes =
+    let switches_user =
         |command: &ShellCommand| name_is(command, &["su", "runuser"]) && !command.is_condition();
-    !commands.iter().any(asks) && commands.iter().any(changes)
+
+    !commands.iter().any(checks_user) && commands.iter().any(switches_user)
 }
 
 /// The size limit for reading a start script.
@@ -103,15 +108,16 @@ pub(crate) struct StartMethod<'a> {
     folder: &'a Path,
     /// The directory that the command may change to.
     work_dir: &'a Path,
-    /// The command starts as root: systemd does so for a unit without `User=`, and Grayfin runs a script as the node's
-    /// account.
+    /// The command starts as root: systemd does so for a unit without `User=`, and Grayfin runs a
+    /// script as the node's account.
     pub(super) as_root: bool,
 }
 
 impl<'a> StartMethod<'a> {
     /// None for nodes that their DolphinDB agent starts.
     pub(crate) fn for_node(installation: &'a Installation, node: &'a RunningNode) -> Option<Self> {
-        let (folder, work_dir) = (&*installation.work_dir, &*installation.work_dir);
+        let folder = &*installation.work_dir;
+        let work_dir = &*installation.work_dir;
         let as_root = process::real_uid(node.process.pid) == Some(0);
         match (&node.unit, node.source.spec.role) {
             (Some(unit), _) => Some(Self {
@@ -145,10 +151,10 @@ impl<'a> StartMethod<'a> {
     }
 }
 
-// Finds scripts that would run as root. A node is restarted as the account that it ran as, which may be root because
-// somebody started it by hand; the site's other scripts run as the nodes' account. Running as root must be configured
-// explicitly, and is refused if others can modify the script. This is checked while everything runs: with the nodes
-// down it would be too late.
+// Finds scripts that would run as root. A node is restarted as the account that it ran as, which
+// may be root because somebody started it by hand; the site's other scripts run as the nodes'
+// account. Running as root must be configured explicitly, and is refused if others can modify the
+// script. This is checked while everything runs: with the nodes down it would be too late.
 
 /// The key of the script that replaces the software, which only some rollouts run.
 pub(super) const UPGRADE_SCRIPT: &str = "upgrade_script";
@@ -157,28 +163,34 @@ pub(super) fn check_root_scripts(
     installation: &Installation,
     nodes: &[RunningNode],
 ) -> Vec<Problem> {
-    let named = match installation.user.as_deref().map(Owner::from_name).transpose() {
+    let is_root_configured = match installation.user.as_deref().map(Owner::from_name).transpose() {
         Ok(owner) => owner.map(|owner| owner.uid == 0),
-        Err(unknown) => {
+        Err(error) => {
             let detail = format!(
-                "{}: correct `user` in agent.toml, or find out why the directory (LDAP) does not answer",
-                error_chain(&unknown)
+                "{}: correct `user` in agent.toml, or find out why the directory (LDAP) does not \
+                 answer",
+                error_chain(&error)
             );
-            return vec![Problem { code: unknown.code(), subject: "user".to_owned(), detail }];
+            return vec![Problem { code: error.code(), subject: "user".to_owned(), detail }];
         }
     };
-    let as_root = nodes.iter().filter(|node| runs_as_root(node));
-    let starts = as_root.filter_map(|node| {
+
+    let root_nodes = nodes.iter().filter(|node| runs_as_root(node));
+    let start_scripts = root_nodes.filter_map(|node| {
         let command = start_script(installation, node)?;
         Some((node.alias().to_owned(), command.clone()))
     });
     let all_as_root = !nodes.is_empty() && nodes.iter().all(runs_as_root);
-    let others = site_scripts(installation).into_iter().filter(|_| named.unwrap_or(all_as_root));
-    let found = starts.chain(others).filter_map(|(subject, command)| {
-        let (code, detail) = root_objection(installation, named == Some(true), &command)?;
+    let other_scripts = site_scripts(installation)
+        .into_iter()
+        .filter(|_| is_root_configured.unwrap_or(all_as_root));
+
+    let problems = start_scripts.chain(other_scripts).filter_map(|(subject, command)| {
+        let (code, detail) =
+            root_objection(installation, is_root_configured == Some(true), &command)?;
         Some(Problem { code, subject, detail })
     });
-    found.collect()
+    problems.collect()
 }
 
 fn runs_as_root(node: &RunningNode) -> bool {
@@ -200,34 +212,36 @@ fn start_script<'a>(installation: &'a Installation, node: &RunningNode) -> Optio
 /// Returns the site's other scripts that an upgrade runs, with their keys in `agent.toml`.
 fn site_scripts(installation: &Installation) -> Vec<(String, Vec<String>)> {
     let hooks = installation.hooks.configured();
-    let mut all: Vec<_> = hooks.map(|(key, command)| (key.to_owned(), command.to_vec())).collect();
+    let mut scripts: Vec<_> =
+        hooks.map(|(key, command)| (key.to_owned(), command.to_vec())).collect();
     if let StopMethod::Script(script) = &installation.stop {
-        all.push(("stop_script".to_owned(), script.clone()));
+        scripts.push(("stop_script".to_owned(), script.clone()));
     }
     if installation.upgrade_mode == UpgradeMode::Script {
         let script = installation.upgrade_script.to_string_lossy().into_owned();
-        all.push((UPGRADE_SCRIPT.to_owned(), vec!["bash".to_owned(), script]));
+        scripts.push((UPGRADE_SCRIPT.to_owned(), vec!["bash".to_owned(), script]));
     }
-    all.retain(|(_, command)| !command.is_empty());
-    all
+    scripts.retain(|(_, command)| !command.is_empty());
+    scripts
 }
 
 /// Returns the reason not to run a command as root, if there is one.
 fn root_objection(
     installation: &Installation,
-    is_meant: bool,
+    is_root_configured: bool,
     command: &[String],
 ) -> Option<(Code, String)> {
     let root = Owner { uid: 0, gid: 0, groups: vec![0] };
-    if let Err(refused) = check_root_command(&root, installation, command) {
-        return Some((refused.code, refused.message));
+    if let Err(error) = check_root_command(&root, installation, command) {
+        return Some((error.code, error.message));
     }
-    if is_meant {
+    if is_root_configured {
         return None;
     }
     let why = format!(
-        "`{}` would run as root, as DolphinDB does here. If that is meant, write `user = \"root\"` below \
-         `[[installation]]` in agent.toml and restart the host agent; otherwise start DolphinDB as its own account",
+        "`{}` would run as root, as DolphinDB does here. If that is meant, write `user = \
+         \"root\"` below `[[installation]]` in agent.toml and restart the host agent; otherwise \
+         start DolphinDB as its own account",
         command.join(" ")
     );
     Some((Code::MayNotRestart, why))
@@ -235,7 +249,8 @@ fn root_objection(
 
 // Checks that `su` still lets root switch to the account that a node is started as.
 //
-// The account's password may have expired since the node started, and `su` reports that only when it is called.
+// The account's password may have expired since the node started, and `su` reports that only when
+// it is called.
 
 /// Commands that switch the account.
 const PROGRAMS: [&str; 2] = ["su", "runuser"];
@@ -265,11 +280,12 @@ pub struct LoginSwitch {
 }
 
 impl LoginSwitch {
-    /// The command that tests the switch. It runs only a shell that exits, without a terminal or input.
+    /// The command that tests the switch. It runs only a shell that exits, without a terminal or
+    /// input.
     pub fn test_command(&self) -> Vec<String> {
-        let trial =
+        let script =
             format!("exec {} -s /bin/sh {} -c true < /dev/null", self.program, self.account);
-        ["/bin/sh", "-c", &trial].map(str::to_owned).to_vec()
+        ["/bin/sh", "-c", &script].map(str::to_owned).to_vec()
     }
 }
 
@@ -279,39 +295,43 @@ pub(super) fn root_switches(installation: &Installation, node: &RunningNode) -> 
     else {
         return Vec::new();
     };
-    let of_command = switches_in_command(start.command.iter().map(String::as_str));
-    let of_scripts = start.scripts().flat_map(|(_, text)| switches_in_script(&text));
-    of_command.into_iter().chain(of_scripts.collect::<Vec<_>>()).collect()
+    let command_switches = switches_in_command(start.command.iter().map(String::as_str));
+    let script_switches = start.scripts().flat_map(|(_, text)| switches_in_script(&text));
+    command_switches.into_iter().chain(script_switches.collect::<Vec<_>>()).collect()
 }
 
 pub(super) fn check_login(
     installation: &Installation,
     node: &RunningNode,
-    asked: &StartChecks,
+    checks: &StartChecks,
 ) -> Vec<Problem> {
     let alias = node.alias();
     let Some(start) = StartMethod::for_node(installation, node) else { return Vec::new() };
+
     let mut words = start.command.iter().map(|word| file_name(word));
     let program = words.find(|word| !RUNNERS.contains(word)).unwrap_or_default();
     if !start.as_root && PROGRAMS.contains(&program) {
-        let who = if node.unit.is_some() { "systemd" } else { "Grayfin" };
+        let launcher = if node.unit.is_some() { "systemd" } else { "Grayfin" };
         let detail = format!(
-            "`{}` starts with `{program}`, which asks everybody but root for a password, and {who} runs it as the \
-             nodes' own account already: leave `{program}` out, and name the script behind it",
+            "`{}` starts with `{program}`, which asks everybody but root for a password, and \
+             {launcher} runs it as the nodes' own account already: leave `{program}` out, and \
+             name the script behind it",
             start.command.join(" "),
         );
         return vec![Problem { code: Code::MayNotRestart, subject: alias.to_owned(), detail }];
     }
-    let refused = root_switches(installation, node).into_iter().filter_map(|login| {
-        let why = asked.logins.get(&login)?.as_ref().err()?;
+
+    let problems = root_switches(installation, node).into_iter().filter_map(|login| {
+        let why = checks.logins.get(&login)?.as_ref().err()?;
         let LoginSwitch { program, account } = &login;
         let detail = format!(
-            "`{program} {account}`, which starts `{alias}`, fails: {why}. `chage -l {account}` shows what has \
-             expired, and `{program} -s /bin/sh {account} -c true` whether it works again"
+            "`{program} {account}`, which starts `{alias}`, fails: {why}. `chage -l {account}` \
+             shows what has expired, and `{program} -s /bin/sh {account} -c true` whether it \
+             works again"
         );
         Some(Problem { code: Code::MayNotRestart, subject: account.clone(), detail })
     });
-    refused.collect()
+    problems.collect()
 }
 
 fn file_name(path: &str) -> &str {
@@ -320,21 +340,23 @@ fn file_name(path: &str) -> &str {
 
 /// Finds the account switches in a script's commands.
 fn switches_in_script(script: &str) -> Vec<LoginSwitch> {
-    let of_command = |command: &ShellCommand| {
+    let command_switches = |command: &ShellCommand| {
         let words = command.program().iter().map(Word::render).skip_while(|word| word == "sudo");
         let words: Vec<String> = words.collect();
-        let changes = words.first().is_some_and(|first| PROGRAMS.contains(&file_name(first)));
-        if changes { switches_in_command(words.iter().map(String::as_str)) } else { Vec::new() }
+        let is_switch = words.first().is_some_and(|first| PROGRAMS.contains(&file_name(first)));
+        if is_switch { switches_in_command(words.iter().map(String::as_str)) } else { Vec::new() }
     };
-    shell::parse_script(script).commands.iter().flat_map(of_command).collect()
+    shell::parse_script(script).commands.iter().flat_map(command_switches).collect()
 }
 
-/// Finds an account switch in a command's words. Account names that need shell expansion are ignored.
+/// Finds an account switch in a command's words. Account names that need shell expansion are
+/// ignored.
 fn switches_in_command<'a>(words: impl Iterator<Item = &'a str>) -> Vec<LoginSwitch> {
     let mut words = words.map(|word| word.trim_matches(['"', '\'']));
     let Some(program) = words.by_ref().map(file_name).find(|word| PROGRAMS.contains(word)) else {
         return Vec::new();
     };
+
     let mut account = "root";
     while let Some(word) = words.next() {
         match word {
@@ -350,6 +372,7 @@ fn switches_in_command<'a>(words: impl Iterator<Item = &'a str>) -> Vec<LoginSwi
             }
         }
     }
+
     let is_plain = |c: char| c.is_ascii_alphanumeric() || ['_', '-', '.'].contains(&c);
     let is_name = !account.is_empty() && !account.starts_with('-') && account.chars().all(is_plain);
     let login = LoginSwitch { program: program.to_owned(), account: account.to_owned() };

@@ -1,4 +1,5 @@
-//! Whether a node's files let it restart: permissions, directories, mounts, disk space and open files.
+//! Whether a node's files let it restart: permissions, directories, mounts, disk space and open
+//! files.
 
 use std::{
     cell::{LazyCell, RefCell},
@@ -34,20 +35,20 @@ use crate::{
 };
 
 impl User {
-    /// The permissions that the user needs on a file or directory in a backup part. It must be able to write to
-    /// essential parts; the rest may belong to the site, such as a start script owned by root. Files that it made
-    /// read-only itself may stay so.
+    /// The permissions that the user needs on a file or directory in a backup part. It must be able
+    /// to write to essential parts; the rest may belong to the site, such as a start script
+    /// owned by root. Files that it made read-only itself may stay so.
     fn required_access(&self, part: &BackupSource, file: &Metadata) -> u32 {
-        let writes = part.class == BackupClass::Must;
+        let needs_write = part.class == BackupClass::Must;
         match file {
             file if file.is_dir() => {
-                if writes {
+                if needs_write {
                     ALL
                 } else {
                     READ_ENTER
                 }
             }
-            file if file.uid() != self.uid && writes => READ_WRITE,
+            file if file.uid() != self.uid && needs_write => READ_WRITE,
             _ => READ,
         }
     }
@@ -69,47 +70,53 @@ pub(super) fn check_permissions(
     let Some(user) = User::from_pid(node.process.pid).filter(|user| user.uid != 0) else {
         return Vec::new();
     };
+
     // The node may never have used an unrecognized part.
-    let own = node.backup_parts(parts).filter(|part| !part.is_stray());
+    let node_parts = node.backup_parts(parts).filter(|part| !part.is_stray());
     let started_ms = started_ms(&node.process);
-    let shut = own.filter_map(|part| {
+    let blocked_parts = node_parts.filter_map(|part| {
         first_inaccessible(&user, part, started_ms)
             .or_else(|| blocking_path(&user, &part.path(), READ))
     });
-    let mut found: Vec<PathBuf> = shut.collect();
+    let mut blocked_paths: Vec<PathBuf> = blocked_parts.collect();
+
     let config = installation.work_dir.join("config");
     for file in ["controller.cfg", "agent.cfg", "cluster.cfg", "cluster.nodes"] {
-        found.extend(blocking_path(&user, &config.join(file), READ));
+        blocked_paths.extend(blocking_path(&user, &config.join(file), READ));
     }
-    found.extend(blocking_path(&user, &node.source.home, ALL));
-    found.extend(blocking_path(&user, &installation.executable_path(), ENTER));
-    found.iter().map(|file| permission_problem(node, &user, file)).collect()
+    blocked_paths.extend(blocking_path(&user, &node.source.home, ALL));
+    blocked_paths.extend(blocking_path(&user, &installation.executable_path(), ENTER));
+    blocked_paths.iter().map(|file| permission_problem(node, &user, file)).collect()
 }
 
-/// Finds a file or directory in a part that this user cannot access. Entries unchanged since before the node started,
-/// such as a copy made by root, are skipped: they did not keep it from starting.
+/// Finds a file or directory in a part that this user cannot access. Entries unchanged since before
+/// the node started, such as a copy made by root, are skipped: they did not keep it from starting.
 pub(super) fn first_inaccessible(
     user: &User,
     part: &BackupSource,
     started_ms: Option<i64>,
 ) -> Option<PathBuf> {
-    let (root, left_out) = (part.path(), part.exclusions());
-    let kept = |path: &Path| {
+    let root = part.path();
+    let is_excluded = part.exclusions();
+    let is_included = |path: &Path| {
         let relative = path.strip_prefix(&root).unwrap_or(path);
-        relative.as_os_str().is_empty() || !left_out(relative)
+        relative.as_os_str().is_empty() || !is_excluded(relative)
     };
     // `chown` and `chmod` also update ctime, and nobody can set it back.
-    let is_older = |found: &Metadata| {
-        let changed_ms =
-            found.ctime().saturating_mul(1_000).saturating_add(found.ctime_nsec() / 1_000_000);
+    let is_older = |metadata: &Metadata| {
+        let changed_ms = metadata
+            .ctime()
+            .saturating_mul(1_000)
+            .saturating_add(metadata.ctime_nsec() / 1_000_000);
         started_ms.is_some_and(|started| changed_ms.saturating_add(START_KNOWN_MS) < started)
     };
-    let names = WalkDir::new(&root).into_iter().filter_entry(|entry| kept(entry.path()));
-    names.flatten().take(NAMES_MAX).find_map(|entry| {
+
+    let entries = WalkDir::new(&root).into_iter().filter_entry(|entry| is_included(entry.path()));
+    entries.flatten().take(NAMES_MAX).find_map(|entry| {
         let metadata = entry.metadata().ok().filter(|it| it.is_dir() || it.is_file())?;
-        let needs = user.required_access(part, &metadata);
-        let shut = !user.can_access(entry.path(), &metadata, needs);
-        (shut && !is_older(&metadata)).then(|| entry.into_path())
+        let access = user.required_access(part, &metadata);
+        let is_denied = !user.can_access(entry.path(), &metadata, access);
+        (is_denied && !is_older(&metadata)).then(|| entry.into_path())
     })
 }
 
@@ -119,8 +126,8 @@ fn permission_problem(node: &RunningNode, user: &User, file: &Path) -> Problem {
     restart_problem(
         file,
         format!(
-            "`{}` runs as {} and could not use it after a restart: it belongs to {}, mode {mode:04o}. \
-             Give it back with chown or chmod",
+            "`{}` runs as {} and could not use it after a restart: it belongs to {}, mode \
+             {mode:04o}. Give it back with chown or chmod",
             node.alias(),
             user.name(),
             user_label(owner),
@@ -130,56 +137,60 @@ fn permission_problem(node: &RunningNode, user: &User, file: &Path) -> Problem {
 
 // Checks that a node's state directories are still the ones that it works in.
 //
-// Renaming a directory and putting another in its place does not disturb a process that has its files open. The next
-// process finds the other directory.
+// Renaming a directory and putting another in its place does not disturb a process that has its
+// files open. The next process finds the other directory.
 
 pub(super) fn check_replaced_dirs(node: &RunningNode, parts: &[BackupSource]) -> Vec<Problem> {
-    let must: Vec<&BackupSource> =
+    let essential_parts: Vec<&BackupSource> =
         node.backup_parts(parts).filter(|part| part.class == BackupClass::Must).collect();
-    let mut found: Vec<Problem> = must
+    let mut problems: Vec<Problem> = essential_parts
         .iter()
         .filter(|part| part.required && is_unexpectedly_empty(node, &part.path()))
         .map(|part| {
             let detail = format!(
-                "it is empty although `{}` runs ({}): somebody replaced it. Put the old directory back; \
-                 without it the node could not start, and there would be nothing to roll back to",
+                "it is empty although `{}` runs ({}): somebody replaced it. Put the old directory \
+                 back; without it the node could not start, and there would be nothing to roll \
+                 back to",
                 node.alias(),
                 part.what,
             );
             restart_problem(&part.path(), detail)
         })
         .collect();
+
     // Thousands of open files may share a few directories, and only the directories matter.
-    let open = sample_open_files(node.process.pid);
+    let open_paths = sample_open_files(node.process.pid);
     // An unrecognized directory may be the moved one.
-    let known: Vec<PathBuf> =
+    let part_paths: Vec<PathBuf> =
         node.backup_parts(parts).filter(|part| !part.is_stray()).map(BackupSource::path).collect();
-    let is_another = |place: &PathBuf| known.iter().any(|path| path.starts_with(place));
-    for part in must {
+    let holds_part = |dir: &PathBuf| part_paths.iter().any(|path| path.starts_with(dir));
+
+    for part in essential_parts {
         let folder = part.path();
-        let mut moved = open.iter().filter_map(|file| renamed_dir(&folder, file));
-        let Some(moved) = moved.find(|place| !is_another(place)) else { continue };
+        let mut renamed_dirs = open_paths.iter().filter_map(|file| renamed_dir(&folder, file));
+        let Some(old_dir) = renamed_dirs.find(|dir| !holds_part(dir)) else { continue };
         let detail = format!(
-            "`{}` still works in `{}`, which this directory has replaced ({}): after a restart it would \
-             continue with other data. Put the old directory back",
+            "`{}` still works in `{}`, which this directory has replaced ({}): after a restart it \
+             would continue with other data. Put the old directory back",
             node.alias(),
-            moved.display(),
+            old_dir.display(),
             part.what,
         );
-        found.push(restart_problem(&folder, detail));
+        problems.push(restart_problem(&folder, detail));
     }
-    found
+    problems
 }
 
-/// Finds required backup parts that are missing. With the nodes stopped, it would be too late to report them.
+/// Finds required backup parts that are missing. With the nodes stopped, it would be too late to
+/// report them.
 pub(super) fn check_required_parts(parts: &[BackupSource]) -> impl Iterator<Item = Problem> {
-    let is_gone = |path: &Path| {
+    let is_missing = |path: &Path| {
         path.symlink_metadata().is_err_and(|error| error.kind() == ErrorKind::NotFound)
     };
-    parts.iter().filter(move |part| part.required && is_gone(&part.path())).map(|part| {
+    parts.iter().filter(move |part| part.required && is_missing(&part.path())).map(|part| {
         let detail = format!(
-            "it is not there, and belongs to {} ({}): put it back if somebody removed or renamed it. Without \
-             it there is no backup, and the host would stay as it is",
+            "it is not there, and belongs to {} ({}): put it back if somebody removed or renamed \
+             it. Without it there is no backup, and the host would stay as it is",
             part.owner(),
             part.what,
         );
@@ -187,16 +198,17 @@ pub(super) fn check_required_parts(parts: &[BackupSource]) -> impl Iterator<Item
     })
 }
 
-/// Whether a directory is empty although the running node must have written to it. A data node without chunks has no
-/// chunk metadata.
+/// Whether a directory is empty although the running node must have written to it. A data node
+/// without chunks has no chunk metadata.
 fn is_unexpectedly_empty(node: &RunningNode, folder: &Path) -> bool {
-    let is_empty = |folder: &Path| fs::read_dir(folder).is_ok_and(|mut all| all.next().is_none());
+    let is_empty =
+        |folder: &Path| fs::read_dir(folder).is_ok_and(|mut entries| entries.next().is_none());
     let has_chunks = || folder.parent().is_some_and(|volume| has_entries(&volume.join("CHUNKS")));
     is_empty(folder) && (node.source.spec.role == NodeRole::Controller || has_chunks())
 }
 
 fn has_entries(folder: &Path) -> bool {
-    fs::read_dir(folder).is_ok_and(|mut all| all.next().is_some())
+    fs::read_dir(folder).is_ok_and(|mut entries| entries.next().is_some())
 }
 
 /// One open file, by its current path, for each directory in which a process has files open.
@@ -211,20 +223,20 @@ fn sample_open_files(pid: u32) -> Vec<PathBuf> {
     by_folder.into_values().collect()
 }
 
-/// Returns the directory that contains `file` if it is a sibling of `folder` with a longer name: `raft.moved` for
-/// `raft`.
+/// Returns the directory that contains `file` if it is a sibling of `folder` with a longer name:
+/// `raft.moved` for `raft`.
 pub(super) fn renamed_dir(folder: &Path, file: &Path) -> Option<PathBuf> {
-    let (beside, name) = (folder.parent()?, folder.file_name()?.to_str()?);
-    let first = file.strip_prefix(beside).ok()?.components().next()?.as_os_str().to_str()?;
-    let place = beside.join(first);
-    let renamed = first.len() > name.len() && first.starts_with(name);
-    (renamed && place.is_dir() && file != place).then_some(place)
+    let (parent, name) = (folder.parent()?, folder.file_name()?.to_str()?);
+    let sibling_name = file.strip_prefix(parent).ok()?.components().next()?.as_os_str().to_str()?;
+    let sibling = parent.join(sibling_name);
+    let is_renamed = sibling_name.len() > name.len() && sibling_name.starts_with(name);
+    (is_renamed && sibling.is_dir() && file != sibling).then_some(sibling)
 }
 
 // Checks that the volumes that a node writes to would be mounted after a reboot.
 //
-// A volume mounted by hand is gone after a reboot. Nodes started without it begin on empty directories, and a host that
-// loses power during its upgrade stays down.
+// A volume mounted by hand is gone after a reboot. Nodes started without it begin on empty
+// directories, and a host that loses power during its upgrade stays down.
 
 /// systemd's unit directories, including the one with units generated from `/etc/fstab`.
 const UNITS: [&str; 4] = [
@@ -236,21 +248,25 @@ const UNITS: [&str; 4] = [
 
 pub(super) fn check_mounts(node: &RunningNode, parts: &[BackupSource]) -> Vec<Problem> {
     let read = |file: &Path| fs::read_to_string(file).unwrap_or_default();
-    let table = parse_fstab(&read(Path::new("/etc/fstab")));
+    let fstab = parse_fstab(&read(Path::new("/etc/fstab")));
     // Without any entry somebody else mounts everything, as in a container.
-    if table.is_empty() {
+    if fstab.is_empty() {
         return vec![];
     }
+
     let mounts = parse_mountinfo(&read(&process::proc_path(node.process.pid, "mountinfo")));
-    let places = write_paths(node, parts);
-    let mut found: Vec<&Mount> =
-        places.iter().filter_map(|it| transient_mount(it, &mounts, &table)).collect();
-    found.retain(|mount| {
-        !UNITS.iter().any(|it| Path::new(it).join(mount_unit_name(&mount.place)).exists())
+    let paths = write_paths(node, parts);
+    let mut transient_mounts: Vec<&Mount> =
+        paths.iter().filter_map(|it| transient_mount(it, &mounts, &fstab)).collect();
+    transient_mounts.retain(|mount| {
+        !UNITS
+            .iter()
+            .any(|unit_dir| Path::new(unit_dir).join(mount_unit_name(&mount.place)).exists())
     });
-    found.sort_by(|a, b| a.place.cmp(&b.place));
-    found.dedup();
-    found
+    transient_mounts.sort_by(|a, b| a.place.cmp(&b.place));
+    transient_mounts.dedup();
+
+    transient_mounts
         .into_iter()
         .map(|mount| Problem {
             code: Code::MountForgotten,
@@ -263,23 +279,23 @@ pub(super) fn check_mounts(node: &RunningNode, parts: &[BackupSource]) -> Vec<Pr
         .collect()
 }
 
-/// Returns the mount that contains `place`, if nothing would mount it after a reboot.
+/// Returns the mount that contains `path`, if nothing would mount it after a reboot.
 pub(super) fn transient_mount<'a>(
-    place: &Path,
+    path: &Path,
     mounts: &'a [Mount],
-    table: &[PathBuf],
+    fstab: &[PathBuf],
 ) -> Option<&'a Mount> {
-    let here = containing_mounts(place, mounts);
+    let containing = containing_mounts(path, mounts);
     // The last mount is on top.
-    let mount = here.last().filter(|it| it.place != Path::new("/"))?;
-    let own_way = here.iter().any(|it| OWN_WAYS.contains(&it.kind.as_str()));
-    (!own_way && !table.contains(&mount.place)).then_some(*mount)
+    let mount = containing.last().filter(|it| it.place != Path::new("/"))?;
+    let is_self_mounting = containing.iter().any(|it| OWN_WAYS.contains(&it.kind.as_str()));
+    (!is_self_mounting && !fstab.contains(&mount.place)).then_some(*mount)
 }
 
 /// The name of the systemd mount unit for a path: `/data/db-1` is `data-db\x2d1.mount`.
-pub(super) fn mount_unit_name(place: &Path) -> String {
+pub(super) fn mount_unit_name(path: &Path) -> String {
     let mut name = String::new();
-    for byte in place.to_string_lossy().trim_matches('/').bytes() {
+    for byte in path.to_string_lossy().trim_matches('/').bytes() {
         match byte {
             b'/' => name.push('-'),
             b':' | b'_' | b'.' => name.push(char::from(byte)),
@@ -290,52 +306,57 @@ pub(super) fn mount_unit_name(place: &Path) -> String {
     name + ".mount"
 }
 
-/// A start writes logs, locks and a checkpoint or two: some dozens of files, some megabytes. Below these limits a
-/// running node is about to fail as well.
+/// A start writes logs, locks and a checkpoint or two: some dozens of files, some megabytes. Below
+/// these limits a running node is about to fail as well.
 const FILES_MIN: u64 = 1_000;
 const BYTES_MIN: u64 = 64 << 20;
 
 /// The paths that a node writes to.
 fn write_paths(node: &RunningNode, parts: &[BackupSource]) -> Vec<PathBuf> {
-    let mut places: Vec<PathBuf> = node.backup_parts(parts).map(BackupSource::path).collect();
-    places.push(node.source.home.clone());
+    let mut paths: Vec<PathBuf> = node.backup_parts(parts).map(BackupSource::path).collect();
+    paths.push(node.source.home.clone());
     let volumes = node.source.config.get("volumes").map(String::as_str).unwrap_or_default();
     let volumes = volumes.replace("<ALIAS>", node.alias());
-    places
+    paths
         .extend(volumes.split(',').map(str::trim).filter(|it| it.starts_with('/')).map(Into::into));
-    places
+    paths
 }
 
 pub(super) fn check_disk_space(node: &RunningNode, parts: &[BackupSource]) -> Vec<Problem> {
     let mut by_device: BTreeMap<u64, PathBuf> = BTreeMap::new();
-    for place in write_paths(node, parts) {
-        if let Ok(found) = fs::metadata(&place) {
-            by_device.entry(found.dev()).or_insert(place);
+    for path in write_paths(node, parts) {
+        if let Ok(metadata) = fs::metadata(&path) {
+            by_device.entry(metadata.dev()).or_insert(path);
         }
     }
-    by_device.into_values().filter_map(|place| space_problem(node, place)).collect()
+    by_device.into_values().filter_map(|path| space_problem(node, path)).collect()
 }
 
-fn space_problem(node: &RunningNode, place: PathBuf) -> Option<Problem> {
-    let all = rustix::fs::statvfs(&place).ok()?;
+fn space_problem(node: &RunningNode, path: PathBuf) -> Option<Problem> {
+    let stats = rustix::fs::statvfs(&path).ok()?;
     // File systems that allocate inodes dynamically report none.
-    let files = (all.f_files > 0 && all.f_favail < FILES_MIN)
-        .then(|| format!("only {} more files fit on its volume (`df -i`)", all.f_favail));
-    let bytes =
-        all.f_bavail.saturating_mul(if all.f_frsize == 0 { all.f_bsize } else { all.f_frsize });
-    let bytes = (bytes < BYTES_MIN).then(|| format!("its volume has {} MiB left", bytes >> 20));
-    let why = files.or(bytes)?;
+    let inode_shortage = (stats.f_files > 0 && stats.f_favail < FILES_MIN)
+        .then(|| format!("only {} more files fit on its volume (`df -i`)", stats.f_favail));
+    let free_bytes = stats.f_bavail.saturating_mul(if stats.f_frsize == 0 {
+        stats.f_bsize
+    } else {
+        stats.f_frsize
+    });
+    let space_shortage =
+        (free_bytes < BYTES_MIN).then(|| format!("its volume has {} MiB left", free_bytes >> 20));
+    let why = inode_shortage.or(space_shortage)?;
     let detail = format!("{why}: `{}` could not start again. Free disk space", node.alias());
-    Some(restart_problem(&place, detail))
+    Some(restart_problem(&path, detail))
 }
 
-// Checks that a node could reopen the files that it has open for writing, or recreate removed ones: its log, its output
-// file, its data.
+// Checks that a node could reopen the files that it has open for writing, or recreate removed ones:
+// its log, its output file, its data.
 //
-// The list comes from the running node, so nobody has to know what it writes. Its files stay open to it whoever owns
-// them by now.
+// The list comes from the running node, so nobody has to know what it writes. Its files stay open
+// to it whoever owns them by now.
 
-/// The maximum open files inspected. A data node may have very many, and a problem with one usually affects many.
+/// The maximum open files inspected. A data node may have very many, and a problem with one usually
+/// affects many.
 const FILES_MAX: usize = 1_000;
 /// Path prefixes that look like files on a disk but are not.
 const NO_FILES: [&str; 5] = ["/dev/", "/memfd:", "/proc/", "/sys/", "/SYSV"];
@@ -346,7 +367,7 @@ const OUTPUT: [u32; 2] = [1, 2];
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 struct OpenFile {
     /// The access mode: write, or read and write.
-    wanted: u32,
+    access: u32,
     /// It is stdout or stderr, opened by the process's parent.
     is_output: bool,
 }
@@ -356,54 +377,60 @@ pub(super) fn inspect_open_files(
     node: &RunningNode,
     parts: &[BackupSource],
 ) -> StartFindings {
-    let mut found = StartFindings::default();
+    let mut findings = StartFindings::default();
     let pid = node.process.pid;
     // The process has exited meanwhile; other checks report that.
-    let Some(user) = User::from_pid(pid) else { return found };
+    let Some(user) = User::from_pid(pid) else { return findings };
+
     let log = canonical_path(&log_path(installation, node));
-    let own = LazyCell::new(|| node_dirs(installation, node, parts));
-    let witness = MountNamespaceView {
+    let dirs = LazyCell::new(|| node_dirs(installation, node, parts));
+    let view = MountNamespaceView {
         root: process::proc_path(pid, "root"),
         user,
-        folders: RefCell::default(),
+        denied_dirs: RefCell::default(),
     };
+
     let mut files = open_files(pid);
     if log.exists() {
         // If it was renamed, the process has it open by its new name.
-        files.entry(log.clone()).or_insert(OpenFile { wanted: WRITE, is_output: false });
+        files.entry(log.clone()).or_insert(OpenFile { access: WRITE, is_output: false });
     }
-    for (file, open) in files {
-        let is_needed = open.is_output || file == log;
-        let Some(fault) = witness.check_reopen(&file, &open, is_needed) else { continue };
-        let is_sure = if open.is_output {
+
+    for (file, open_file) in files {
+        let is_needed = open_file.is_output || file == log;
+        let Some(error) = view.check_reopen(&file, &open_file, is_needed) else { continue };
+        let is_sure = if open_file.is_output {
             let Some(opener) = output_opener(installation, node, &file) else { continue };
             opener == Opener::Node
         } else {
-            own.iter().any(|place| file.starts_with(place))
+            dirs.iter().any(|dir| file.starts_with(dir))
         };
-        let (is_sure, alias) = (is_sure && fault.is_sure, node.alias());
-        let would = if is_sure { "could" } else { "might" };
-        let detail = format!("`{alias}` {would} not start again: {}", fault.why);
-        let problem = restart_problem(&fault.place, detail);
+
+        let is_sure = is_sure && error.is_sure;
+        let alias = node.alias();
+        let verb = if is_sure { "could" } else { "might" };
+        let detail = format!("`{alias}` {verb} not start again: {}", error.why);
+        let problem = restart_problem(&error.place, detail);
         if is_sure {
-            found.sure.push(problem);
+            findings.sure.push(problem);
         } else {
-            found.perhaps.push(Problem { code: Code::StartAtRisk, ..problem });
+            findings.perhaps.push(Problem { code: Code::StartAtRisk, ..problem });
         }
     }
-    found
+    findings
 }
 
-/// The directories of a node's own files. Files open elsewhere may only be inherited from its parent.
+/// The directories of a node's own files. Files open elsewhere may only be inherited from its
+/// parent.
 fn node_dirs(
     installation: &Installation,
     node: &RunningNode,
     parts: &[BackupSource],
 ) -> Vec<PathBuf> {
-    let mut places = write_paths(node, parts);
-    places.push(installation.work_dir.clone());
-    places.extend(log_path(installation, node).parent().map(Path::to_path_buf));
-    places.iter().filter_map(|place| place.canonicalize().ok()).collect()
+    let mut paths = write_paths(node, parts);
+    paths.push(installation.work_dir.clone());
+    paths.extend(log_path(installation, node).parent().map(Path::to_path_buf));
+    paths.iter().filter_map(|path| path.canonicalize().ok()).collect()
 }
 
 /// Canonicalizes the path of a file that may no longer exist.
@@ -421,47 +448,49 @@ enum Opener {
     Unclear,
 }
 
-/// `None` if no start script names this file: then systemd opens it as root, or somebody's shell did.
+/// `None` if no start script names this file: then systemd opens it as root, or somebody's shell
+/// did.
 fn output_opener(installation: &Installation, node: &RunningNode, file: &Path) -> Option<Opener> {
     let start = StartMethod::for_node(installation, node)?;
     let name = file.file_name()?.to_str()?;
     let is_named = start.scripts().any(|(_, text)| text.contains(name));
-    let by_node = process::real_uid(node.process.pid) == Some(0) || !start.as_root;
-    is_named.then_some(if by_node { Opener::Node } else { Opener::Unclear })
+    let is_opened_by_node = process::real_uid(node.process.pid) == Some(0) || !start.as_root;
+    is_named.then_some(if is_opened_by_node { Opener::Node } else { Opener::Unclear })
 }
 
 /// Lists the regular files that a process has open for writing.
 fn open_files(pid: u32) -> BTreeMap<PathBuf, OpenFile> {
-    let mut found: BTreeMap<PathBuf, OpenFile> = BTreeMap::new();
-    let Ok(entries) = fs::read_dir(process::proc_path(pid, "fd")) else { return found };
+    let mut files: BTreeMap<PathBuf, OpenFile> = BTreeMap::new();
+    let Ok(entries) = fs::read_dir(process::proc_path(pid, "fd")) else { return files };
     for entry in entries.flatten() {
-        let number = entry.file_name();
-        let Some(number) = number.to_str().and_then(|name| name.parse::<u32>().ok()) else {
+        let name = entry.file_name();
+        let Some(fd) = name.to_str().and_then(|name| name.parse::<u32>().ok()) else {
             continue;
         };
-        let Ok((file, _)) = process::read_link(pid, &format!("fd/{number}")) else { continue };
-        let is_other =
+        let Ok((file, _)) = process::read_link(pid, &format!("fd/{fd}")) else { continue };
+        let has_prefix =
             |prefix: &&str| file.as_os_str().as_encoded_bytes().starts_with(prefix.as_bytes());
-        if !file.is_absolute() || NO_FILES.iter().any(is_other) {
+        if !file.is_absolute() || NO_FILES.iter().any(has_prefix) {
             continue;
         }
-        let Some(wanted) = fd_write_mode(pid, number) else { continue };
+        let Some(access) = fd_write_mode(pid, fd) else { continue };
         if !fs::metadata(entry.path()).is_ok_and(|it| it.is_file()) {
             continue;
         }
-        let open = found.entry(file).or_insert(OpenFile { wanted, is_output: true });
-        open.wanted |= wanted;
-        open.is_output &= OUTPUT.contains(&number);
-        if found.len() >= FILES_MAX {
+
+        let open_file = files.entry(file).or_insert(OpenFile { access, is_output: true });
+        open_file.access |= access;
+        open_file.is_output &= OUTPUT.contains(&fd);
+        if files.len() >= FILES_MAX {
             break;
         }
     }
-    found
+    files
 }
 
 /// The access mode of a file descriptor; `None` if it is read-only.
-fn fd_write_mode(pid: u32, number: u32) -> Option<u32> {
-    let text = fs::read_to_string(process::proc_path(pid, &format!("fdinfo/{number}"))).ok()?;
+fn fd_write_mode(pid: u32, fd: u32) -> Option<u32> {
+    let text = fs::read_to_string(process::proc_path(pid, &format!("fdinfo/{fd}"))).ok()?;
     let flags = text.lines().find_map(|line| line.strip_prefix("flags:"))?;
     match u32::from_str_radix(flags.trim(), 8).ok()? & 0o3 {
         0 => None,
@@ -483,7 +512,7 @@ struct MountNamespaceView {
     root: PathBuf,
     user: User,
     /// Caches whether the user is denied entry to a directory: most files share a few directories.
-    folders: RefCell<BTreeMap<PathBuf, bool>>,
+    denied_dirs: RefCell<BTreeMap<PathBuf, bool>>,
 }
 
 impl MountNamespaceView {
@@ -492,35 +521,44 @@ impl MountNamespaceView {
         self.root.join(path.strip_prefix("/").unwrap_or(path))
     }
 
-    /// Checks whether the node could reopen `file`. `is_needed` files are opened at each start; others the node may
-    /// have created and removed itself.
-    fn check_reopen(&self, file: &Path, open: &OpenFile, is_needed: bool) -> Option<ReopenError> {
-        let there = match fs::symlink_metadata(self.resolve(file)) {
-            Ok(there) => there,
+    /// Checks whether the node could reopen `file`. `is_needed` files are opened at each start;
+    /// others the node may have created and removed itself.
+    fn check_reopen(
+        &self,
+        file: &Path,
+        open_file: &OpenFile,
+        is_needed: bool,
+    ) -> Option<ReopenError> {
+        let link_metadata = match fs::symlink_metadata(self.resolve(file)) {
+            Ok(metadata) => metadata,
             Err(error) if error.kind() == ErrorKind::NotFound => {
                 return self.check_recreate(file, is_needed);
             }
             // If even root cannot stat it, its owner cannot be checked.
             Err(_) => return None,
         };
-        if there.is_dir() {
+        if link_metadata.is_dir() {
             let why = "a directory is there now, where it writes a file: move the directory away";
             return Some(reopen_error(file, why.to_owned(), is_needed));
         }
-        let there = fs::metadata(self.resolve(file)).ok().filter(Metadata::is_file)?;
+
+        let metadata = fs::metadata(self.resolve(file)).ok().filter(Metadata::is_file)?;
         if let Some(folder) = self.blocked_ancestor(file) {
             return Some(self.permission_error(&folder, FileAccess::Enter, true));
         }
         // A file that the node made read-only itself may stay so.
-        let made_so = there.uid() == self.user.uid && !is_needed;
-        if !made_so && !self.user.can_access(&self.resolve(file), &there, open.wanted) {
+        let may_be_read_only = metadata.uid() == self.user.uid && !is_needed;
+        if !may_be_read_only
+            && !self.user.can_access(&self.resolve(file), &metadata, open_file.access)
+        {
             return Some(self.permission_error(file, FileAccess::Write, true));
         }
-        if self.is_protected_regular(file, &there) {
+
+        if self.is_protected_regular(file, &metadata) {
             let why = format!(
-                "it belongs to {}, and in a directory with the sticky bit nobody else may open it to write: `chown` \
-                 it to {}",
-                user_label(there.uid()),
+                "it belongs to {}, and in a directory with the sticky bit nobody else may open it \
+                 to write: `chown` it to {}",
+                user_label(metadata.uid()),
                 self.user.name()
             );
             return Some(reopen_error(file, why, true));
@@ -528,29 +566,32 @@ impl MountNamespaceView {
         if let Some(why) = self.read_only_reason(file) {
             return Some(reopen_error(file, why, true));
         }
-        let folder = file.parent().filter(|_| is_needed && !open.is_output)?;
-        let place = self.resolve(folder);
-        let there = fs::metadata(&place).ok()?;
-        let is_shut = !self.user.can_access(&place, &there, WRITE | ENTER);
-        is_shut.then(|| self.permission_error(folder, FileAccess::CreateLog, false))
+
+        let folder = file.parent().filter(|_| is_needed && !open_file.is_output)?;
+        let resolved_folder = self.resolve(folder);
+        let folder_metadata = fs::metadata(&resolved_folder).ok()?;
+        let is_denied = !self.user.can_access(&resolved_folder, &folder_metadata, WRITE | ENTER);
+        is_denied.then(|| self.permission_error(folder, FileAccess::CreateLog, false))
     }
 
     /// Checks whether a removed file could be recreated.
     fn check_recreate(&self, file: &Path, is_needed: bool) -> Option<ReopenError> {
         let folder = file.parent()?;
-        let Ok(there) = fs::metadata(self.resolve(folder)) else {
+        let Ok(metadata) = fs::metadata(self.resolve(folder)) else {
             // Nodes remove data directories that still have open files.
             let why = format!(
-                "the directory was removed while it writes `{}` there: make it again, and give it to {}",
+                "the directory was removed while it writes `{}` there: make it again, and give it \
+                 to {}",
                 file.file_name().unwrap_or_default().to_string_lossy(),
                 self.user.name()
             );
             return is_needed.then(|| reopen_error(folder, why, true));
         };
+
         if let Some(folder) = self.blocked_ancestor(file) {
             return Some(self.permission_error(&folder, FileAccess::Enter, is_needed));
         }
-        if !self.user.can_access(&self.resolve(folder), &there, WRITE | ENTER) {
+        if !self.user.can_access(&self.resolve(folder), &metadata, WRITE | ENTER) {
             let name = file.file_name().unwrap_or_default().to_string_lossy().into_owned();
             return Some(self.permission_error(folder, FileAccess::Recreate(&name), is_needed));
         }
@@ -559,60 +600,64 @@ impl MountNamespaceView {
 
     /// An ancestor directory of `file` that the user may not enter.
     fn blocked_ancestor(&self, file: &Path) -> Option<PathBuf> {
-        let mut known = self.folders.borrow_mut();
-        let mut is_closed = |folder: &&Path| {
-            if let Some(closed) = known.get(*folder) {
-                return *closed;
+        let mut cache = self.denied_dirs.borrow_mut();
+        let mut is_blocked = |folder: &&Path| {
+            if let Some(is_denied) = cache.get(*folder) {
+                return *is_denied;
             }
-            let place = self.resolve(folder);
-            let closed =
-                fs::metadata(&place).is_ok_and(|it| !self.user.can_access(&place, &it, ENTER));
-            known.insert(folder.to_path_buf(), closed);
-            closed
+            let path = self.resolve(folder);
+            let is_denied =
+                fs::metadata(&path).is_ok_and(|it| !self.user.can_access(&path, &it, ENTER));
+            cache.insert(folder.to_path_buf(), is_denied);
+            is_denied
         };
-        file.ancestors().skip(1).find(|folder| is_closed(folder)).map(Path::to_path_buf)
+        file.ancestors().skip(1).find(|folder| is_blocked(folder)).map(Path::to_path_buf)
     }
 
-    /// Whether the kernel refuses to open another user's file in a sticky, world-writable directory, as a script's `>`
-    /// does.
-    fn is_protected_regular(&self, file: &Path, there: &Metadata) -> bool {
-        if there.uid() == self.user.uid {
+    /// Whether the kernel refuses to open another user's file in a sticky, world-writable
+    /// directory, as a script's `>` does.
+    fn is_protected_regular(&self, file: &Path, metadata: &Metadata) -> bool {
+        if metadata.uid() == self.user.uid {
             return false;
         }
         let folder = file.parent().and_then(|folder| fs::metadata(self.resolve(folder)).ok());
-        let is_shared = |it: &Metadata| it.mode() & 0o1002 == 0o1002 && it.uid() != there.uid();
-        let is_on = || {
+        let is_shared = |it: &Metadata| it.mode() & 0o1002 == 0o1002 && it.uid() != metadata.uid();
+        let is_enabled = || {
             let setting = fs::read_to_string("/proc/sys/fs/protected_regular").unwrap_or_default();
             !matches!(setting.trim(), "" | "0")
         };
-        folder.is_some_and(|it| is_shared(&it)) && is_on()
+        folder.is_some_and(|it| is_shared(&it)) && is_enabled()
     }
 
     /// Why nobody can write to `path`, not even root.
     fn read_only_reason(&self, path: &Path) -> Option<String> {
         match rustix::fs::access(self.resolve(path), Access::WRITE_OK) {
             Err(Errno::ROFS) => Some(
-                "its volume can only be read now. `dmesg` says why; then `mount -o remount,rw` opens it again"
+                "its volume can only be read now. `dmesg` says why; then `mount -o remount,rw` \
+                 opens it again"
                     .to_owned(),
             ),
             Err(Errno::PERM) => Some(
-                "nobody may change it, for it is marked as immutable: `chattr -i` ends that".to_owned(),
+                "nobody may change it, for it is marked as immutable: `chattr -i` ends that"
+                    .to_owned(),
             ),
             Ok(()) | Err(_) => None,
         }
     }
 
     fn permission_error(&self, path: &Path, access: FileAccess<'_>, is_sure: bool) -> ReopenError {
-        let (what, object) = match access {
+        let (verb, object) = match access {
             FileAccess::Enter => ("enter".to_owned(), "it"),
             FileAccess::Write => ("write".to_owned(), "it"),
             FileAccess::CreateLog => ("begin a new log in".to_owned(), "this directory"),
             FileAccess::Recreate(name) => (format!("make `{name}` anew in"), "this directory"),
         };
+
         let owner =
             fs::metadata(self.resolve(path)).map_or((0, 0), |it| (it.uid(), it.mode() & 0o7777));
         let why = format!(
-            "{} may not {what} {object}: it belongs to {}, mode {:04o}. Give it back with chown or chmod",
+            "{} may not {verb} {object}: it belongs to {}, mode {:04o}. Give it back with chown \
+             or chmod",
             self.user.name(),
             user_label(owner.0),
             owner.1,
@@ -630,8 +675,8 @@ enum FileAccess<'a> {
     Recreate(&'a str),
 }
 
-fn reopen_error(place: &Path, why: String, is_sure: bool) -> ReopenError {
-    ReopenError { place: place.to_path_buf(), why, is_sure }
+fn reopen_error(path: &Path, why: String, is_sure: bool) -> ReopenError {
+    ReopenError { place: path.to_path_buf(), why, is_sure }
 }
 
 #[cfg(test)]

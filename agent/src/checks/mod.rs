@@ -1,9 +1,10 @@
 //! Whether running nodes could be restarted (S14).
 //!
-//! A process that has run for a year shows nothing of what its next start needs: its files may have another owner by
-//! now, a directory may have been replaced under it, its start script may have been edited. All of that is checked
-//! before a node is stopped: at each full probe, and again by the guard. Each finding is a [`Problem`] with a remedy;
-//! nothing here changes anything. A merely informational finding is a note and blocks nothing.
+//! A process that has run for a year shows nothing of what its next start needs: its files may have
+//! another owner by now, a directory may have been replaced under it, its start script may have
+//! been edited. All of that is checked before a node is stopped: at each full probe, and again by
+//! the guard. Each finding is a [`Problem`] with a remedy; nothing here changes anything. A merely
+//! informational finding is a note and blocks nothing.
 
 pub(crate) mod account;
 mod files;
@@ -45,31 +46,32 @@ pub use account::LoginSwitch;
 /// Shells, which take a script's name as their argument.
 const SHELLS: [&str; 5] = ["sh", "bash", "dash", "ksh", "zsh"];
 
-/// Explains why a command cannot run, judging by its files: the executable, and the script passed to a shell. `path` is
-/// its `PATH`.
+/// Explains why a command cannot run, judging by its files: the executable, and the script passed
+/// to a shell. `path` is its `PATH`.
 pub(crate) fn why_not_runnable(command: &[String], folder: &Path, path: &str) -> Option<String> {
     let (program, arguments) = command.split_first()?;
-    let in_path =
-        |name: &str| path.split(':').any(|place| folder.join(place).join(name).is_regular_file());
-    if !program.contains('/') && !in_path(program) {
+    let is_in_path =
+        |name: &str| path.split(':').any(|dir| folder.join(dir).join(name).is_regular_file());
+    if !program.contains('/') && !is_in_path(program) {
         return Some(format!("is not there: `{program}` is in no directory of {path}"));
     }
     if program.contains('/') {
         let path = folder.join(program);
         match path.stat() {
-            Ok(found) if found.is_file() && found.mode() & 0o111 != 0 => {}
-            Ok(found) if found.is_file() => {
+            Ok(metadata) if metadata.is_file() && metadata.mode() & 0o111 != 0 => {}
+            Ok(metadata) if metadata.is_file() => {
                 return Some(format!("may not be run: `chmod +x {}`", path.display()));
             }
             Ok(_) | Err(_) => return Some(format!("is not there: {}", display_path(&path))),
         }
     }
+
     let is_shell = SHELLS.contains(&program.rsplit('/').next().unwrap_or_default());
     let script = arguments.first().filter(|it| is_shell && !it.starts_with('-'))?;
     let file = folder.join(script);
     // A shell searches for a bare name in its working directory first, and then in `PATH`.
-    let is_there = file.stat().is_ok() || (!script.contains('/') && in_path(script));
-    (!is_there).then(|| format!("is not there: {}", display_path(&file)))
+    let exists = file.stat().is_ok() || (!script.contains('/') && is_in_path(script));
+    (!exists).then(|| format!("is not there: {}", display_path(&file)))
 }
 
 /// Certain and possible reasons why nodes would not start again.
@@ -81,59 +83,71 @@ pub struct StartFindings {
     pub perhaps: Vec<Problem>,
 }
 
-/// Finds what would keep running nodes from restarting, or from being the same nodes afterwards. `asked` has the
-/// results of the name lookups and login checks. Blocks while it walks the nodes' state directories.
+/// Finds what would keep running nodes from restarting, or from being the same nodes afterwards.
+/// `checks` has the results of the name lookups and login checks. Blocks while it walks the nodes'
+/// state directories.
 pub fn find_blockers(
     installation: &Installation,
     parts: &[BackupSource],
     nodes: &[RunningNode],
-    asked: &StartChecks,
+    checks: &StartChecks,
 ) -> StartFindings {
-    let (mut found, mut perhaps) = (Vec::new(), Vec::new());
+    let mut blockers = Vec::new();
+    let mut warnings = Vec::new();
     if !nodes.is_empty() {
-        // Nobody is to put back an executable that the interlock holds. The guard refuses that state by itself.
-        let held = installation.server_dir.join(HELD).join(&installation.executable);
-        let is_held = |part: &&BackupSource| part.id == "executable" && held.entry_exists();
+        // Nobody is to put back an executable that the interlock holds. The guard refuses that
+        // state by itself.
+        let held_path = installation.server_dir.join(HELD).join(&installation.executable);
+        let is_held = |part: &&BackupSource| part.id == "executable" && held_path.entry_exists();
         let expected = Vec::from_iter(parts.iter().filter(|it| !is_held(it)).cloned());
-        found.extend(files::check_required_parts(&expected));
+        blockers.extend(files::check_required_parts(&expected));
     }
-    found.extend(account::check_root_scripts(installation, nodes));
-    found.extend(stop_script::check_stop_script(installation, nodes));
-    found.extend(check_hooks(installation));
+    blockers.extend(account::check_root_scripts(installation, nodes));
+    blockers.extend(stop_script::check_stop_script(installation, nodes));
+    blockers.extend(check_hooks(installation));
+
     let listeners = network::all_listeners(nodes);
-    found.extend(network::check_peer_names(asked));
+    blockers.extend(network::check_peer_names(checks));
     for node in nodes {
-        let count = found.len();
-        found.extend(files::check_replaced_dirs(node, parts));
-        found.extend(files::check_permissions(installation, node, parts));
-        found.extend(files::check_disk_space(node, parts));
-        found.extend(start_command::check_start_command(installation, node));
-        found.extend(start_command::check_loader(node));
-        found.extend(start_command::check_libraries(node));
-        found.extend(network::check_port(node, &listeners));
-        found.extend(start_command::check_file_limit(node, nodes));
-        found.extend(network::check_address(node, &listeners, asked));
-        found.extend(account::check_login(installation, node, asked));
-        let open = files::inspect_open_files(installation, node, parts);
-        let is_said = |one: &Problem| found.iter().any(|other| other.subject == one.subject);
-        found.extend(open.sure.into_iter().filter(|one| !is_said(one)).collect::<Vec<_>>());
+        let count_before = blockers.len();
+        blockers.extend(files::check_replaced_dirs(node, parts));
+        blockers.extend(files::check_permissions(installation, node, parts));
+        blockers.extend(files::check_disk_space(node, parts));
+        blockers.extend(start_command::check_start_command(installation, node));
+        blockers.extend(start_command::check_loader(node));
+        blockers.extend(start_command::check_libraries(node));
+        blockers.extend(network::check_port(node, &listeners));
+        blockers.extend(start_command::check_file_limit(node, nodes));
+        blockers.extend(network::check_address(node, &listeners, checks));
+        blockers.extend(account::check_login(installation, node, checks));
+
+        let file_findings = files::inspect_open_files(installation, node, parts);
+        let is_reported =
+            |problem: &Problem| blockers.iter().any(|other| other.subject == problem.subject);
+        blockers.extend(
+            file_findings
+                .sure
+                .into_iter()
+                .filter(|problem| !is_reported(problem))
+                .collect::<Vec<_>>(),
+        );
         // Everything looks missing for a process that has ended meanwhile, as in a crash loop.
         if process::has_exited(&node.process) {
-            found.truncate(count);
+            blockers.truncate(count_before);
         } else {
-            perhaps.extend(open.perhaps);
+            warnings.extend(file_findings.perhaps);
         }
     }
-    StartFindings { sure: sort_and_dedup(found), perhaps: sort_and_dedup(perhaps) }
+
+    StartFindings { sure: sort_and_dedup(blockers), perhaps: sort_and_dedup(warnings) }
 }
 
-/// Whether a later step would refuse for the same reason, with nodes down by then. An operator cannot override such a
-/// problem.
+/// Whether a later step would refuse for the same reason, with nodes down by then. An operator
+/// cannot override such a problem.
 pub(crate) fn is_hard_blocker(problem: &Problem, mode: UpgradeMode) -> bool {
-    let by_other_rollouts =
+    let is_unused_script =
         mode != UpgradeMode::Script && problem.subject == account::UPGRADE_SCRIPT;
-    problem.code == Code::StopScriptTooWide
-        || problem.code == Code::RootScript && !by_other_rollouts
+    problem.code == Code::StopScriptTooWide || problem.code == Code::RootScript && !is_unused_script
 }
 
 /// Returns non-blocking findings about restarting the running nodes.
@@ -142,18 +156,18 @@ pub fn find_warnings(
     parts: &[BackupSource],
     nodes: &[RunningNode],
 ) -> Vec<Problem> {
-    let mut found = check_homes(nodes);
+    let mut warnings = check_homes(nodes);
     for node in nodes {
-        found.extend(files::check_mounts(node, parts));
-        found.extend(start_command::check_settings(installation, node));
-        found.extend(start_command::check_startup_log(installation, node));
+        warnings.extend(files::check_mounts(node, parts));
+        warnings.extend(start_command::check_settings(installation, node));
+        warnings.extend(start_command::check_startup_log(installation, node));
     }
-    found.extend(network::check_ephemeral_ports(nodes));
-    sort_and_dedup(found)
+    warnings.extend(network::check_ephemeral_ports(nodes));
+    sort_and_dedup(warnings)
 }
 
-/// Finds site hooks that cannot run. Nothing is stopped without `before_stop`, and no other host follows without
-/// `after_join`.
+/// Finds site hooks that cannot run. Nothing is stopped without `before_stop`, and no other host
+/// follows without `after_join`.
 fn check_hooks(installation: &Installation) -> impl Iterator<Item = Problem> {
     installation.hooks.configured().filter_map(|(name, command)| {
         let why = why_not_runnable(command, &installation.work_dir, &installation.path)?;
@@ -162,57 +176,59 @@ fn check_hooks(installation: &Installation) -> impl Iterator<Item = Problem> {
     })
 }
 
-fn sort_and_dedup(mut found: Vec<Problem>) -> Vec<Problem> {
-    found.sort_by(|a, b| (&a.subject, &a.detail).cmp(&(&b.subject, &b.detail)));
-    found.dedup();
-    found
+fn sort_and_dedup(mut problems: Vec<Problem>) -> Vec<Problem> {
+    problems.sort_by(|a, b| (&a.subject, &a.detail).cmp(&(&b.subject, &b.detail)));
+    problems.dedup();
+    problems
 }
 
 fn restart_problem(subject: &Path, detail: String) -> Problem {
     Problem { code: Code::MayNotRestart, subject: subject.display().to_string(), detail }
 }
 
-/// The precision of a process's start time: the kernel reports its boot time in whole seconds, and start times relative
-/// to it.
+/// The precision of a process's start time: the kernel reports its boot time in whole seconds, and
+/// start times relative to it.
 const START_KNOWN_MS: i64 = 2_000;
 
 /// Whether a file was modified after a process started; `None` if either time is unknown.
 pub(crate) fn changed_since(file: &Path, process: &ProcessIdentity) -> Option<bool> {
-    let found = fs::metadata(file).ok().filter(fs::Metadata::is_file)?;
-    let changed =
-        found.mtime().saturating_mul(1_000).saturating_add(found.mtime_nsec() / 1_000_000);
-    Some(changed > started_ms(process)?.saturating_add(START_KNOWN_MS))
+    let metadata = fs::metadata(file).ok().filter(fs::Metadata::is_file)?;
+    let modified_ms =
+        metadata.mtime().saturating_mul(1_000).saturating_add(metadata.mtime_nsec() / 1_000_000);
+    Some(modified_ms > started_ms(process)?.saturating_add(START_KNOWN_MS))
 }
 
-/// Finds running nodes that nothing could restart, because this host has no DolphinDB agent. `own` are all nodes of
-/// this host.
-pub fn check_agent_present(own: &[NodeSpec], nodes: &[RunningNode]) -> Vec<Problem> {
-    if own.iter().any(|spec| spec.role == NodeRole::DdbAgent) {
+/// Finds running nodes that nothing could restart, because this host has no DolphinDB agent.
+/// `local_specs` are all nodes of this host.
+pub fn check_agent_present(local_specs: &[NodeSpec], nodes: &[RunningNode]) -> Vec<Problem> {
+    if local_specs.iter().any(|spec| spec.role == NodeRole::DdbAgent) {
         return Vec::new();
     }
     agent_managed_nodes(nodes).map(no_agent_problem).collect()
 }
 
-/// Finds running nodes that their DolphinDB agent may start with another home. By the manual, a node's home is
-/// `<home of the agent>/<alias>` by default. That leaves open what else a site can configure, so this blocks nothing.
+/// Finds running nodes that their DolphinDB agent may start with another home. By the manual, a
+/// node's home is `<home of the agent>/<alias>` by default. That leaves open what else a site can
+/// configure, so this blocks nothing.
 fn check_homes(nodes: &[RunningNode]) -> Vec<Problem> {
     let is_agent = |node: &&RunningNode| node.source.spec.role == NodeRole::DdbAgent;
     let Some(agent) = nodes.iter().find(is_agent).filter(|agent| has_home_option(agent)) else {
         return Vec::new();
     };
-    let judged = agent_managed_nodes(nodes).filter_map(|node| {
-        let other = differing_home(&node.source, &agent.source.home)?;
+
+    let problems = agent_managed_nodes(nodes).filter_map(|node| {
+        let next_home = differing_home(&node.source, &agent.source.home)?;
         let detail = format!(
-            "`{}` has its home here, and its DolphinDB agent may start it in `{}`, with other data or none. If \
-             somebody started it by hand, make that a link to this directory, or name the node's systemd unit under \
-             `[installation.units]` in agent.toml",
+            "`{}` has its home here, and its DolphinDB agent may start it in `{}`, with other \
+             data or none. If somebody started it by hand, make that a link to this directory, or \
+             name the node's systemd unit under `[installation.units]` in agent.toml",
             node.alias(),
-            other.display()
+            next_home.display()
         );
         let subject = node.source.home.display().to_string();
         Some(Problem { code: Code::SettingsSaved, subject, detail })
     });
-    judged.collect()
+    problems.collect()
 }
 
 fn agent_managed_nodes(nodes: &[RunningNode]) -> impl Iterator<Item = &RunningNode> {
@@ -223,30 +239,32 @@ fn agent_managed_nodes(nodes: &[RunningNode]) -> impl Iterator<Item = &RunningNo
 }
 
 fn no_agent_problem(node: &RunningNode) -> Problem {
-    let detail = "it runs, and this host has no DolphinDB agent that could start it again: configure one, or name \
-                  the node's systemd unit under `[installation.units]` in agent.toml";
+    let detail = "it runs, and this host has no DolphinDB agent that could start it again: \
+                  configure one, or name the node's systemd unit under `[installation.units]` in \
+                  agent.toml";
     restart_problem(Path::new(node.alias()), detail.to_owned())
 }
 
 /// Without `-home`, the agent's home is only assumed.
 fn has_home_option(agent: &RunningNode) -> bool {
-    process::arguments(agent.process.pid).is_ok_and(|all| all.iter().any(|word| word == "-home"))
+    process::arguments(agent.process.pid)
+        .is_ok_and(|arguments| arguments.iter().any(|word| word == "-home"))
 }
 
-/// Returns the home directory that a node would get instead of its own; `None` if it is the same or cannot be
-/// determined.
+/// Returns the home directory that a node would get instead of its own; `None` if it is the same or
+/// cannot be determined.
 fn differing_home(node: &NodeSource, agent_home: &Path) -> Option<PathBuf> {
-    let given = agent_home.join(node.spec.alias.as_str());
-    let own = fs::metadata(&node.home).ok()?;
-    let is_other = match fs::metadata(&given) {
-        Ok(found) => (found.dev(), found.ino()) != (own.dev(), own.ino()),
+    let default_home = agent_home.join(node.spec.alias.as_str());
+    let current = fs::metadata(&node.home).ok()?;
+    let is_different = match fs::metadata(&default_home) {
+        Ok(metadata) => (metadata.dev(), metadata.ino()) != (current.dev(), current.ino()),
         Err(error) => error.kind() == ErrorKind::NotFound,
     };
-    is_other.then_some(given)
+    is_different.then_some(default_home)
 }
 
-// The resolver and `su` are queried again before a node is stopped: their answers may have changed since the node
-// started.
+// The resolver and `su` are queried again before a node is stopped: their answers may have changed
+// since the node started.
 
 /// The result of resolving a host name.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -266,31 +284,35 @@ pub struct StartChecks {
     pub names: BTreeMap<String, ResolvedName>,
     /// Controllers on other hosts that have such names.
     pub others: Vec<NodeSpec>,
-    /// The result of `su` for each account that nodes are started as; an error is its reason for refusing.
+    /// The result of `su` for each account that nodes are started as; an error is its reason for
+    /// refusing.
     pub logins: BTreeMap<LoginSwitch, Result<(), String>>,
 }
 
-/// Returns the host names to resolve for these nodes, and the controllers on other hosts that are configured by name.
-pub fn names_to_resolve(all: &[NodeSpec], nodes: &[RunningNode]) -> (Vec<String>, Vec<NodeSpec>) {
-    let is_name = |spec: &&NodeSpec| spec.address.parse::<IpAddr>().is_err();
-    let is_here = |spec: &NodeSpec| nodes.iter().any(|node| node.source.spec.alias == spec.alias);
-    let others = all.iter().filter(is_name);
-    let others = others.filter(|spec| spec.role == NodeRole::Controller && !is_here(spec));
-    let others: Vec<NodeSpec> = others.cloned().collect();
-    let own = nodes.iter().map(|node| &node.source.spec).filter(is_name);
-    let mut names: Vec<String> = own.chain(&others).map(|spec| spec.address.clone()).collect();
+/// Returns the host names to resolve for these nodes, and the controllers on other hosts that are
+/// configured by name.
+pub fn names_to_resolve(specs: &[NodeSpec], nodes: &[RunningNode]) -> (Vec<String>, Vec<NodeSpec>) {
+    let has_host_name = |spec: &&NodeSpec| spec.address.parse::<IpAddr>().is_err();
+    let is_local = |spec: &NodeSpec| nodes.iter().any(|node| node.source.spec.alias == spec.alias);
+    let peers = specs.iter().filter(has_host_name);
+    let peers = peers.filter(|spec| spec.role == NodeRole::Controller && !is_local(spec));
+    let peers: Vec<NodeSpec> = peers.cloned().collect();
+
+    let local_specs = nodes.iter().map(|node| &node.source.spec).filter(has_host_name);
+    let mut names: Vec<String> =
+        local_specs.chain(&peers).map(|spec| spec.address.clone()).collect();
     names.sort();
     names.dedup();
-    (names, others)
+    (names, peers)
 }
 
 /// Returns the accounts that nodes are started as by root's `su`.
 pub fn login_switches(installation: &Installation, nodes: &[RunningNode]) -> Vec<LoginSwitch> {
-    let mut all: Vec<LoginSwitch> =
+    let mut switches: Vec<LoginSwitch> =
         nodes.iter().flat_map(|node| account::root_switches(installation, node)).collect();
-    all.sort();
-    all.dedup();
-    all
+    switches.sort();
+    switches.dedup();
+    switches
 }
 
 #[cfg(test)]

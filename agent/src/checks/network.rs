@@ -23,11 +23,12 @@ use crate::{
 
 // Checks that no other process listens on a port that a node needs at startup.
 //
-// A node that listens on its port proves that it can. One whose port was changed since it started, or whose listener
-// was closed, does not: another process may have the port by now.
+// A node that listens on its port proves that it can. One whose port was changed since it started,
+// or whose listener was closed, does not: another process may have the port by now.
 
-/// The buffer size, so that a socket table is read line by line. To fill a larger buffer the kernel scans every slot
-/// for a possible connection, which takes milliseconds on a machine with much memory.
+/// The buffer size, so that a socket table is read line by line. To fill a larger buffer the kernel
+/// scans every slot for a possible connection, which takes milliseconds on a machine with much
+/// memory.
 const LINE_BYTES: usize = 128;
 
 /// A listening TCP socket.
@@ -47,47 +48,51 @@ pub(super) fn all_listeners(nodes: &[RunningNode]) -> Vec<Listener> {
     };
     // Skip an empty IPv6 table: the kernel would scan all of it for a first entry.
     let counts = fs::read_to_string(process::proc_path(first.process.pid, "net/sockstat6"));
-    let has_none = counts.is_ok_and(|counts| counts.lines().any(|line| line == "TCP6: inuse 0"));
-    let tables = ["net/tcp"].into_iter().chain((!has_none).then_some("net/tcp6"));
+    let is_ipv6_unused =
+        counts.is_ok_and(|counts| counts.lines().any(|line| line == "TCP6: inuse 0"));
+    let tables = ["net/tcp"].into_iter().chain((!is_ipv6_unused).then_some("net/tcp6"));
     tables.filter_map(read).flatten().collect()
 }
 
-pub(super) fn check_port(node: &RunningNode, all: &[Listener]) -> Option<Problem> {
-    let (pid, spec) = (node.process.pid, &node.source.spec);
-    let on_port: Vec<&Listener> = all.iter().filter(|it| it.port == spec.port).collect();
+pub(super) fn check_port(node: &RunningNode, listeners: &[Listener]) -> Option<Problem> {
+    let pid = node.process.pid;
+    let spec = &node.source.spec;
+    let on_port: Vec<&Listener> = listeners.iter().filter(|it| it.port == spec.port).collect();
     // If the node's sockets cannot be read, the listener may well be the node.
-    let own = if on_port.is_empty() { Vec::new() } else { socket_inodes(pid)? };
-    if on_port.iter().any(|it| own.contains(&it.inode)) {
+    let node_inodes = if on_port.is_empty() { Vec::new() } else { socket_inodes(pid)? };
+    if on_port.iter().any(|it| node_inodes.contains(&it.inode)) {
         return None;
     }
-    let other = on_port.into_iter().find(|it| is_conflicting(it, spec))?;
-    let mut whose = process::pids().unwrap_or_default().into_iter();
-    let has_it = |pid: &u32| socket_inodes(*pid).is_some_and(|all| all.contains(&other.inode));
-    let whose = whose.find(has_it).map_or_else(|| "another program".to_owned(), describe);
+
+    let conflict = on_port.into_iter().find(|it| is_conflicting(it, spec))?;
+    let mut pids = process::pids().unwrap_or_default().into_iter();
+    let owns_socket =
+        |pid: &u32| socket_inodes(*pid).is_some_and(|inodes| inodes.contains(&conflict.inode));
+    let owner = pids.find(owns_socket).map_or_else(|| "another program".to_owned(), describe);
     let detail = format!(
-        "{whose} listens there, and `{}`, whose port it is, could not start again: end it, or give it another \
-         port",
+        "{owner} listens there, and `{}`, whose port it is, could not start again: end it, or \
+         give it another port",
         node.alias(),
     );
     let subject = format!("port {}", spec.port);
     Some(Problem { code: Code::MayNotRestart, subject, detail })
 }
 
-/// Whether `other` would keep the node from binding. A host may have several addresses.
-pub(super) fn is_conflicting(other: &Listener, spec: &NodeSpec) -> bool {
-    other.address.is_unspecified()
-        || spec.address.parse::<IpAddr>().is_ok_and(|own| own == other.address)
+/// Whether `listener` would keep the node from binding. A host may have several addresses.
+pub(super) fn is_conflicting(listener: &Listener, spec: &NodeSpec) -> bool {
+    listener.address.is_unspecified()
+        || spec.address.parse::<IpAddr>().is_ok_and(|address| address == listener.address)
 }
 
-/// Reads the listening sockets of `/proc/net/tcp` or `tcp6`. They come first: a busy server has a hundred thousand
-/// connections after them, and the kernel generates each line on read.
+/// Reads the listening sockets of `/proc/net/tcp` or `tcp6`. They come first: a busy server has a
+/// hundred thousand connections after them, and the kernel generates each line on read.
 pub(super) fn parse_listeners(table: impl BufRead) -> Vec<Listener> {
     // Before Linux 4.4, half-open connections are listed among the listeners.
     let sockets = tcp_sockets(table).filter(|it| it.state != TcpState::SynRecv);
-    let listener = |it: TcpNetEntry| Listener {
-        address: it.local_address.ip().to_canonical(),
-        port: it.local_address.port(),
-        inode: it.inode,
+    let listener = |socket: TcpNetEntry| Listener {
+        address: socket.local_address.ip().to_canonical(),
+        port: socket.local_address.port(),
+        inode: socket.inode,
     };
     sockets.take_while(|it| it.state == TcpState::Listen).map(listener).collect()
 }
@@ -108,25 +113,29 @@ pub(super) fn check_ephemeral_ports(nodes: &[RunningNode]) -> Option<Problem> {
 }
 
 fn unreserved_ports_problem(mut ports: Vec<u16>, range: &str, reserved: &str) -> Option<Problem> {
-    let mut ends = range.split_ascii_whitespace().flat_map(str::parse::<u16>);
-    let given = ends.next()?..=ends.next()?;
-    let kept = parse_port_ranges(reserved);
-    ports.retain(|port| given.contains(port) && !kept.iter().any(|range| range.contains(port)));
+    let mut bounds = range.split_ascii_whitespace().flat_map(str::parse::<u16>);
+    let ephemeral = bounds.next()?..=bounds.next()?;
+    let reserved_ranges = parse_port_ranges(reserved);
+    ports.retain(|port| {
+        ephemeral.contains(port) && !reserved_ranges.iter().any(|range| range.contains(port))
+    });
     ports.sort_unstable();
     ports.dedup();
     if ports.is_empty() {
         return None;
     }
-    let own = format_port_ranges(&ports);
+
+    let unreserved = format_port_ranges(&ports);
     // The setting replaces what was there.
-    let all = [reserved, &own].into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>();
+    let new_setting =
+        [reserved, &unreserved].into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>();
     let detail = format!(
-        "while a node is down, the kernel may give its port to an outgoing connection of any program, and the node \
-         could not start before that ends. Reserve them: `echo net.ipv4.ip_local_reserved_ports={} > {FILE} && \
-         sysctl -p {FILE}`",
-        all.join(",")
+        "while a node is down, the kernel may give its port to an outgoing connection of any \
+         program, and the node could not start before that ends. Reserve them: `echo \
+         net.ipv4.ip_local_reserved_ports={} > {FILE} && sysctl -p {FILE}`",
+        new_setting.join(",")
     );
-    Some(Problem { code: Code::StartAtRisk, subject: format!("port {own}"), detail })
+    Some(Problem { code: Code::StartAtRisk, subject: format!("port {unreserved}"), detail })
 }
 
 /// Parses `8920-8922,9000`.
@@ -140,53 +149,60 @@ fn parse_port_ranges(text: &str) -> Vec<RangeInclusive<u16>> {
 
 /// Formats sorted ports as `8920-8922,9000`.
 fn format_port_ranges(ports: &[u16]) -> String {
-    let runs = ports.chunk_by(|one, next| one.checked_add(1) == Some(*next));
+    let runs = ports.chunk_by(|port, next| port.checked_add(1) == Some(*next));
     let run = |run: &[u16]| match run {
         [first, .., last] => format!("{first}-{last}"),
-        one => one.iter().map(u16::to_string).collect(),
+        single => single.iter().map(u16::to_string).collect(),
     };
     runs.map(run).collect::<Vec<String>>().join(",")
 }
 
-// Checks that a node's host name still resolves to the address that it listens on, and that this machine still has that
-// address.
+// Checks that a node's host name still resolves to the address that it listens on, and that this
+// machine still has that address.
 //
-// A process keeps listening on the address that its name resolved to at startup, and old connections stay open: neither
-// shows that `/etc/hosts` has changed since.
+// A process keeps listening on the address that its name resolved to at startup, and old
+// connections stay open: neither shows that `/etc/hosts` has changed since.
 
 pub(super) fn check_address(
     node: &RunningNode,
-    all: &[Listener],
-    asked: &StartChecks,
+    listeners: &[Listener],
+    checks: &StartChecks,
 ) -> Vec<Problem> {
     let spec = &node.source.spec;
-    let on_port: Vec<&Listener> = all.iter().filter(|it| it.port == spec.port).collect();
-    let own = if on_port.is_empty() { None } else { socket_inodes(node.process.pid) };
-    let own = own.unwrap_or_default();
-    let own = on_port.into_iter().filter(|it| own.contains(&it.inode)).map(|it| it.address);
-    let own: BTreeSet<IpAddr> = own.collect();
-    let lost = own.iter().filter(|address| is_address_gone(**address)).map(|address| {
-        let detail = format!(
-            "`{}` listens there, and this machine does not have the address any more: the node could not start \
-             again. Give it back to the network card (`ip address`), or correct the node's address",
-            node.alias()
-        );
-        Problem { code: Code::MayNotRestart, subject: address.to_string(), detail }
-    });
-    let moved =
-        asked.names.get(&spec.address).and_then(|place| check_resolution(node, place, &own));
-    lost.chain(moved).collect()
+    let on_port: Vec<&Listener> = listeners.iter().filter(|it| it.port == spec.port).collect();
+    let inodes = if on_port.is_empty() { None } else { socket_inodes(node.process.pid) };
+    let inodes = inodes.unwrap_or_default();
+    let addresses =
+        on_port.into_iter().filter(|it| inodes.contains(&it.inode)).map(|it| it.address);
+    let addresses: BTreeSet<IpAddr> = addresses.collect();
+
+    let address_problems =
+        addresses.iter().filter(|address| is_address_gone(**address)).map(|address| {
+            let detail = format!(
+                "`{}` listens there, and this machine does not have the address any more: the \
+                 node could not start again. Give it back to the network card (`ip address`), or \
+                 correct the node's address",
+                node.alias()
+            );
+            Problem { code: Code::MayNotRestart, subject: address.to_string(), detail }
+        });
+    let name_problem = checks
+        .names
+        .get(&spec.address)
+        .and_then(|resolution| check_resolution(node, resolution, &addresses));
+    address_problems.chain(name_problem).collect()
 }
 
 /// Checks that the node's name still resolves to an address that it listens on.
 fn check_resolution(
     node: &RunningNode,
-    place: &ResolvedName,
-    own: &BTreeSet<IpAddr>,
+    resolution: &ResolvedName,
+    bound_addresses: &BTreeSet<IpAddr>,
 ) -> Option<Problem> {
-    let (name, alias) = (&node.source.spec.address, node.alias());
-    let found = match place {
-        ResolvedName::Here(found) => found,
+    let name = &node.source.spec.address;
+    let alias = node.alias();
+    let addresses = match resolution {
+        ResolvedName::Here(addresses) => addresses,
         ResolvedName::Nowhere(why) => {
             return Some(resolution_problem(
                 name,
@@ -195,37 +211,43 @@ fn check_resolution(
         }
         ResolvedName::Unknown => return Some(lookup_timeout_problem(name)),
     };
+
     // A wildcard listener is reachable on whichever address the name resolves to.
-    let stays = own.is_empty()
-        || own.iter().any(|address| address.is_unspecified() || found.contains(address));
-    (!stays).then(|| {
+    let is_reachable = bound_addresses.is_empty()
+        || bound_addresses
+            .iter()
+            .any(|address| address.is_unspecified() || addresses.contains(address));
+    (!is_reachable).then(|| {
         let detail = format!(
-            "it is {} now, and `{alias}` listens on {}: after a restart the others would not find it",
-            format_addresses(found),
-            format_addresses(own)
+            "it is {} now, and `{alias}` listens on {}: after a restart the others would not find \
+             it",
+            format_addresses(addresses),
+            format_addresses(bound_addresses)
         );
         resolution_problem(name, detail)
     })
 }
 
 /// Checks the names of other hosts' controllers, which a node resolves at startup.
-pub(super) fn check_peer_names(asked: &StartChecks) -> Vec<Problem> {
-    let found = asked.others.iter().filter_map(|spec| {
-        let (name, alias) = (&spec.address, &spec.alias);
-        let why = match asked.names.get(name)? {
-            ResolvedName::Here(found) if found.iter().all(IpAddr::is_loopback) => {
-                format!("it is {} now, this machine itself", format_addresses(found))
+pub(super) fn check_peer_names(checks: &StartChecks) -> Vec<Problem> {
+    let problems = checks.others.iter().filter_map(|spec| {
+        let name = &spec.address;
+        let alias = &spec.alias;
+        let why = match checks.names.get(name)? {
+            ResolvedName::Here(addresses) if addresses.iter().all(IpAddr::is_loopback) => {
+                format!("it is {} now, this machine itself", format_addresses(addresses))
             }
             ResolvedName::Here(_) => return None,
             ResolvedName::Nowhere(why) => format!("it leads nowhere now: {why}"),
             ResolvedName::Unknown => return Some(lookup_timeout_problem(name)),
         };
         let detail = format!(
-            "{why}. The nodes of this host would not find `{alias}`, on another host, after a restart"
+            "{why}. The nodes of this host would not find `{alias}`, on another host, after a \
+             restart"
         );
         Some(resolution_problem(name, detail))
     });
-    found.collect()
+    problems.collect()
 }
 
 fn resolution_problem(name: &str, why: String) -> Problem {
@@ -242,11 +264,12 @@ fn lookup_timeout_problem(name: &str) -> Problem {
 }
 
 fn format_addresses<'a>(addresses: impl IntoIterator<Item = &'a IpAddr>) -> String {
-    let all: BTreeSet<String> = addresses.into_iter().map(ToString::to_string).collect();
-    all.into_iter().collect::<Vec<_>>().join(", ")
+    let unique: BTreeSet<String> = addresses.into_iter().map(ToString::to_string).collect();
+    unique.into_iter().collect::<Vec<_>>().join(", ")
 }
 
-/// Whether the address can no longer be bound. Tests with an ephemeral port, which is released immediately.
+/// Whether the address can no longer be bound. Tests with an ephemeral port, which is released
+/// immediately.
 fn is_address_gone(address: IpAddr) -> bool {
     UdpSocket::bind((address, 0)).is_err_and(|error| error.kind() == ErrorKind::AddrNotAvailable)
 }

@@ -1,7 +1,7 @@
 //! Compares the settings that a node runs with and those of its next start.
 //!
-//! A running node also reports defaults, so a key that only it has may be a default or a removed line. Such a key is
-//! listed only if the node's identity depends on it.
+//! A running node also reports defaults, so a key that only it has may be a default or a removed
+//! line. Such a key is listed only if the node's identity depends on it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -37,8 +37,8 @@ const HIDDEN_KEYS: [&str; 4] = [
     "metricsToken",
 ];
 
-/// Lists what differs between a running node and `lines`, which are in `place`. `arguments` is a command line that
-/// overrides them. Blocks while it resolves paths.
+/// Lists what differs between a running node and `lines`, which are in `place`. `arguments` is a
+/// command line that overrides them. Blocks while it resolves paths.
 pub(crate) fn compare(
     node: &NodeSource,
     lines: &[(String, String)],
@@ -51,29 +51,34 @@ pub(crate) fn compare(
     };
     let effective = |lines: &[(String, String)]| -> BTreeMap<String, String> {
         let settings =
-            effective_settings(lines, alias).into_iter().filter(|(_, it)| !it.is_empty());
-        settings.map(|(key, it)| (as_reported(key), it)).collect()
+            effective_settings(lines, alias).into_iter().filter(|(_, value)| !value.is_empty());
+        settings.map(|(key, value)| (as_reported(key), value)).collect()
     };
-    let (next, first) = (effective(lines), effective(&Vec::from_iter(lines.iter().rev().cloned())));
+    let next_values = effective(lines);
+    let first_values = effective(&Vec::from_iter(lines.iter().rev().cloned()));
+
     let is_argument = |key: &str| {
         arguments
             .iter()
             .filter_map(|it| it.strip_prefix('-'))
             .any(|it| it.eq_ignore_ascii_case(key))
     };
-    let keys: BTreeSet<&String> = node.config.keys().chain(next.keys()).collect();
-    let before = resolved_locations(node);
-    let mut found = Vec::new();
+
+    let keys: BTreeSet<&String> = node.config.keys().chain(next_values.keys()).collect();
+    let locations = resolved_locations(node);
+    let mut pending = Vec::new();
     // Other nodes may report this setting of their controllers, though no file of theirs has it.
     let is_inherited =
         |key: &str| key.eq_ignore_ascii_case("dfsHAMode") && node.spec.role != NodeRole::Controller;
     for key in keys.into_iter().filter(|key| !is_argument(key) && !is_inherited(key)) {
         let running = node.config.get(key).map(|value| expand_alias(value, alias));
-        let (running, next) = (running.as_deref(), next.get(key).map(String::as_str));
-        let first = first
+        let running = running.as_deref();
+        let next = next_values.get(key).map(String::as_str);
+        let earlier_value = first_values
             .get(key)
             .map(String::as_str)
             .filter(|first| next.is_some_and(|last| !is_same_setting(node, key, first, last)));
+
         let setting =
             |running: Option<&str>, next: Option<&str>, changes_identity, caveat| PendingSetting {
                 node: node.spec.alias.clone(),
@@ -84,24 +89,25 @@ pub(crate) fn compare(
                 changes_identity,
                 caveat,
             };
-        let caveat = first.map(|_| SettingCaveat::Repeated);
+
+        let caveat = earlier_value.map(|_| SettingCaveat::Repeated);
         if is_hidden(key, running) {
-            found.extend(next.map(|_| setting(None, next, false, Some(SettingCaveat::Hidden))));
+            pending.extend(next.map(|_| setting(None, next, false, Some(SettingCaveat::Hidden))));
         } else if running
             .zip(next)
             .is_some_and(|(running, next)| is_same_setting(node, key, running, next))
         {
-            found.extend(first.map(|_| setting(running, running, false, caveat)));
+            pending.extend(earlier_value.map(|_| setting(running, running, false, caveat)));
         } else if next.is_some() || !is_documented_default(node, key) {
-            let changes_identity = moves_state(node, &before, key, next)
+            let changes_identity = moves_state(node, &locations, key, next)
                 || is_identity_change(node, key, running, next);
-            found.extend(
+            pending.extend(
                 (changes_identity || next.is_some())
                     .then(|| setting(running, next, changes_identity, caveat)),
             );
         }
     }
-    found
+    pending
 }
 
 /// A server may leave a secret out, blank it or mask it.
@@ -117,12 +123,12 @@ fn moves_state(
     key: &str,
     next: Option<&str>,
 ) -> bool {
-    let mut changed = node.clone();
+    let mut next_node = node.clone();
     match next {
-        Some(value) => changed.config.insert(key.to_owned(), value.to_owned()),
-        None => changed.config.remove(key),
+        Some(value) => next_node.config.insert(key.to_owned(), value.to_owned()),
+        None => next_node.config.remove(key),
     };
-    let after = resolved_locations(&changed);
+    let after = resolved_locations(&next_node);
     before.iter().any(|(part, path)| after.get(part) != Some(path))
 }
 
@@ -157,20 +163,21 @@ fn is_identity_change(
 ) -> bool {
     let key = key.to_ascii_lowercase();
     let is_raft = |mode: Option<&str>| mode.is_some_and(|it| it.eq_ignore_ascii_case("raft"));
-    let own_groups = |groups: Option<&str>| -> BTreeSet<(String, BTreeSet<String>)> {
+    let node_groups = |groups: Option<&str>| -> BTreeSet<(String, BTreeSet<String>)> {
         let parse = |group: &str| {
             let mut parts = group.split(':').map(|part| part.trim().to_owned());
             (parts.next().unwrap_or_default(), parts.collect::<BTreeSet<_>>())
         };
-        let all = groups.unwrap_or_default().split(',').map(parse);
-        all.filter(|(_, members)| members.contains(node.spec.alias.as_str())).collect()
+        let groups = groups.unwrap_or_default().split(',').map(parse);
+        groups.filter(|(_, members)| members.contains(node.spec.alias.as_str())).collect()
     };
+
     match key.as_str() {
         // Its DolphinDB agent gives a data node these two, unless they are configured.
         "localsite" => running.is_some() && next.is_some(),
         "home" => next.is_some_and(|home| !resolve(&node.home).ends_with(resolve(Path::new(home)))),
         _ if key.ends_with("hamode") => is_raft(running) != is_raft(next),
-        _ if key.ends_with("raftgroups") => own_groups(running) != own_groups(next),
+        _ if key.ends_with("raftgroups") => node_groups(running) != node_groups(next),
         _ => false,
     }
 }
@@ -178,8 +185,8 @@ fn is_identity_change(
 /// A URL may hold a password, whatever its key is.
 fn masked(key: &str, value: &str) -> String {
     let key = key.to_ascii_lowercase();
-    let is_named = ["pwd", "passw", "token", "credential"].iter().any(|it| key.contains(it));
-    if is_named || is_secret(&key) || key.ends_with("key") || value.contains('@') {
+    let has_secret_name = ["pwd", "passw", "token", "credential"].iter().any(|it| key.contains(it));
+    if has_secret_name || is_secret(&key) || key.ends_with("key") || value.contains('@') {
         MASKED.to_owned()
     } else {
         value.chars().take(if key == "volumes" { VOLUMES_MAX } else { VALUE_MAX }).collect()

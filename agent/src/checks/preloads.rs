@@ -29,7 +29,8 @@ pub(crate) fn preloaded_plugins(lines: &[(String, String)], alias: &str) -> Vec<
         .collect()
 }
 
-/// The directories of the plugins whose libraries a process has mapped. Only nodes from 3.00.2 on report theirs.
+/// The directories of the plugins whose libraries a process has mapped. Only nodes from 3.00.2 on
+/// report theirs.
 pub(crate) fn mapped_plugins(pid: u32) -> Vec<String> {
     let maps = fs::read_to_string(process::proc_path(pid, "maps")).unwrap_or_default();
     maps.lines()
@@ -50,9 +51,11 @@ pub(crate) fn check(
     missing.retain(|name| {
         node.spec.role != NodeRole::DdbAgent && !roots.iter().any(|root| may_have(root, name))
     });
+
     let problem = |name: &String| {
         let detail = format!(
-            "`{alias}` preloads the plugin `{name}`, which is not installed: install it, or correct `preloadModules`"
+            "`{alias}` preloads the plugin `{name}`, which is not installed: install it, or \
+             correct `preloadModules`"
         );
         restart_problem(&installation.server_dir.join(&plugin_dir).join(name), detail)
     };
@@ -66,5 +69,7 @@ fn may_have(root: &Path, name: &str) -> bool {
         .filter(|it| it.file_name().eq_ignore_ascii_case(name))
         .map(|it| it.path())
         .chain([root.join(name)]);
-    dirs.any(|dir| !read_plugin_descriptions(&dir).is_ok_and(|found| found.is_empty()))
+    dirs.any(|dir| {
+        !read_plugin_descriptions(&dir).is_ok_and(|descriptions| descriptions.is_empty())
+    })
 }

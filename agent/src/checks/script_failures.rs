@@ -1,7 +1,8 @@
-//! Finds a line of a start script that must keep its node from starting, because it needs a path that is missing.
+//! Finds a line of a start script that must keep its node from starting, because it needs a path
+//! that is missing.
 //!
-//! Only certainty counts. The search ends at the first command that might create anything, and a line in a block or
-//! after a condition is never taken to run.
+//! Only certainty counts. The search ends at the first command that might create anything, and a
+//! line in a block or after a condition is never taken to run.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -32,7 +33,8 @@ pub(super) fn find_certain_failure(text: &str, command: &[String]) -> Option<Str
     let (line, path) = Evaluator::new(text, command).run(&commands)?;
     let path = path.display();
     Some(format!(
-        "line {line} needs `{path}`, which is missing, so the node would not start: create it for DolphinDB's account, or correct that line"
+        "line {line} needs `{path}`, which is missing, so the node would not start: create it for \
+         DolphinDB's account, or correct that line"
     ))
 }
 
@@ -65,9 +67,9 @@ fn statements<'a>(commands: &'a [&'a ShellCommand]) -> impl Iterator<Item = &'a 
 /// Whether the and-or list that begins here runs in the script's own shell, to its end.
 fn is_foreground(commands: &[&ShellCommand]) -> bool {
     let mut depth = 0;
-    for (at, command) in statements(commands).enumerate() {
+    for (index, command) in statements(commands).enumerate() {
         let connector = command.flow.connector;
-        if at > 0 && depth == 0 && connector == Connector::Sequence {
+        if index > 0 && depth == 0 && connector == Connector::Sequence {
             break;
         }
         let is_piped = depth == 0 && connector == Connector::Pipe;
@@ -103,6 +105,7 @@ impl Evaluator {
         if !words.iter().any(is_shell) {
             words = shebang.split_whitespace().collect();
         }
+
         let mut words = words.into_iter().skip_while(|word| !is_shell(word));
         let is_posix = words.next().is_some_and(|shell| !shell.ends_with("bash"));
         let mut options = words.take_while(|word| word.starts_with('-'));
@@ -112,9 +115,12 @@ impl Evaluator {
 
     /// The line that fails, and the path that it needs.
     fn run(mut self, commands: &[&ShellCommand]) -> Option<(usize, PathBuf)> {
-        let (mut depth, mut has_started, mut in_function) = (0, false, false);
-        for (at, command) in commands.iter().enumerate() {
-            let (rest, flow) = (commands.get(at..)?, &command.flow);
+        let mut depth = 0;
+        let mut has_started = false;
+        let mut in_function = false;
+        for (index, command) in commands.iter().enumerate() {
+            let rest = commands.get(index..)?;
+            let flow = &command.flow;
             if flow.connector == Connector::Pattern {
                 return None;
             }
@@ -123,6 +129,7 @@ impl Evaluator {
                 self.functions.insert(name.clone(), self.exits(rest));
                 in_function = true;
             }
+
             let is_outside_blocks = depth == 0 && flow.scope != ShellScope::Substitution;
             let is_certain = is_outside_blocks
                 && flow.scope == ShellScope::Script
@@ -132,6 +139,7 @@ impl Evaluator {
                 in_function = depth > 0;
                 continue;
             }
+
             if starts_node(command) {
                 let is_tried = is_outside_blocks && depth == 0 && flow.connector != Connector::Or;
                 if let Some(path) = self.missing_output_dir(command).filter(|_| is_tried) {
@@ -140,10 +148,11 @@ impl Evaluator {
                 has_started = true;
                 continue;
             }
+
             // Once a node runs, the end of the script harms only a later one.
-            let matters = !has_started || statements(rest).any(starts_node);
+            let can_block_node = !has_started || statements(rest).any(starts_node);
             if is_certain
-                && matters
+                && can_block_node
                 && let Some(path) = self.fatal_path(rest)
             {
                 return Some((command.line, path));
@@ -153,13 +162,15 @@ impl Evaluator {
         None
     }
 
-    /// The missing path because of which the first of these commands ends the script, or skips the node.
+    /// The missing path because of which the first of these commands ends the script, or skips the
+    /// node.
     fn fatal_path(&self, commands: &[&ShellCommand]) -> Option<PathBuf> {
         let command = *commands.first()?;
         let (path, is_negated_test) = self.missing_path(command)?;
         if has_keyword(command, &["while", "until", "{"]) || !is_foreground(commands) {
             return None;
         }
+
         let succeeds = is_negated_test != has_keyword(command, &["!"]);
         let mut rest = commands
             .iter()
@@ -167,26 +178,30 @@ impl Evaluator {
             .skip(1)
             .filter(|(_, it)| it.flow.scope != ShellScope::Substitution);
         if has_keyword(command, &["if"]) {
-            let (at, next) = rest.next()?;
-            return (succeeds && has_keyword(next, &["then"]) && self.exits(commands.get(at..)?))
-                .then_some(path);
+            let (index, next) = rest.next()?;
+            return (succeeds
+                && has_keyword(next, &["then"])
+                && self.exits(commands.get(index..)?))
+            .then_some(path);
         }
+
         let is_special = has_keyword(command, &["exec"]) && command.program().is_empty()
             || command.name().is_some_and(|name| [".", ":"].contains(&name.as_str()));
         if is_special && self.is_posix {
             return Some(path);
         }
-        let (skipped, taken) = if succeeds {
+
+        let (skipping_connector, running_connector) = if succeeds {
             (Connector::Or, Connector::And)
         } else {
             (Connector::And, Connector::Or)
         };
         let mut is_alone = true;
-        for (at, next) in rest {
-            if next.flow.connector == taken {
-                return self.exits(commands.get(at..)?).then_some(path);
+        for (index, next) in rest {
+            if next.flow.connector == running_connector {
+                return self.exits(commands.get(index..)?).then_some(path);
             }
-            if next.flow.connector != skipped {
+            if next.flow.connector != skipping_connector {
                 break;
             }
             if starts_node(next) {
@@ -195,22 +210,24 @@ impl Evaluator {
             (next.flow.scope == ShellScope::Script && depth_after(0, next) == 0).then_some(())?;
             is_alone = false;
         }
+
         (self.errexit && is_alone && !succeeds && !has_keyword(command, &["!"])).then_some(path)
     }
 
     /// Whether the command, group or branch that begins here always ends the script.
     fn exits(&self, commands: &[&ShellCommand]) -> bool {
         let is_block = commands.first().is_some_and(|first| has_keyword(first, &["{", "then"]));
-        for (at, command) in statements(commands).enumerate() {
+        for (index, command) in statements(commands).enumerate() {
             let is_plain = command.flow.scope == ShellScope::Script
                 && !command.flow.is_background
-                && (at == 0
+                && (index == 0
                     || is_block
                         && command.flow.connector == Connector::Sequence
                         && command.words.len() == command.program().len());
             if !is_plain || has_keyword(command, &["if", "while", "until"]) {
                 return false;
             }
+
             match command.name() {
                 Some(name) if name == "exit" || self.functions.get(&name) == Some(&true) => {
                     return true;
@@ -228,6 +245,7 @@ impl Evaluator {
         if let Some(dir) = self.missing_output_dir(command) {
             return Some((dir, false));
         }
+
         let words: Vec<Option<String>> =
             command.program().iter().map(|it| self.expand(it)).collect();
         let words: Vec<&str> = words.iter().map(Option::as_deref).collect::<Option<_>>()?;
@@ -283,12 +301,14 @@ impl Evaluator {
     /// Follows the effects of a command. `None` if they are unknown.
     fn apply(&mut self, command: &ShellCommand, is_certain: bool) -> Option<()> {
         for file in &command.redirections {
-            // A file that is written is no directory, so one of an unknown name can only satisfy a test.
+            // A file that is written is no directory, so one of an unknown name can only satisfy a
+            // test.
             let name = file.render().rsplit('/').next().map(OsString::from);
             self.created.extend(name.into_iter().chain(
                 self.expand(file).and_then(|it| Path::new(&it).file_name().map(OsString::from)),
             ));
         }
+
         let arguments = command.program().get(1..).unwrap_or_default();
         let name = if command.program().is_empty() { String::new() } else { command.name()? };
         if let Some(exits) = self.functions.get(&name) {
@@ -297,6 +317,7 @@ impl Evaluator {
         let is_known = INERT.contains(&name.as_str()) || FOLLOWED.contains(&name.as_str());
         let is_printing = name == "printf" && !arguments.iter().any(|it| it.is_literal("-v"));
         (is_known || is_printing || name.is_empty()).then_some(())?;
+
         for word in &command.words {
             let Some(variable) = word.assigned_variable() else { continue };
             // Before a program, an assignment counts for that program alone.
@@ -307,6 +328,7 @@ impl Evaluator {
                 None => self.variables.remove(variable),
             };
         }
+
         match name.as_str() {
             "exit" if is_certain => return None,
             "for" | "unset" => self.variables.clear(),

@@ -29,8 +29,8 @@ use crate::{
 
 // Checks that a node's start command would start it the way it runs now.
 //
-// A script or unit that is unchanged since the node started would do so. A changed one is compared with the process:
-// its command, directory, user, environment and limits.
+// A script or unit that is unchanged since the node started would do so. A changed one is compared
+// with the process: its command, directory, user, environment and limits.
 
 /// The size limit for reading a start script.
 const SCRIPT_MAX: u64 = 1 << 20;
@@ -63,17 +63,17 @@ impl ProcessSnapshot {
         })
     }
 
-    /// Whether the variable is unset or does not contain `value` as a `:`-separated part. Start scripts add their own
-    /// directories to a search path.
+    /// Whether the variable is unset or does not contain `value` as a `:`-separated part. Start
+    /// scripts add their own directories to a search path.
     fn lacks_variable(&self, name: &str, value: &str) -> bool {
         let value = format!(":{value}:");
-        let is_same = |has: &str| format!(":{has}:").contains(&value);
-        !self.environment.iter().any(|(own, has)| own == name && is_same(has))
+        let contains_value = |actual: &str| format!(":{actual}:").contains(&value);
+        !self.environment.iter().any(|(key, actual)| key == name && contains_value(actual))
     }
 }
 
 pub(super) fn check_start_command(installation: &Installation, node: &RunningNode) -> Vec<Problem> {
-    let Some(runs_with) = ProcessSnapshot::from_pid(node.process.pid) else { return Vec::new() };
+    let Some(snapshot) = ProcessSnapshot::from_pid(node.process.pid) else { return Vec::new() };
     let root = Path::new("/");
     let (command, folder) = match (&node.unit, node.source.spec.role) {
         (Some(unit), _) => (&unit.command, unit.folder.as_deref().unwrap_or(root)),
@@ -82,53 +82,63 @@ pub(super) fn check_start_command(installation: &Installation, node: &RunningNod
         // Its DolphinDB agent starts it, from the controllers' configuration.
         (None, NodeRole::DataNode | NodeRole::ComputeNode) => return Vec::new(),
     };
-    if let Some(found) = check_runnable(installation, node, command, folder) {
-        return vec![found];
+
+    if let Some(problem) = check_runnable(installation, node, command, folder) {
+        return vec![problem];
     }
+
     // A command that names the executable is no script.
     if node.unit.is_none() && is_node_executable(command, folder, &node.process.executable) {
         let arguments: Vec<&str> = command.iter().skip(1).map(String::as_str).collect();
         let key = start_command_key(node.source.spec.role);
-        let other = argument_mismatch(&arguments, &runs_with.arguments).map(|why| {
-            format!("`{key}` in agent.toml, which starts it, {why}: correct it, and restart the host agent")
+        let mismatch = argument_mismatch(&arguments, &snapshot.arguments).map(|why| {
+            format!(
+                "`{key}` in agent.toml, which starts it, {why}: correct it, and restart the host \
+                 agent"
+            )
         });
-        let other = other.or_else(|| {
-            let works_in = Path::new(&node.process.working_directory);
-            Some(format!("it {}", work_dir_mismatch(&command.join(" "), folder, works_in)?))
+        let mismatch = mismatch.or_else(|| {
+            let cwd = Path::new(&node.process.working_directory);
+            Some(format!("it {}", work_dir_mismatch(&command.join(" "), folder, cwd)?))
         });
-        return other
+        return mismatch
             .map(|why| restart_problem(Path::new(node.alias()), why))
             .into_iter()
             .collect();
     }
-    let mut found = Vec::new();
+
+    let mut problems = Vec::new();
     if let (None, Some(uid)) = (&node.unit, process::real_uid(node.process.pid)) {
         let owner = Owner { uid, gid: uid, groups: Vec::new() };
-        let refused = check_no_su(&owner, installation, command).err();
-        found.extend(refused.map(|why| Problem {
-            code: why.code,
+        let su_error = check_no_su(&owner, installation, command).err();
+        problems.extend(su_error.map(|error| Problem {
+            code: error.code,
             subject: node.alias().to_owned(),
-            detail: why.message,
+            detail: error.message,
         }));
     }
     let unit = node.unit.as_ref();
-    found.extend(unit.and_then(|unit| check_unit(node, unit, &runs_with)));
-    let works_in = Path::new(&node.process.working_directory);
+    problems.extend(unit.and_then(|unit| check_unit(node, unit, &snapshot)));
+
+    let cwd = Path::new(&node.process.working_directory);
     for script in command.iter().map(|word| folder.join(word)) {
         let Some(text) = read_script(&script) else { continue };
-        let missing =
+        let failure =
             find_certain_failure(&text, command).filter(|_| !unit.is_some_and(may_create_dirs));
-        found.extend(missing.map(|why| restart_problem(&script, why)));
-        let is_new = changed_since(&script, &node.process) == Some(true);
-        let new = is_new.then(|| script_mismatch(&text, &runs_with)).flatten();
-        let old = work_dir_mismatch(&text, folder, works_in).or_else(|| {
-            let other = home_mismatch(&text, folder, &runs_with.arguments, works_in);
-            other.filter(|_| new.is_none())
+        problems.extend(failure.map(|why| restart_problem(&script, why)));
+
+        let is_modified = changed_since(&script, &node.process) == Some(true);
+        let modification = is_modified.then(|| script_mismatch(&text, &snapshot)).flatten();
+        let dir_mismatch = work_dir_mismatch(&text, folder, cwd).or_else(|| {
+            let mismatch = home_mismatch(&text, folder, &snapshot.arguments, cwd);
+            mismatch.filter(|_| modification.is_none())
         });
-        found.extend(old.map(|why| restart_problem(&script, format!("`{}` {why}", node.alias()))));
-        found.extend(new.map(|why| modified_problem(node, &script, &why)));
+        problems.extend(
+            dir_mismatch.map(|why| restart_problem(&script, format!("`{}` {why}", node.alias()))),
+        );
+        problems.extend(modification.map(|why| modified_problem(node, &script, &why)));
     }
-    found
+    problems
 }
 
 fn may_create_dirs(unit: &UnitDefinition) -> bool {
@@ -150,9 +160,9 @@ fn start_command_key(role: NodeRole) -> &'static str {
 
 /// Whether a command is the node's executable itself.
 fn is_node_executable(command: &[String], folder: &Path, executable: &str) -> bool {
-    let real = |path: &Path| path.canonicalize().ok();
-    let program = command.first().and_then(|program| real(&folder.join(program)));
-    program.is_some() && program == real(Path::new(executable))
+    let canonical = |path: &Path| path.canonicalize().ok();
+    let program = command.first().and_then(|program| canonical(&folder.join(program)));
+    program.is_some() && program == canonical(Path::new(executable))
 }
 
 /// Reports a start command that cannot run. A node started by hand may never have had a script.
@@ -165,6 +175,7 @@ fn check_runnable(
     if node.unit.is_some() && command.iter().any(|word| needs_expansion(word)) {
         return None;
     }
+
     let path = if node.unit.is_some() { UNIT_PATH } else { &installation.path };
     let why = why_not_runnable(command, folder, path)?;
     let command = command.join(" ");
@@ -172,31 +183,38 @@ fn check_runnable(
         let detail = format!("`{command}`, which starts `{}`, {why}", node.alias());
         return Some(restart_problem(Path::new(&unit.name), detail));
     }
+
     let key = start_command_key(node.source.spec.role);
     let arguments = process::arguments(node.process.pid).unwrap_or_default();
     let executable = Path::new(&node.process.executable);
     // The command's relative paths resolve against the node's working directory.
-    let typed = reconstruct_command(&arguments, executable, folder)
+    let original_command = reconstruct_command(&arguments, executable, folder)
         .filter(|_| folder.canonicalize().is_ok_and(|it| it == *node.process.working_directory))
-        .map(|typed| toml::Value::from(typed).to_string());
-    let remedy = typed.map_or_else(
+        .map(|words| toml::Value::from(words).to_string());
+    let remedy = original_command.map_or_else(
         || format!("name its start script with `{key}`"),
-        |typed| format!("name its start script, or write the command that it was started with: `{key} = {typed}`"),
+        |original| {
+            format!(
+                "name its start script, or write the command that it was started with: `{key} = \
+                 {original}`"
+            )
+        },
     );
+
     let detail = format!(
-        "nothing could start it again: `{command}` {why}. In agent.toml, below `[[installation]]`, {remedy}. Then \
-         restart the host agent"
+        "nothing could start it again: `{command}` {why}. In agent.toml, below \
+         `[[installation]]`, {remedy}. Then restart the host agent"
     );
     Some(restart_problem(Path::new(node.alias()), detail))
 }
 
-fn modified_problem(node: &RunningNode, what: &Path, why: &str) -> Problem {
+fn modified_problem(node: &RunningNode, file: &Path, why: &str) -> Problem {
     let detail = format!(
-        "it was changed after `{}` started, and {why}: the node could come up in another way. Undo the change, or \
-         restart the node with it first",
+        "it was changed after `{}` started, and {why}: the node could come up in another way. \
+         Undo the change, or restart the node with it first",
         node.alias(),
     );
-    restart_problem(what, detail)
+    restart_problem(file, detail)
 }
 
 /// Reads a script; `None` if it is a binary or missing.
@@ -211,67 +229,74 @@ fn command_words(script: &str) -> Vec<Vec<String>> {
     shell::parse_script(script).commands.iter().map(words).collect()
 }
 
-/// Compares the directory that a script would run in with its node's working directory. Relative paths in the command
-/// and configuration resolve against it. A script that changes directory itself will do so again.
-pub(super) fn work_dir_mismatch(script: &str, folder: &Path, works_in: &Path) -> Option<String> {
-    let starts = command_words(script).iter().any(|words| option_value(words, "-mode").is_some());
-    let real = |path: &Path| path.canonicalize().ok();
-    if !starts || changes_directory(script) || real(folder)? == real(works_in)? {
+/// Compares the directory that a script would run in with its node's working directory. Relative
+/// paths in the command and configuration resolve against it. A script that changes directory
+/// itself will do so again.
+pub(super) fn work_dir_mismatch(script: &str, folder: &Path, cwd: &Path) -> Option<String> {
+    let starts_node =
+        command_words(script).iter().any(|words| option_value(words, "-mode").is_some());
+    let canonical = |path: &Path| path.canonicalize().ok();
+    if !starts_node || changes_directory(script) || canonical(folder)? == canonical(cwd)? {
         return None;
     }
     Some(format!(
-        "works in `{}`, and this script would start it in `{}`, where it has no state: correct `work_dir` in \
-         agent.toml, or the unit",
-        works_in.display(),
+        "works in `{}`, and this script would start it in `{}`, where it has no state: correct \
+         `work_dir` in agent.toml, or the unit",
+        cwd.display(),
         folder.display()
     ))
 }
 
 /// Whether a script changes directory, or may do so in a part that cannot be parsed.
 fn changes_directory(script: &str) -> bool {
-    let read = shell::parse_script(script);
+    let parsed = shell::parse_script(script);
     // A `cd` inside a command substitution does not affect the script.
-    let parts = read.commands.iter().flat_map(|command| &command.words).flat_map(|word| &word.0);
-    let inner: BTreeSet<usize> = parts
-        .filter_map(|part| if let WordPart::Output(ran) = part { Some(ran) } else { None })
+    let parts = parsed.commands.iter().flat_map(|command| &command.words).flat_map(|word| &word.0);
+    let substitutions: BTreeSet<usize> = parts
+        .filter_map(
+            |part| if let WordPart::Output(pipelines) = part { Some(pipelines) } else { None },
+        )
         .flatten()
         .copied()
         .collect();
-    let goes = |command: &ShellCommand| {
+    let is_cd = |command: &ShellCommand| {
         command.name().is_some_and(|name| ["cd", "pushd"].contains(&&*name))
-            && !inner.contains(&command.pipeline)
+            && !substitutions.contains(&command.pipeline)
     };
-    read.commands.iter().any(goes) || read.unclear.is_some() && script.contains("cd ")
+    parsed.commands.iter().any(is_cd) || parsed.unclear.is_some() && script.contains("cd ")
 }
 
-/// Compares the home directory that a script passes to a node with the node's actual one. They can differ without any
-/// change since its start, if somebody started it another way. Values that need shell expansion are ignored.
+/// Compares the home directory that a script passes to a node with the node's actual one. They can
+/// differ without any change since its start, if somebody started it another way. Values that need
+/// shell expansion are ignored.
 pub(super) fn home_mismatch(
     script: &str,
     folder: &Path,
-    runs_with: &[String],
-    works_in: &Path,
+    arguments: &[String],
+    cwd: &Path,
 ) -> Option<String> {
-    let mode = option_value(runs_with, "-mode")?;
-    let home = works_in.join(option_value(runs_with, "-home")?).canonicalize().ok()?;
-    let mut other = None;
+    let mode = option_value(arguments, "-mode")?;
+    let home = cwd.join(option_value(arguments, "-home")?).canonicalize().ok()?;
+
+    let mut other_home = None;
     for words in
         command_words(script).iter().filter(|words| option_value(words, "-mode") == Some(mode))
     {
-        let given = option_value(words, "-home")
+        let script_home = option_value(words, "-home")
             .filter(|it| !needs_expansion(it) && !it.starts_with('~'))?;
-        let given = folder.join(given);
-        if given.canonicalize().is_ok_and(|given| given == home) {
+        let script_home = folder.join(script_home);
+        if script_home.canonicalize().is_ok_and(|path| path == home) {
             return None;
         }
-        other = Some(given);
+        other_home = Some(script_home);
     }
-    let other = other.filter(|_| !changes_directory(script))?;
+
+    let other_home = other_home.filter(|_| !changes_directory(script))?;
     Some(format!(
-        "has its home in `{}`, and this script would start it in `{}`, with other data or none: correct its \
-         `-home`, or name the script that starts the node in agent.toml or the unit",
+        "has its home in `{}`, and this script would start it in `{}`, with other data or none: \
+         correct its `-home`, or name the script that starts the node in agent.toml or the unit",
         home.display(),
-        other.display()
+        other_home.display()
     ))
 }
 
@@ -279,13 +304,13 @@ pub(super) fn home_mismatch(
 fn check_unit(
     node: &RunningNode,
     unit: &UnitDefinition,
-    runs_with: &ProcessSnapshot,
+    snapshot: &ProcessSnapshot,
 ) -> Option<Problem> {
     let name = Path::new(&unit.name);
     if unit.is_outdated {
         let detail = format!(
-            "it was changed, and systemd has not read it since: what it would start `{}` with is unknown. Run \
-             `systemctl daemon-reload`",
+            "it was changed, and systemd has not read it since: what it would start `{}` with is \
+             unknown. Run `systemctl daemon-reload`",
             node.alias()
         );
         return Some(restart_problem(name, detail));
@@ -293,11 +318,12 @@ fn check_unit(
     if !unit.files.iter().any(|file| changed_since(file, &node.process) == Some(true)) {
         return None;
     }
+
     let uid = process::real_uid(node.process.pid);
-    let why = unit_mismatch(unit, runs_with, &node.process.executable).or_else(|| {
+    let why = unit_mismatch(unit, snapshot, &node.process.executable).or_else(|| {
         let user = unit.user.as_deref()?;
-        let same = Owner::from_name(user).is_ok_and(|owner| Some(owner.uid) == uid);
-        (!same).then(|| format!("has `User={user}`, which is not whom it runs as"))
+        let is_same_user = Owner::from_name(user).is_ok_and(|owner| Some(owner.uid) == uid);
+        (!is_same_user).then(|| format!("has `User={user}`, which is not whom it runs as"))
     })?;
     Some(modified_problem(node, name, &why))
 }
@@ -305,44 +331,47 @@ fn check_unit(
 /// Describes how a unit's command and variables differ from those of a process.
 pub(super) fn unit_mismatch(
     unit: &UnitDefinition,
-    runs_with: &ProcessSnapshot,
+    snapshot: &ProcessSnapshot,
     executable: &str,
 ) -> Option<String> {
     let variables = unit.effective_environment();
     if let Some((name, _)) =
-        variables.iter().find(|(name, value)| runs_with.lacks_variable(name, value))
+        variables.iter().find(|(name, value)| snapshot.lacks_variable(name, value))
     {
         return Some(format!("now gives `{name}` another value"));
     }
+
     // Otherwise it runs a script.
     let (program, arguments) = unit.command.split_first()?;
-    let same = |path: &str| Path::new(path).canonicalize().ok();
-    let starts_it = same(program)? == same(executable)?;
+    let canonical = |path: &str| Path::new(path).canonicalize().ok();
+    let runs_executable = canonical(program)? == canonical(executable)?;
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
-    starts_it.then(|| argument_mismatch(&arguments, &runs_with.arguments)).flatten()
+    runs_executable.then(|| argument_mismatch(&arguments, &snapshot.arguments)).flatten()
 }
 
 /// Describes how a script's start command differs from what a process was started with.
-pub(super) fn script_mismatch(script: &str, runs_with: &ProcessSnapshot) -> Option<String> {
+pub(super) fn script_mismatch(script: &str, snapshot: &ProcessSnapshot) -> Option<String> {
     let commands = command_words(script);
     let Some(words) = commands.iter().rev().find(|words| option_value(words, "-mode").is_some())
     else {
         return Some("it starts no node in a way that can be read".to_owned());
     };
+
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
     // `numactl` or `taskset` may precede the executable, with their own options.
     let is_program = |pair: &[&str]| {
         let [word, option] = pair else { return false };
-        file_name(word) == runs_with.program && option.starts_with('-')
+        file_name(word) == snapshot.program && option.starts_with('-')
     };
-    let program = words.windows(2).position(is_program).unwrap_or_default();
-    let words = words.into_iter().skip(program);
+    let program_index = words.windows(2).position(is_program).unwrap_or_default();
+    let words = words.into_iter().skip(program_index);
     let words: Vec<&str> = words.skip_while(|word| !word.starts_with('-')).collect();
+
     if words.iter().any(|word| needs_expansion(word)) {
         return Some("its command depends on variables".to_owned());
     }
-    let other = argument_mismatch(&words, &runs_with.arguments);
-    other.or_else(|| commands.iter().find_map(|words| environment_mismatch(words, runs_with)))
+    let mismatch = argument_mismatch(&words, &snapshot.arguments);
+    mismatch.or_else(|| commands.iter().find_map(|words| environment_mismatch(words, snapshot)))
 }
 
 fn file_name(path: &str) -> &str {
@@ -354,56 +383,61 @@ fn needs_expansion(word: &str) -> bool {
     word.contains(['$', '`', '"', '\''])
 }
 
-fn argument_mismatch(words: &[&str], runs_with: &[String]) -> Option<String> {
-    let missing = |here: &[&str], there: &[&str]| -> Vec<String> {
-        here.iter().filter(|word| !there.contains(word)).map(|word| (*word).to_owned()).collect()
+fn argument_mismatch(words: &[&str], arguments: &[String]) -> Option<String> {
+    let difference = |items: &[&str], excluded: &[&str]| -> Vec<String> {
+        items
+            .iter()
+            .filter(|word| !excluded.contains(word))
+            .map(|word| (*word).to_owned())
+            .collect()
     };
-    let runs_with: Vec<&str> = runs_with.iter().map(String::as_str).collect();
-    let (new, gone) = (missing(words, &runs_with), missing(&runs_with, words));
-    match (new.is_empty(), gone.is_empty()) {
+    let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
+    let added = difference(words, &arguments);
+    let removed = difference(&arguments, words);
+    match (added.is_empty(), removed.is_empty()) {
         (true, true) => None,
-        (false, _) => Some(format!("now has `{}`", new.join(" "))),
-        (true, false) => Some(format!("has no `{}` any more", gone.join(" "))),
+        (false, _) => Some(format!("now has `{}`", added.join(" "))),
+        (true, false) => Some(format!("has no `{}` any more", removed.join(" "))),
     }
 }
 
-/// Describes how a script's `export` or `ulimit` differs from the process. Whatever the script does not set, a start
-/// passes on unchanged.
-fn environment_mismatch(words: &[String], runs_with: &ProcessSnapshot) -> Option<String> {
+/// Describes how a script's `export` or `ulimit` differs from the process. Whatever the script does
+/// not set, a start passes on unchanged.
+fn environment_mismatch(words: &[String], snapshot: &ProcessSnapshot) -> Option<String> {
     let mut words = words.iter().map(String::as_str).filter(|word| !needs_expansion(word));
     match words.next()? {
         "export" => {
             let mut variables = words.filter_map(|word| word.split_once('='));
-            let (name, _) =
-                variables.find(|(name, value)| runs_with.lacks_variable(name, value))?;
+            let (name, _) = variables.find(|(name, value)| snapshot.lacks_variable(name, value))?;
             Some(format!("now gives `{name}` another value"))
         }
         "ulimit" => {
             words.next().filter(|option| option.starts_with('-') && option.ends_with('n'))?;
-            let most: u64 = words.next()?.parse().ok()?;
-            let less = runs_with.open_files.is_none_or(|has| most < has);
-            less.then(|| format!("now lets it open only {most} files"))
+            let limit: u64 = words.next()?.parse().ok()?;
+            let is_lower = snapshot.open_files.is_none_or(|current| limit < current);
+            is_lower.then(|| format!("now lets it open only {limit} files"))
         }
         _ => None,
     }
 }
 
-/// Builds a start command from a node's arguments, to be run in its working directory `work_dir`. `None` if an argument
-/// may be a secret: the command is stored and displayed.
+/// Builds a start command from a node's arguments, to be run in its working directory `work_dir`.
+/// `None` if an argument may be a secret: the command is stored and displayed.
 pub(crate) fn reconstruct_command(
     arguments: &[String],
     executable: &Path,
     work_dir: &Path,
 ) -> Option<Vec<String>> {
-    let is_hidden =
+    let may_be_secret =
         |word: &String| is_secret(word) || ["pwd", "passw"].iter().any(|it| word.contains(it));
     let (_, arguments) = arguments.split_first()?;
-    if arguments.iter().any(is_hidden) {
+    if arguments.iter().any(may_be_secret) {
         return None;
     }
+
     // The typed name may have been resolved through the operator's own `PATH`.
     let program = match executable.strip_prefix(work_dir) {
-        Ok(inside) => format!("./{}", inside.display()),
+        Ok(relative) => format!("./{}", relative.display()),
         Err(_) => executable.display().to_string(),
     };
     Some([&[program][..], arguments].concat())
@@ -411,47 +445,52 @@ pub(crate) fn reconstruct_command(
 
 // Checks that a node would keep its open file limit.
 //
-// Nodes that Grayfin starts by a script get the limits that they ran with; a systemd unit has its own. Data and compute
-// nodes inherit the limits of the DolphinDB agent that starts them, and an agent that was started by hand later may
-// have lower ones.
+// Nodes that Grayfin starts by a script get the limits that they ran with; a systemd unit has its
+// own. Data and compute nodes inherit the limits of the DolphinDB agent that starts them, and an
+// agent that was started by hand later may have lower ones.
 
-pub(super) fn check_file_limit(node: &RunningNode, all: &[RunningNode]) -> Option<Problem> {
-    let (own, _) = open_files_limit(node.process.pid)?;
-    let tell = |detail: String| {
+pub(super) fn check_file_limit(node: &RunningNode, nodes: &[RunningNode]) -> Option<Problem> {
+    let (current_limit, _) = open_files_limit(node.process.pid)?;
+    let problem = |detail: String| {
         let subject = node.alias().to_owned();
         Some(Problem { code: Code::MayNotRestart, subject, detail })
     };
-    let by_unit = node.unit.as_ref().and_then(|unit| unit.open_files);
-    if let Some(why) = limit_shortfall(own, by_unit) {
-        return tell(format!(
-            "its systemd unit would let it open {why} files: raise `LimitNOFILE` there and reload systemd"
+
+    let unit_limit = node.unit.as_ref().and_then(|unit| unit.open_files);
+    if let Some(shortfall) = limit_shortfall(current_limit, unit_limit) {
+        return problem(format!(
+            "its systemd unit would let it open {shortfall} files: raise `LimitNOFILE` there and \
+             reload systemd"
         ));
     }
-    let by_agent = matches!(node.source.spec.role, NodeRole::DataNode | NodeRole::ComputeNode);
-    let agent = all.iter().find(|it| it.source.spec.role == NodeRole::DdbAgent);
-    let agent = agent.filter(|_| by_agent && node.unit.is_none())?;
-    let (_, most) = open_files_limit(agent.process.pid)?;
+
+    let is_agent_managed =
+        matches!(node.source.spec.role, NodeRole::DataNode | NodeRole::ComputeNode);
+    let agent = nodes.iter().find(|it| it.source.spec.role == NodeRole::DdbAgent);
+    let agent = agent.filter(|_| is_agent_managed && node.unit.is_none())?;
+    let (_, agent_limit) = open_files_limit(agent.process.pid)?;
     let (agent, pid) = (agent.alias(), agent.process.pid);
-    let why = limit_shortfall(own, most)?;
-    tell(format!(
-        "when `{agent}` starts it again it may open {why} files, for that is the limit of process {pid}: raise \
-         it with `prlimit --pid {pid} --nofile=…`, and where `{agent}` is started from"
+    let shortfall = limit_shortfall(current_limit, agent_limit)?;
+    problem(format!(
+        "when `{agent}` starts it again it may open {shortfall} files, for that is the limit of \
+         process {pid}: raise it with `prlimit --pid {pid} --nofile=…`, and where `{agent}` is \
+         started from"
     ))
 }
 
-/// Describes how the limit that a process could get falls short of the one that it has. `None` as an argument means
-/// unlimited.
-pub(super) fn limit_shortfall(has: Option<u64>, could_get: Option<u64>) -> Option<String> {
-    let most = could_get?;
-    match has {
-        Some(has) if has <= most => None,
-        Some(has) => Some(format!("only {most} instead of {has}")),
-        None => Some(format!("only {most}")),
+/// Describes how the limit that a process could get falls short of the one that it has. `None` as
+/// an argument means unlimited.
+pub(super) fn limit_shortfall(current: Option<u64>, next: Option<u64>) -> Option<String> {
+    let next = next?;
+    match current {
+        Some(current) if current <= next => None,
+        Some(current) => Some(format!("only {next} instead of {current}")),
+        None => Some(format!("only {next}")),
     }
 }
 
-/// On old systems some sites patch the executable to use their own, newer C library. A package's executable lacks that
-/// patch.
+/// On old systems some sites patch the executable to use their own, newer C library. A package's
+/// executable lacks that patch.
 pub(super) fn check_loader(node: &RunningNode) -> Option<Problem> {
     let mut file = File::open(process::proc_path(node.process.pid, "exe")).ok()?;
     loader_problem(node, &read_interpreter(&mut file)?)
@@ -463,30 +502,33 @@ pub(super) fn loader_problem(node: &RunningNode, loader: &str) -> Option<Problem
         return None;
     }
     let detail = format!(
-        "`{}` runs with a C library of its own (`{loader}`), to which this executable was patched. The \
-         package's is not, and may not start here: update the system's, or patch the package's too and say so \
-         with `--override host-checks=REASON`",
+        "`{}` runs with a C library of its own (`{loader}`), to which this executable was \
+         patched. The package's is not, and may not start here: update the system's, or patch the \
+         package's too and say so with `--override host-checks=REASON`",
         node.alias(),
     );
     Some(restart_problem(Path::new(&node.process.executable), detail))
 }
 
-/// Temporary locations: some processes unpack a library there, load it and remove it, or load it from memory.
+/// Temporary locations: some processes unpack a library there, load it and remove it, or load it
+/// from memory.
 const PASSING: [&str; 4] = ["/tmp/", "/var/tmp/", "/dev/shm/", "/memfd:"];
 
-/// Finds libraries and plugins that a node still has mapped but that can no longer be loaded. System libraries are
-/// routinely replaced by newer ones under other names.
+/// Finds libraries and plugins that a node still has mapped but that can no longer be loaded.
+/// System libraries are routinely replaced by newer ones under other names.
 pub(super) fn check_libraries(node: &RunningNode) -> Vec<Problem> {
     let maps = fs::read_to_string(process::proc_path(node.process.pid, "maps")).unwrap_or_default();
-    let lost = deleted_libraries(&maps).into_iter().filter(|file| !has_replacement(file));
-    lost.map(|file| {
-        let detail = format!(
-            "`{}` has loaded it, and it is not there any more: the next start would miss it. Put it back",
-            node.alias()
-        );
-        restart_problem(&file, detail)
-    })
-    .collect()
+    let missing_files = deleted_libraries(&maps).into_iter().filter(|file| !has_replacement(file));
+    missing_files
+        .map(|file| {
+            let detail = format!(
+                "`{}` has loaded it, and it is not there any more: the next start would miss it. \
+                 Put it back",
+                node.alias()
+            );
+            restart_problem(&file, detail)
+        })
+        .collect()
 }
 
 /// Parses the deleted libraries outside the system directories from `/proc/PID/maps`.
@@ -496,9 +538,7 @@ pub(super) fn deleted_libraries(maps: &str) -> BTreeSet<PathBuf> {
     names
         .map(|name| format!("/{name}"))
         .filter(|name| name.contains(".so"))
-        .filter(|name| {
-            !SYSTEM_LIBRARY_DIRS.iter().chain(&PASSING).any(|other| name.starts_with(other))
-        })
+        .filter(|name| !SYSTEM_LIBRARY_DIRS.iter().chain(&PASSING).any(|dir| name.starts_with(dir)))
         .map(PathBuf::from)
         .collect()
 }
@@ -507,20 +547,26 @@ pub(super) fn deleted_libraries(maps: &str) -> BTreeSet<PathBuf> {
 pub(super) fn has_replacement(file: &Path) -> bool {
     let name = file.file_name().unwrap_or_default().to_string_lossy();
     let name = name.split_once(".so").map_or(&*name, |(name, _)| name);
-    let beside = file.parent().and_then(|folder| fs::read_dir(folder).ok());
-    let alike = |other: &str| other.strip_prefix(name).is_some_and(|rest| rest.starts_with(".so"));
-    beside.into_iter().flatten().flatten().any(|it| alike(&it.file_name().to_string_lossy()))
+    let siblings = file.parent().and_then(|folder| fs::read_dir(folder).ok());
+    let is_same_library =
+        |other: &str| other.strip_prefix(name).is_some_and(|rest| rest.starts_with(".so"));
+    siblings
+        .into_iter()
+        .flatten()
+        .flatten()
+        .any(|it| is_same_library(&it.file_name().to_string_lossy()))
 }
 
 // Checks whether a node would start with other settings than it runs with.
 //
-// That is often intended, and the upgrade then brings them into effect. But before its host's turn a node may have to
-// restart with them too, in the old version.
+// That is often intended, and the upgrade then brings them into effect. But before its host's turn
+// a node may have to restart with them too, in the old version.
 
 /// The maximum number of keys listed; the rest are counted.
 const KEYS_MAX: usize = 5;
 
-/// The configuration file of a controller or DolphinDB agent. Other nodes get their settings from the controllers.
+/// The configuration file of a controller or DolphinDB agent. Other nodes get their settings from
+/// the controllers.
 pub fn config_file(installation: &Installation, role: NodeRole, pid: u32) -> Option<PathBuf> {
     let name = match role {
         NodeRole::Controller => "controller.cfg",
@@ -528,11 +574,11 @@ pub fn config_file(installation: &Installation, role: NodeRole, pid: u32) -> Opt
         NodeRole::DataNode | NodeRole::ComputeNode => return None,
     };
     let arguments = process::arguments(pid).unwrap_or_default();
-    let named = option_value(&arguments, "-config");
+    let config_option = option_value(&arguments, "-config");
     let folder = process::read_link(pid, "cwd").map(|(folder, _)| folder);
     let folder = folder.unwrap_or_else(|_| installation.work_dir.clone());
     let default = || installation.work_dir.join("config").join(name);
-    Some(named.map_or_else(default, |file| folder.join(file)))
+    Some(config_option.map_or_else(default, |file| folder.join(file)))
 }
 
 /// Reads a file's settings; `None` if it cannot be read, which other checks report.
@@ -546,16 +592,18 @@ pub(super) fn check_settings(installation: &Installation, node: &RunningNode) ->
     if !changed_since(&file, &node.process)? {
         return None;
     }
-    let runs_with = |key: &str| {
-        let found = node.source.config.iter().find(|(name, _)| name.eq_ignore_ascii_case(key));
-        found.map(|(_, value)| value.as_str())
+
+    let running_value = |key: &str| {
+        let entry = node.source.config.iter().find(|(name, _)| name.eq_ignore_ascii_case(key));
+        entry.map(|(_, value)| value.as_str())
     };
-    let saved = read_settings(&file)?;
-    let differ = saved
-        .iter()
-        .filter(|(key, value)| runs_with(key).is_none_or(|running| !is_same_value(running, value)));
+    let file_settings = read_settings(&file)?;
+    let differences = file_settings.iter().filter(|(key, value)| {
+        running_value(key).is_none_or(|running| !is_same_value(running, value))
+    });
     // Values may be secrets.
-    let keys = format_keys(differ.map(|(key, _)| key.as_str()))?;
+    let keys = format_keys(differences.map(|(key, _)| key.as_str()))?;
+
     Some(Problem {
         code: Code::SettingsSaved,
         subject: file.display().to_string(),
@@ -571,15 +619,16 @@ pub fn format_keys<'a>(keys: impl Iterator<Item = &'a str>) -> Option<String> {
     let mut keys: Vec<String> = keys.map(|key| format!("`{key}`")).collect();
     keys.sort();
     keys.dedup();
-    let more = keys.len().saturating_sub(KEYS_MAX);
+    let omitted = keys.len().saturating_sub(KEYS_MAX);
     keys.truncate(KEYS_MAX);
-    let more = if more == 0 { String::new() } else { format!(" and {more} more") };
-    (!keys.is_empty()).then(|| keys.join(", ") + &more)
+    let suffix = if omitted == 0 { String::new() } else { format!(" and {omitted} more") };
+    (!keys.is_empty()).then(|| keys.join(", ") + &suffix)
 }
 
-/// Compares normalized values: a running node reports some in another form than they were written in.
-pub(super) fn is_same_value(one: &str, other: &str) -> bool {
-    let plain = |text: &str| {
+/// Compares normalized values: a running node reports some in another form than they were written
+/// in.
+pub(super) fn is_same_value(first: &str, second: &str) -> bool {
+    let normalize = |text: &str| {
         let text = text.trim().to_ascii_lowercase();
         match text.as_str() {
             "true" => "1".to_owned(),
@@ -587,7 +636,7 @@ pub(super) fn is_same_value(one: &str, other: &str) -> bool {
             _ => text.parse::<f64>().map_or(text, |number| number.to_string()),
         }
     };
-    plain(one) == plain(other)
+    normalize(first) == normalize(second)
 }
 
 /// Log levels that suppress the controller's startup line.
@@ -601,14 +650,14 @@ pub(super) fn log_path(installation: &Installation, node: &RunningNode) -> PathB
         NodeRole::DdbAgent => "agent",
         NodeRole::DataNode | NodeRole::ComputeNode => node.alias(),
     };
-    let given = option_value(&arguments, "-logFile").map(PathBuf::from);
+    let log_option = option_value(&arguments, "-logFile").map(PathBuf::from);
     let folder = process::read_link(node.process.pid, "cwd").map(|(folder, _)| folder);
     let folder = folder.unwrap_or_else(|_| installation.work_dir.clone());
-    folder.join(given.unwrap_or_else(|| format!("log/{name}.log").into()))
+    folder.join(log_option.unwrap_or_else(|| format!("log/{name}.log").into()))
 }
 
-/// Checks that the controller's startup line can be read from its log. Only a warning: its responses also show that it
-/// has started.
+/// Checks that the controller's startup line can be read from its log. Only a warning: its
+/// responses also show that it has started.
 pub(super) fn check_startup_log(
     installation: &Installation,
     node: &RunningNode,
@@ -616,13 +665,15 @@ pub(super) fn check_startup_log(
     if node.source.spec.role != NodeRole::Controller {
         return None;
     }
+
     let log = log_path(installation, node);
     let arguments = process::arguments(node.process.pid).unwrap_or_default();
     let setting = |name: &str| {
-        let found = node.source.config.iter().find(|(key, _)| key.eq_ignore_ascii_case(name));
-        let typed = option_value(&arguments, &format!("-{name}"));
-        typed.or_else(|| found.map(|(_, value)| value.as_str())).unwrap_or_default().trim()
+        let entry = node.source.config.iter().find(|(key, _)| key.eq_ignore_ascii_case(name));
+        let option = option_value(&arguments, &format!("-{name}"));
+        option.or_else(|| entry.map(|(_, value)| value.as_str())).unwrap_or_default().trim()
     };
+
     let level = setting("logLevel");
     let why = if setting("stdoutLog") == "1" {
         "`stdoutLog` is 1, so it writes no log file".to_owned()
@@ -630,14 +681,15 @@ pub(super) fn check_startup_log(
         format!("`logLevel` is {level}")
     } else {
         match fs::metadata(&log) {
-            Ok(found) if found.is_file() => return None,
+            Ok(metadata) if metadata.is_file() => return None,
             Ok(_) => "this is no file".to_owned(),
             Err(_) => "this log is not there, so it logs elsewhere".to_owned(),
         }
     };
+
     let detail = format!(
-        "the line with which `{}` ends its start cannot be read there: {why}. Grayfin goes by the controller's \
-         answers, which say less about a start that fails",
+        "the line with which `{}` ends its start cannot be read there: {why}. Grayfin goes by the \
+         controller's answers, which say less about a start that fails",
         node.alias()
     );
     Some(Problem { code: Code::StartAtRisk, subject: log.display().to_string(), detail })

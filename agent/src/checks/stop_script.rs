@@ -1,5 +1,5 @@
-//! Checks that the site's stop script kills the intended nodes and nothing else. It is checked again when it runs, but
-//! with most nodes already down a refusal would come late.
+//! Checks that the site's stop script kills the intended nodes and nothing else. It is checked
+//! again when it runs, but with most nodes already down a refusal would come late.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -32,24 +32,26 @@ pub(super) fn check_stop_script(
             uids.min_by_key(|uid| *uid == 0)?
         }
     };
+
     let controllers = nodes.iter().filter(|node| node.source.spec.role == NodeRole::Controller);
     let controllers: Vec<u32> = controllers.map(|node| node.process.pid).collect();
-    let refused = check_scope(installation, script, uid, &controllers).err()?;
-    Some(Problem { code: refused.code, subject: "stop_script".to_owned(), detail: refused.message })
+    let error = check_scope(installation, script, uid, &controllers).err()?;
+    Some(Problem { code: error.code, subject: "stop_script".to_owned(), detail: error.message })
 }
 
 // The scope of a stop script.
 //
-// The vendor's script kills every process whose line in `ps` contains certain words, be it an editor, another cluster
-// or the host agent. So the processes that a script would match are derived from its search patterns, and it runs only
-// if those are the ones to stop. A script that cannot be analyzed this way is not used.
+// The vendor's script kills every process whose line in `ps` contains certain words, be it an
+// editor, another cluster or the host agent. So the processes that a script would match are derived
+// from its search patterns, and it runs only if those are the ones to stop. A script that cannot be
+// analyzed this way is not used.
 
 /// The size limit for a stop script.
 const SCRIPT_BYTES_MAX: u64 = 1 << 20;
 
 /// The remedy that works for any script.
-const REMEDY: &str = "write `stop = \"signal\"` into agent.toml, which ends exactly the processes of this installation, \
-                      and restart the host agent";
+const REMEDY: &str = "write `stop = \"signal\"` into agent.toml, which ends exactly the processes \
+                      of this installation, and restart the host agent";
 
 /// A process that the stop script would kill.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -58,8 +60,9 @@ struct MatchedProcess {
     line: String,
 }
 
-/// Refuses a stop script unless it would kill these controllers, and nothing outside the installation. The site's other
-/// nodes have exited before it runs, and the vendor has a script for controllers alone.
+/// Refuses a stop script unless it would kill these controllers, and nothing outside the
+/// installation. The site's other nodes have exited before it runs, and the vendor has a script for
+/// controllers alone.
 pub(crate) fn check_scope(
     installation: &Installation,
     script: &[String],
@@ -67,20 +70,22 @@ pub(crate) fn check_scope(
     controllers: &[u32],
 ) -> Result<(), StepError> {
     let matched = matched_by_script(script, &installation.work_dir, uid)?;
-    let ours = all_processes(&installation.server_dir, &installation.executable)
+    let members = all_processes(&installation.server_dir, &installation.executable)
         .map_err(|e| process_error(&e, "look for processes of the installation"))?;
-    let ours: Vec<u32> = ours.iter().map(|member| member.identity.pid).collect();
-    let why = if let Some(other) = first_foreign(&matched, &ours) {
-        format!("would also end {other}, which is not of this installation")
+    let installation_pids: Vec<u32> = members.iter().map(|member| member.identity.pid).collect();
+
+    let why = if let Some(foreign) = first_foreign(&matched, &installation_pids) {
+        format!("would also end {foreign}, which is not of this installation")
     } else if let Some(pid) = first_unmatched(&matched, controllers) {
         format!(
-            "would not end process {pid}, a controller of this installation, so what it ends is unclear"
+            "would not end process {pid}, a controller of this installation, so what it ends is \
+             unclear"
         )
     } else {
         return Ok(());
     };
-    let text = format!("the stop script `{}` {why}: {REMEDY}", script.join(" "));
-    Err(StepError::new(Code::StopScriptTooWide, text))
+    let message = format!("the stop script `{}` {why}: {REMEDY}", script.join(" "));
+    Err(StepError::new(Code::StopScriptTooWide, message))
 }
 
 /// Lists the processes of this host that a script would match if this user runs it.
@@ -90,12 +95,14 @@ fn matched_by_script(
     uid: u32,
 ) -> Result<Vec<MatchedProcess>, StepError> {
     let refused = |why: &str| {
-        let text = format!(
-            "it cannot be told which processes the stop script `{}` would end: {why}. Make that plain, or {REMEDY}",
+        let message = format!(
+            "it cannot be told which processes the stop script `{}` would end: {why}. Make that \
+             plain, or {REMEDY}",
             script.join(" ")
         );
-        StepError::new(Code::StopScriptTooWide, text)
+        StepError::new(Code::StopScriptTooWide, message)
     };
+
     let file = script
         .iter()
         .map(|word| work_dir.join(word))
@@ -103,71 +110,79 @@ fn matched_by_script(
         .ok_or_else(|| refused("its file was not found"))?;
     let text = files::read_text(&file, SCRIPT_BYTES_MAX).map_err(|e| refused(&e.to_string()))?;
     let text = text.ok_or_else(|| refused("its file has gone"))?;
+
     // The value of `USER` in the script's environment.
     let user = user_name(uid).unwrap_or_else(|| uid.to_string());
-    let choices = kill_patterns(&shell::parse_script(&text.text), &user).map_err(|unclear| {
-        refused(&format!("line {} of {} has {}", unclear.line, file.display(), unclear.what))
+    let pipelines = kill_patterns(&shell::parse_script(&text.text), &user).map_err(|action| {
+        refused(&format!("line {} of {} has {}", action.line, file.display(), action.what))
     })?;
-    let lines = ps_lines().map_err(|e| refused(&e.to_string()))?;
-    let is_chosen = |matched: &MatchedProcess| {
-        let by = |patterns: &Vec<Pattern>| patterns.iter().all(|it| it.matches(&matched.line));
-        choices.iter().any(by)
+
+    let processes = ps_lines().map_err(|e| refused(&e.to_string()))?;
+    let is_killed = |process: &MatchedProcess| {
+        let matches_all =
+            |patterns: &Vec<Pattern>| patterns.iter().all(|it| it.matches(&process.line));
+        pipelines.iter().any(matches_all)
     };
-    Ok(lines.into_iter().filter(is_chosen).collect())
+    Ok(processes.into_iter().filter(is_killed).collect())
 }
 
-/// Describes the first match outside the installation, without its arguments, which may hold passwords.
-fn first_foreign(matched: &[MatchedProcess], ours: &[u32]) -> Option<String> {
-    let spared = |pid| check_rule("stop-script-spares-others", ours.contains(pid));
-    matched.iter().find(|one| !spared(&one.pid)).map(|one| {
-        let program = one.line.split_ascii_whitespace().nth(3).unwrap_or("?");
-        format!("process {} (`{program}`)", one.pid)
+/// Describes the first match outside the installation, without its arguments, which may hold
+/// passwords.
+fn first_foreign(matched: &[MatchedProcess], installation_pids: &[u32]) -> Option<String> {
+    let is_in_installation =
+        |pid| check_rule("stop-script-spares-others", installation_pids.contains(pid));
+    matched.iter().find(|process| !is_in_installation(&process.pid)).map(|process| {
+        let program = process.line.split_ascii_whitespace().nth(3).unwrap_or("?");
+        format!("process {} (`{program}`)", process.pid)
     })
 }
 
-/// The first process that should be killed but is not matched. Either the script does nothing, or the analysis
-/// misunderstood it.
-fn first_unmatched(matched: &[MatchedProcess], meant: &[u32]) -> Option<u32> {
-    meant.iter().copied().find(|pid| matched.iter().all(|one| one.pid != *pid))
+/// The first process that should be killed but is not matched. Either the script does nothing, or
+/// the analysis misunderstood it.
+fn first_unmatched(matched: &[MatchedProcess], target_pids: &[u32]) -> Option<u32> {
+    target_pids.iter().copied().find(|pid| matched.iter().all(|process| process.pid != *pid))
 }
 
 /// Every process except pid 1, as `ps` shows it.
 fn ps_lines() -> std::io::Result<Vec<MatchedProcess>> {
-    let (mut all, mut names) = (Vec::new(), BTreeMap::new());
+    let mut processes = Vec::new();
+    let mut user_names = BTreeMap::new();
     for entry in fs::read_dir("/proc")?.flatten() {
         let name = entry.file_name();
         let Some(pid) = name.to_str().and_then(|n| n.parse::<u32>().ok()) else { continue };
-        let Some(line) = ps_line(&entry.path(), &mut names) else { continue };
+        let Some(line) = ps_line(&entry.path(), &mut user_names) else { continue };
         if pid != 1 {
-            all.push(MatchedProcess { pid, line });
+            processes.push(MatchedProcess { pid, line });
         }
     }
-    Ok(all)
+    Ok(processes)
 }
 
-/// Approximates a process's line in `ps -ef`: user, pid, parent, arguments. User names are cached, because a directory
-/// service may be slow.
-fn ps_line(folder: &Path, names: &mut BTreeMap<u32, String>) -> Option<String> {
+/// Approximates a process's line in `ps -ef`: user, pid, parent, arguments. User names are cached,
+/// because a directory service may be slow.
+fn ps_line(folder: &Path, user_names: &mut BTreeMap<u32, String>) -> Option<String> {
     let arguments = fs::read(folder.join("cmdline")).ok()?;
     if arguments.is_empty() {
         return None;
     }
-    let shown: Vec<String> = arguments
+    let arguments: Vec<String> = arguments
         .split(|b| *b == 0)
         .map(|word| String::from_utf8_lossy(word).into_owned())
         .collect();
     let uid = fs::metadata(folder).ok()?.uid();
-    // `ps` truncates long names in its first column. The script's own user is what matters, so they are not truncated
-    // here.
-    let own = names.entry(uid).or_insert_with(|| user_name(uid).unwrap_or_else(|| uid.to_string()));
+    // `ps` truncates long names in its first column. The script's own user is what matters, so they
+    // are not truncated here.
+    let user =
+        user_names.entry(uid).or_insert_with(|| user_name(uid).unwrap_or_else(|| uid.to_string()));
     let pid = folder.file_name()?.to_str()?;
-    Some(format!("{own} {pid} 0 {}", shown.join(" ")))
+    Some(format!("{user} {pid} 0 {}", arguments.join(" ")))
 }
 
 // Static analysis of which processes a stop script kills.
 //
-// A script is accepted if it kills only processes that `ps` lists and `grep` selects by literal words, and nothing else
-// in it could kill one. The vendor's scripts qualify. Anything else is reported with its line number.
+// A script is accepted if it kills only processes that `ps` lists and `grep` selects by literal
+// words, and nothing else in it could kill one. The vendor's scripts qualify. Anything else is
+// reported with its line number.
 
 /// Commands that kill nothing, whatever their arguments.
 const HARMLESS: [&str; 75] = [
@@ -190,23 +205,28 @@ struct UnanalyzableAction {
     what: String,
 }
 
-/// Returns the patterns of each pipeline whose processes a script kills. A process must match all patterns of a
-/// pipeline.
+/// Returns the patterns of each pipeline whose processes a script kills. A process must match all
+/// patterns of a pipeline.
 fn kill_patterns(script: &Script, user: &str) -> Result<Vec<Vec<Pattern>>, UnanalyzableAction> {
     if let Some(unclear) = script.unclear {
         return Err(UnanalyzableAction { line: unclear.line, what: unclear.what.to_owned() });
     }
-    let mut choice = ProcessSelection { script, pids: BTreeMap::new(), ended: BTreeSet::new() };
+
+    let mut selection = ProcessSelection {
+        script,
+        variable_sources: BTreeMap::new(),
+        killed_pipelines: BTreeSet::new(),
+    };
     // Quoted commands are skipped: a command that would run them is itself refused.
     for command in script.commands.iter().filter(|command| !command.is_quoted) {
-        let at = |what| UnanalyzableAction { line: command.line, what };
-        choice.visit(command).map_err(at)?;
+        let at_line = |what| UnanalyzableAction { line: command.line, what };
+        selection.visit(command).map_err(at_line)?;
     }
-    if choice.ended.is_empty() {
+    if selection.killed_pipelines.is_empty() {
         let what = "nothing that ends processes found by `ps` and `grep`".to_owned();
         return Err(UnanalyzableAction { line: 1, what });
     }
-    choice.ended.iter().map(|pipeline| choice.patterns(*pipeline, user)).collect()
+    selection.killed_pipelines.iter().map(|pipeline| selection.patterns(*pipeline, user)).collect()
 }
 
 /// The `ps` pipelines that pids come from; `None` if they may come from elsewhere.
@@ -216,8 +236,8 @@ type PidSource = Option<BTreeSet<usize>>;
 struct ProcessSelection<'a> {
     script: &'a Script,
     /// The pid source of each variable.
-    pids: BTreeMap<String, PidSource>,
-    ended: BTreeSet<usize>,
+    variable_sources: BTreeMap<String, PidSource>,
+    killed_pipelines: BTreeSet<usize>,
 }
 
 impl ProcessSelection<'_> {
@@ -232,14 +252,16 @@ impl ProcessSelection<'_> {
             if first.is_literal("sudo") { program.get(1..).unwrap_or_default() } else { program };
         let name = command_name(program).ok_or("a program whose name only a shell knows")?;
         let arguments = program.get(1..).unwrap_or_default();
+
         match name.as_str() {
             "kill" => self.visit_kill(arguments, false, Some(BTreeSet::new())),
             "xargs" => self.visit_xargs(arguments, command.pipeline),
             "awk" | "gawk" | "mawk" => {
-                let runs = ["system", "|", "getline"];
+                let exec_markers = ["system", "|", "getline"];
                 let text = |word: &Word| word.literal();
-                let all: Option<String> = arguments.iter().map(text).collect();
-                let is_plain = all.is_some_and(|all| !runs.iter().any(|it| all.contains(it)));
+                let source: Option<String> = arguments.iter().map(text).collect();
+                let is_plain =
+                    source.is_some_and(|source| !exec_markers.iter().any(|it| source.contains(it)));
                 is_plain.then_some(()).ok_or_else(|| "an `awk` that may run a program".to_owned())
             }
             "." | "source" => {
@@ -272,6 +294,7 @@ impl ProcessSelection<'_> {
             let source = self.words_source(&[value]);
             self.add_source(name, source);
         }
+
         let program = command.program();
         match program {
             [first, name, _, values @ ..] if first.is_literal("for") => {
@@ -289,26 +312,29 @@ impl ProcessSelection<'_> {
     }
 
     fn add_source(&mut self, name: &str, source: PidSource) {
-        let known = self.pids.entry(name.to_owned()).or_insert_with(|| Some(BTreeSet::new()));
-        *known = known.take().zip(source).map(|(known, more)| &known | &more);
+        let entry =
+            self.variable_sources.entry(name.to_owned()).or_insert_with(|| Some(BTreeSet::new()));
+        *entry = entry.take().zip(source).map(|(existing, added)| &existing | &added);
     }
 
     /// Where the pids in these words come from.
     fn words_source(&self, words: &[Word]) -> PidSource {
-        let mut all = BTreeSet::new();
+        let mut sources = BTreeSet::new();
         for part in words.iter().flat_map(|word| &word.0) {
             match part {
                 WordPart::Text(text) if text.trim().is_empty() => {}
-                WordPart::Variable(name) => all.extend(self.pids.get(name)?.as_ref()?),
+                WordPart::Variable(name) => {
+                    sources.extend(self.variable_sources.get(name)?.as_ref()?);
+                }
                 WordPart::Output(pipelines) => {
                     for pipeline in pipelines {
-                        all.extend(self.pipeline_source(*pipeline)?);
+                        sources.extend(self.pipeline_source(*pipeline)?);
                     }
                 }
                 WordPart::Text(_) | WordPart::Unknown => return None,
             }
         }
-        Some(all)
+        Some(sources)
     }
 
     /// Where the pids that a pipeline prints come from.
@@ -321,22 +347,25 @@ impl ProcessSelection<'_> {
         }
     }
 
-    /// Analyzes a `kill`. If `xargs` runs it, `more` is the source of the appended arguments.
+    /// Analyzes a `kill`. If `xargs` runs it, `appended` is the source of the appended arguments.
     fn visit_kill(
         &mut self,
         arguments: &[Word],
         by_xargs: bool,
-        more: PidSource,
+        appended: PidSource,
     ) -> Result<(), String> {
         let pids = match arguments {
             [option, _, rest @ ..] if option.is_literal("-s") || option.is_literal("-n") => rest,
             [signal, rest @ ..] if signal.literal_prefix().starts_with('-') => rest,
-            all => all,
+            rest => rest,
         };
         let pids: Vec<Word> =
             pids.iter().filter(|word| !(by_xargs && word.is_literal("{}"))).cloned().collect();
-        let source = self.words_source(&pids).zip(more).map(|(own, more)| &own | &more);
-        self.ended.extend(source.ok_or("a `kill` of processes that `ps` did not find")?);
+        let source = self
+            .words_source(&pids)
+            .zip(appended)
+            .map(|(explicit, appended)| &explicit | &appended);
+        self.killed_pipelines.extend(source.ok_or("a `kill` of processes that `ps` did not find")?);
         Ok(())
     }
 
@@ -348,8 +377,10 @@ impl ProcessSelection<'_> {
             let is_short = text.starts_with('-') && !text.starts_with("--") && !text.contains('a');
             is_short || is_number || ["{}", "sudo", "--no-run-if-empty"].contains(&&*text)
         };
-        let at = arguments.iter().position(|word| !is_option(word)).unwrap_or(arguments.len());
-        let program = arguments.get(at..).unwrap_or_default();
+
+        let program_index =
+            arguments.iter().position(|word| !is_option(word)).unwrap_or(arguments.len());
+        let program = arguments.get(program_index..).unwrap_or_default();
         match command_name(program).as_deref() {
             Some("kill") => {
                 let source = self.pipeline_source(pipeline);
@@ -363,25 +394,32 @@ impl ProcessSelection<'_> {
 
     /// The patterns that a pipeline searches for in the output of `ps`.
     fn patterns(&self, pipeline: usize, user: &str) -> Result<Vec<Pattern>, UnanalyzableAction> {
-        let value = |name: &str| {
-            let is_own = ["USER", "LOGNAME"].contains(&name) && !self.pids.contains_key(name);
-            is_own.then(|| user.to_owned())
+        let resolve_variable = |name: &str| {
+            let is_user_variable =
+                ["USER", "LOGNAME"].contains(&name) && !self.variable_sources.contains_key(name);
+            is_user_variable.then(|| user.to_owned())
         };
-        let (mut patterns, mut line, mut is_changed) = (Vec::new(), 1, false);
+
+        let mut patterns = Vec::new();
+        let mut line = 1;
+        let mut is_changed = false;
         for command in self.script.commands.iter().filter(|it| it.pipeline == pipeline) {
             line = command.line;
-            let unclear = |what| UnanalyzableAction { line: command.line, what };
+            let at_line = |what| UnanalyzableAction { line: command.line, what };
             match command.name().as_deref() {
                 Some("grep" | "egrep" | "fgrep") if is_changed => {
-                    return Err(unclear("a `grep` in lines that were changed".to_owned()));
+                    return Err(at_line("a `grep` in lines that were changed".to_owned()));
                 }
                 Some("grep" | "egrep" | "fgrep") => {
-                    patterns.extend(Pattern::from_grep(command.program(), value).map_err(unclear)?);
+                    patterns.extend(
+                        Pattern::from_grep(command.program(), resolve_variable).map_err(at_line)?,
+                    );
                 }
                 Some("sed" | "tr") => is_changed = true,
                 _ => {}
             }
         }
+
         if patterns.is_empty() {
             return Err(UnanalyzableAction {
                 line,
@@ -413,25 +451,31 @@ enum PatternSyntax {
 }
 
 impl Pattern {
-    /// Parses a `grep` command. `None` if it only excludes lines. `value` resolves variables.
+    /// Parses a `grep` command. `None` if it only excludes lines. `resolve_variable` resolves
+    /// variables.
     fn from_grep(
         grep: &[Word],
-        value: impl Fn(&str) -> Option<String>,
+        resolve_variable: impl Fn(&str) -> Option<String>,
     ) -> Result<Option<Self>, String> {
         let mut words = Vec::new();
         for word in grep {
-            let text = word.expand(&value);
+            let text = word.expand(&resolve_variable);
             words.push(text.ok_or("a `grep` for something that only a shell knows")?);
         }
+
         let mut words = words.into_iter();
         let program = words.next().unwrap_or_default();
-        let mut form = match program.rsplit('/').next() {
+        let mut syntax = match program.rsplit('/').next() {
             Some("egrep") => PatternSyntax::Extended,
             Some("fgrep") => PatternSyntax::Fixed,
             _ => PatternSyntax::Basic,
         };
-        let (mut given, mut operands) = (Vec::new(), Vec::new());
-        let (mut leaves_out, mut ignores_case, mut has_options) = (false, false, true);
+
+        let mut patterns = Vec::new();
+        let mut operands = Vec::new();
+        let mut is_inverted = false;
+        let mut ignores_case = false;
+        let mut has_options = true;
         while let Some(word) = words.next() {
             if !has_options || !word.starts_with('-') || word == "-" {
                 operands.push(word);
@@ -444,17 +488,18 @@ impl Pattern {
             if word.starts_with("--color") {
                 continue;
             }
+
             let mut letters = word.chars().skip(1);
             while let Some(letter) = letters.next() {
                 match letter {
-                    'v' => leaves_out = true,
+                    'v' => is_inverted = true,
                     'i' => ignores_case = true,
-                    'E' => form = PatternSyntax::Extended,
-                    'F' => form = PatternSyntax::Fixed,
+                    'E' => syntax = PatternSyntax::Extended,
+                    'F' => syntax = PatternSyntax::Fixed,
                     'e' => {
                         let rest: String = letters.by_ref().collect();
                         let next = if rest.is_empty() { words.next() } else { Some(rest) };
-                        given.extend(next);
+                        patterns.extend(next);
                     }
                     // These match no more lines than the pattern alone.
                     'w' | 'x' | 'a' => {}
@@ -462,22 +507,27 @@ impl Pattern {
                 }
             }
         }
-        if leaves_out {
+
+        if is_inverted {
             return Ok(None);
         }
-        if given.is_empty() && !operands.is_empty() {
-            given.push(operands.remove(0));
+        if patterns.is_empty() && !operands.is_empty() {
+            patterns.push(operands.remove(0));
         }
-        if given.is_empty() || !operands.is_empty() {
+        if patterns.is_empty() || !operands.is_empty() {
             return Err("a `grep` that looks in a file, or for nothing".to_owned());
         }
+
         let mut texts = Vec::new();
-        for one in &given {
-            let one = if ignores_case { one.to_lowercase() } else { one.clone() };
-            let read = parse_alternatives(&one, form);
-            texts
-                .extend(read.ok_or_else(|| format!("a `grep` for `{one}`, a regular expression"))?);
+        for pattern in &patterns {
+            let pattern = if ignores_case { pattern.to_lowercase() } else { pattern.clone() };
+            let alternatives = parse_alternatives(&pattern, syntax);
+            texts.extend(
+                alternatives
+                    .ok_or_else(|| format!("a `grep` for `{pattern}`, a regular expression"))?,
+            );
         }
+
         // `ps` also shows times and sizes: a number may be in any line.
         let is_word = |text: &Vec<Option<char>>| text.iter().flatten().any(|c| c.is_alphabetic());
         if !texts.iter().all(is_word) {
@@ -489,34 +539,38 @@ impl Pattern {
     fn matches(&self, line: &str) -> bool {
         let line = if self.ignores_case { line.to_lowercase() } else { line.to_owned() };
         let line: Vec<char> = line.chars().collect();
-        let is_there = |text: &Vec<Option<char>>| {
-            let same = |(own, letter): (&Option<char>, &char)| own.is_none_or(|own| own == *letter);
-            text.is_empty() || line.windows(text.len()).any(|part| text.iter().zip(part).all(same))
+        let is_in_line = |text: &Vec<Option<char>>| {
+            let matches_letter = |(expected, letter): (&Option<char>, &char)| {
+                expected.is_none_or(|expected| expected == *letter)
+            };
+            text.is_empty()
+                || line.windows(text.len()).any(|part| text.iter().zip(part).all(matches_letter))
         };
-        self.texts.iter().any(is_there)
+        self.texts.iter().any(is_in_line)
     }
 }
 
 /// Parses a pattern into literal alternatives; `None` if it is a more complex regular expression.
-fn parse_alternatives(pattern: &str, form: PatternSyntax) -> Option<Vec<Vec<Option<char>>>> {
+fn parse_alternatives(pattern: &str, syntax: PatternSyntax) -> Option<Vec<Vec<Option<char>>>> {
     let mut texts = vec![Vec::new()];
     let mut letters = pattern.chars();
     while let Some(letter) = letters.next() {
-        let (letter, is_plain) = match letter {
-            '\\' if form != PatternSyntax::Fixed => (letters.next()?, false),
+        let (letter, is_unescaped) = match letter {
+            '\\' if syntax != PatternSyntax::Fixed => (letters.next()?, false),
             _ => (letter, true),
         };
-        let is_special = match (letter, form) {
+        let is_special = match (letter, syntax) {
             ('\n', _) => true,
             (_, PatternSyntax::Fixed) => false,
-            ('.' | '*' | '[' | '^' | '$', _) => is_plain,
-            ('|' | '+' | '?' | '(' | ')' | '{' | '}', PatternSyntax::Extended) => is_plain,
+            ('.' | '*' | '[' | '^' | '$', _) => is_unescaped,
+            ('|' | '+' | '?' | '(' | ')' | '{' | '}', PatternSyntax::Extended) => is_unescaped,
             // In a basic expression these are special behind a backslash.
-            ('|' | '+' | '?' | '(' | ')' | '{' | '}', PatternSyntax::Basic) => !is_plain,
+            ('|' | '+' | '?' | '(' | ')' | '{' | '}', PatternSyntax::Basic) => !is_unescaped,
             ('-' | '/' | ']' | '\\' | ' ' | '_', _) => false,
             // `\b`, `\w`
-            _ => !is_plain,
+            _ => !is_unescaped,
         };
+
         match letter {
             '|' | '\n' if is_special => texts.push(Vec::new()),
             '.' if is_special => texts.last_mut()?.push(None),
@@ -641,7 +695,8 @@ mod tests {
     fn the_vendors_scripts_and_common_ones_are_understood() {
         for (script, ended) in [
             (
-                "#!/bin/sh\n# ps -ef | grep nothing\nps -ef | grep dolphindb | grep -v grep | grep $USER | awk '{print $2}' | xargs kill -TERM\n",
+                "#!/bin/sh\n# ps -ef | grep nothing\nps -ef | grep dolphindb | grep -v grep | \
+                 grep $USER | awk '{print $2}' | xargs kill -TERM\n",
                 "12",
             ),
             (
@@ -658,12 +713,14 @@ mod tests {
             ("kill -s TERM `ps aux | grep -i DOLPHIN | awk '{print \\$2}'`", "1234"),
             (". /etc/profile\nfor p in $(ps -ef | grep vi); do\n  kill $p\ndone", "3"),
             (
-                "PIDS=\"$(ps -ef | grep /two)\"\n[ -z \"$PIDS\" ] && exit 0\necho $PIDS | xargs kill",
+                "PIDS=\"$(ps -ef | grep /two)\"\n[ -z \"$PIDS\" ] && exit 0\necho $PIDS | xargs \
+                 kill",
                 "4",
             ),
             ("ps -ef | grep -E 'vi|two' | while read -r p; do kill $p; done", "34"),
             (
-                "ps -ef | grep vi | xargs kill\nwhile ps -ef | grep -v grep | grep 'v[i]'; do sleep 1; done",
+                "ps -ef | grep vi | xargs kill\nwhile ps -ef | grep -v grep | grep 'v[i]'; do \
+                 sleep 1; done",
                 "3",
             ),
             ("cat <<E\nStopping: don't wait\nE\nps -ef | grep vi | xargs kill", "3"),

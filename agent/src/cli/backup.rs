@@ -56,12 +56,12 @@ pub(super) enum BackupCommand {
     Move(MoveArgs),
 }
 
-pub(super) fn run(verb: &BackupCommand) -> Result<(), CliError> {
-    match verb {
+pub(super) fn run(command: &BackupCommand) -> Result<(), CliError> {
+    match command {
         BackupCommand::List { chosen, json } => list(chosen, *json),
         BackupCommand::Verify { names, chosen } => verify(names, chosen),
-        BackupCommand::Restore(what) => restore(what),
-        BackupCommand::Move(asked) => move_backups(asked),
+        BackupCommand::Restore(args) => restore(args),
+        BackupCommand::Move(args) => move_backups(args),
     }
 }
 
@@ -71,70 +71,73 @@ fn backup_error(error: &Error) -> CliError {
     CliError::refused(if is_missing { Code::NoSuchObject } else { error.code() }, error)
 }
 
-fn list(chosen: &InstallationArgs, as_json: bool) -> Result<(), CliError> {
-    let (_, installation) = select_installation(chosen)?;
+fn list(args: &InstallationArgs, as_json: bool) -> Result<(), CliError> {
+    let (_, installation) = select_installation(args)?;
     let store = BackupStore { disk: &RealDisk, folder: &installation.backup_dir };
-    let all = store.list().map_err(|e| backup_error(&e))?;
+    let listings = store.list().map_err(|e| backup_error(&e))?;
     if as_json {
-        let lines: Vec<_> = all.iter().map(listing_to_json).collect();
+        let lines: Vec<_> = listings.iter().map(listing_to_json).collect();
         return print_json(&json!(lines));
     }
+
     let mut out = plain_output();
-    for one in &all {
-        match &one.state {
+    for listing in &listings {
+        match &listing.state {
             Ok(header) => {
                 let bytes: u64 = header.parts.iter().map(|part| part.bytes).sum();
                 let from = header.from.as_ref().map_or_else(|| "?".to_owned(), ToString::to_string);
                 writeln!(
                     out,
                     "{}  {from} to {}  rollout {}  {}",
-                    one.name,
+                    listing.name,
                     header.to,
                     header.rollout,
                     text::format_bytes(bytes)
                 )?;
             }
-            Err(e) => writeln!(out, "{}  NOT GOOD: {}", one.name, error_chain(e))?,
+            Err(e) => writeln!(out, "{}  NOT GOOD: {}", listing.name, error_chain(e))?,
         }
     }
     Ok(())
 }
 
-fn listing_to_json(one: &BackupListing) -> serde_json::Value {
-    match &one.state {
-        Ok(header) => json!({ "name": one.name, "good": true, "backup": header }),
-        Err(e) => json!({ "name": one.name, "good": false, "why": error_chain(e) }),
+fn listing_to_json(listing: &BackupListing) -> serde_json::Value {
+    match &listing.state {
+        Ok(header) => json!({ "name": listing.name, "good": true, "backup": header }),
+        Err(e) => json!({ "name": listing.name, "good": false, "why": error_chain(e) }),
     }
 }
 
-fn verify(names: &[String], chosen: &InstallationArgs) -> Result<(), CliError> {
-    let (_, installation) = select_installation(chosen)?;
+fn verify(names: &[String], args: &InstallationArgs) -> Result<(), CliError> {
+    let (_, installation) = select_installation(args)?;
     let store = BackupStore { disk: &RealDisk, folder: &installation.backup_dir };
     let names = if names.is_empty() {
-        let all = store.list().map_err(|e| backup_error(&e))?;
-        all.into_iter().map(|one| one.name).collect()
+        let listings = store.list().map_err(|e| backup_error(&e))?;
+        listings.into_iter().map(|listing| listing.name).collect()
     } else {
         names.to_vec()
     };
+
     let mut out = plain_output();
-    let mut first_bad = None;
+    let mut first_error = None;
     for name in &names {
         match store.verify(name, &IoControl::default()) {
-            Ok(seen) => {
-                let size = text::format_bytes(seen.bytes);
-                writeln!(out, "{name}  good: {} files, {size}", seen.files)?;
+            Ok(totals) => {
+                let size = text::format_bytes(totals.bytes);
+                writeln!(out, "{name}  good: {} files, {size}", totals.files)?;
             }
-            Err(e) => {
-                writeln!(out, "{name}  NOT GOOD: {}", error_chain(&e))?;
-                first_bad.get_or_insert_with(|| backup_error(&e));
+            Err(error) => {
+                writeln!(out, "{name}  NOT GOOD: {}", error_chain(&error))?;
+                first_error.get_or_insert_with(|| backup_error(&error));
             }
         }
     }
-    match first_bad {
-        Some(bad) => Err(bad),
+
+    match first_error {
+        Some(error) => Err(error),
         None if names.is_empty() => {
-            let words = format!("there is no backup in `{}`", installation.backup_dir.display());
-            Err(CliError { exit: 1, code: Some(Code::NoSuchObject), words })
+            let message = format!("there is no backup in `{}`", installation.backup_dir.display());
+            Err(CliError { exit: 1, code: Some(Code::NoSuchObject), message })
         }
         None => Ok(()),
     }
@@ -162,28 +165,30 @@ pub(super) struct RestoreArgs {
 }
 
 /// Restores a backup and prints the destinations.
-fn restore(what: &RestoreArgs) -> Result<(), CliError> {
-    let (settings, installation) = select_installation(&what.chosen)?;
+fn restore(args: &RestoreArgs) -> Result<(), CliError> {
+    let (settings, installation) = select_installation(&args.chosen)?;
     let store = BackupStore { disk: &RealDisk, folder: &installation.backup_dir };
     let control = IoControl::default();
     let open = |store: &BackupStore<'_>, name: &str| {
-        let mut person = Terminal { asks: !what.yes && command_line::is_interactive() };
-        what.confirm_and_sanitize(store.open(name)?, &settings, &installation, &mut person)
+        let mut prompter = Terminal { asks: !args.yes && command_line::is_interactive() };
+        args.confirm_and_sanitize(store.open(name)?, &settings, &installation, &mut prompter)
     };
-    let restored = if let Some(folder) = &what.to {
-        let backup = open(&store, &what.name).map_err(|e| backup_error(&e))?;
-        let restored = store.restore_to(&backup, &what.parts, folder, &control);
-        restored.map_err(|e| backup_error(&e))?
+
+    let paths = if let Some(folder) = &args.to {
+        let backup = open(&store, &args.name).map_err(|e| backup_error(&e))?;
+        let result = store.restore_to(&backup, &args.parts, folder, &control);
+        result.map_err(|e| backup_error(&e))?
     } else {
         writeln!(
             io::stderr(),
             "{}",
             grayfin_language::translate(&format!("warning: {STALE_METADATA}"))
         )?;
+
         let state =
             ledger::peek(&settings.state_dir).map_err(|e| CliError::refused(e.code(), &e))?;
         let lock = state.lock.filter(|lock| lock.cluster == installation.cluster);
-        let how = RestoreContext {
+        let ctx = RestoreContext {
             disk: &RealDisk,
             control: &control,
             installation: &installation,
@@ -191,14 +196,15 @@ fn restore(what: &RestoreArgs) -> Result<(), CliError> {
             at_work: lock.is_some_and(|lock| !matches!(lock.phase, Phase::Ended(_))),
             open: &open,
         };
-        restore_in_place(&how, &what.name, &what.parts).map_err(|e| CliError {
+        restore_in_place(&ctx, &args.name, &args.parts).map_err(|error| CliError {
             exit: 1,
-            code: Some(e.code),
-            words: e.message,
+            code: Some(error.code),
+            message: error.message,
         })?
     };
+
     let mut out = plain_output();
-    for path in restored {
+    for path in paths {
         writeln!(out, "{}", path.display())?;
     }
 
@@ -206,8 +212,8 @@ fn restore(what: &RestoreArgs) -> Result<(), CliError> {
 }
 
 impl RestoreArgs {
-    /// Returns the backup, sanitized for a restore. Asks for confirmation unless only the host agent can have written
-    /// it.
+    /// Returns the backup, sanitized for a restore. Asks for confirmation unless only the host
+    /// agent can have written it.
     fn confirm_and_sanitize(
         &self,
         backup: Backup,
@@ -216,42 +222,48 @@ impl RestoreArgs {
         prompter: &mut impl Prompter,
     ) -> Result<Backup, Error> {
         // An unreadable ledger vouches for no backup.
-        let is_ours =
+        let is_in_ledger =
             ledger::has_taken_backup(&settings.state_dir, &backup.digest).unwrap_or(false);
-        let Some(doubt) = (!is_ours).then(|| backup.tamper_risk()).flatten() else {
+        let Some(risk) = (!is_in_ledger).then(|| backup.tamper_risk()).flatten() else {
             return Ok(backup.without_privileges());
         };
+
         let name = &self.name;
         let refused = |why: String| Error::Doubtful { name: name.clone(), why };
         let owner = ddb_account(installation).map_err(|why| {
             refused(format!(
-                "as whom it would be written is unknown: {why}. Name the account with `user` in agent.toml"
+                "as whom it would be written is unknown: {why}. Name the account with `user` in \
+                 agent.toml"
             ))
         })?;
         let writes = backup.planned_writes(&self.parts, self.in_place)?;
         if self.in_place {
             backup.check_destinations(&writes, owner.uid, &installation.server_dir)?;
         }
-        let whose = user_name(owner.uid).unwrap_or_else(|| format!("user {}", owner.uid));
+
+        let account = user_name(owner.uid).unwrap_or_else(|| format!("user {}", owner.uid));
         prompter.print(&format!(
-            "Somebody else may have made or changed `{name}`: {doubt}, and the ledger does not know this backup. It \
-             would write, as {whose}:"
+            "Somebody else may have made or changed `{name}`: {risk}, and the ledger does not \
+             know this backup. It would write, as {account}:"
         ));
-        for one in &writes {
-            let place = self.to.as_ref().map_or_else(|| one.place.clone(), |to| to.join(&one.id));
-            let (files, size) = (pluralize(one.files, "file"), text::format_bytes(one.bytes));
-            prompter.print(&format!("  {}  {files}, {size}", place.display()));
+        for write in &writes {
+            let destination =
+                self.to.as_ref().map_or_else(|| write.place.clone(), |to| to.join(&write.id));
+            let files = pluralize(write.files, "file");
+            let size = text::format_bytes(write.bytes);
+            prompter.print(&format!("  {}  {files}, {size}", destination.display()));
         }
+
         if !self.yes {
             if !prompter.is_interactive() {
                 return Err(refused(format!(
-                    "{doubt}, and the ledger does not know this backup. Nobody can be asked here: add `--yes` if you \
-                     know that it is good"
+                    "{risk}, and the ledger does not know this backup. Nobody can be asked here: \
+                     add `--yes` if you know that it is good"
                 )));
             }
             let answer =
                 confirm_default_no(prompter, "Do you know that it is good, and want it written?");
-            if !answer.map_err(|failure| refused(failure.words))? {
+            if !answer.map_err(|failure| refused(failure.message))? {
                 return Err(refused("nothing was changed".to_owned()));
             }
         }
@@ -264,9 +276,9 @@ fn ddb_account(installation: &Installation) -> Result<Owner, String> {
     if let Some(name) = &installation.user {
         return Owner::from_name(name).map_err(|e| error_chain(&e));
     }
-    let held = installation.server_dir.join(HELD).join(&installation.executable);
+    let held_path = installation.server_dir.join(HELD).join(&installation.executable);
     let owner =
-        Owner::from_file(&installation.executable_path()).or_else(|_| Owner::from_file(&held));
+        Owner::from_file(&installation.executable_path()).or_else(|_| Owner::from_file(&held_path));
     owner.map_err(|e| error_chain(&e))
 }
 
@@ -284,63 +296,67 @@ pub(super) struct MoveArgs {
 fn move_backups(args: &MoveArgs) -> Result<(), CliError> {
     let (settings, installation) = select_installation(&args.chosen)?;
     request::ensure_nothing_open(&settings)?;
-    let new = absolute_path(args.to.as_deref())?
+    let new_dir = absolute_path(args.to.as_deref())?
         .unwrap_or_else(|| default_cluster_dir(&settings, &installation));
-    let old = &installation.backup_dir;
-    let refused = |words: String| CliError { exit: 1, code: Some(Code::BackupsExposed), words };
-    if new == *old {
+    let old_dir = &installation.backup_dir;
+
+    let refused =
+        |words: String| CliError { exit: 1, code: Some(Code::BackupsExposed), message: words };
+    if new_dir == *old_dir {
         return Err(refused(format!(
             "backups go to `{}` already: name another directory",
-            new.display()
+            new_dir.display()
         )));
     }
-    let part = find_untrusted_dir(&new)
-        .map_err(|e| CliError::usage(None, format!("inspect `{}`: {e}", new.display())))?;
-    if let Some(part) = part {
-        let words = format!(
+    let untrusted = find_untrusted_dir(&new_dir)
+        .map_err(|e| CliError::usage(None, format!("inspect `{}`: {e}", new_dir.display())))?;
+    if let Some(component) = untrusted {
+        let message = format!(
             "accounts other than root can change `{}`: name a directory that only root can change",
-            part.display()
+            component.display()
         );
-        return Err(refused(words));
+        return Err(refused(message));
     }
-    let text = files::read_text(&settings.file, u64::MAX).ok().flatten().map(|read| read.text);
-    let text = text.and_then(|text| with_backup_dir(&text, &installation, &new));
+
+    let text = files::read_text(&settings.file, u64::MAX).ok().flatten().map(|file| file.text);
+    let text = text.and_then(|text| with_backup_dir(&text, &installation, &new_dir));
     let text = text.ok_or_else(|| {
-        let words = format!("`{}` cannot be changed here", settings.file.display());
-        CliError::usage(Some(Code::ConfigUnreadable), words)
+        let message = format!("`{}` cannot be changed here", settings.file.display());
+        CliError::usage(Some(Code::ConfigUnreadable), message)
     })?;
     AgentConfig::parse(&settings.file, &text)
         .map_err(|e| CliError::usage(Some(e.code()), error_chain(&e)))?;
-    create_dirs_durably(&RealDisk, &new, 0o700)
+    create_dirs_durably(&RealDisk, &new_dir, 0o700)
         .map_err(|e| CliError::usage(None, error_chain(&e)))?;
 
-    let running = Some(SERVICE).filter(|it| settings.file == Path::new(CONFIG) && it.is_active());
-    let stopped = running.map_or(Ok(()), |service| service.stop());
-    stopped
+    let active_service =
+        Some(SERVICE).filter(|it| settings.file == Path::new(CONFIG) && it.is_active());
+    let stop_result = active_service.map_or(Ok(()), |service| service.stop());
+    stop_result
         .map_err(|e| CliError::internal(error_chain(&e)))
         // A rollout may have begun meanwhile: its backup is in the old directory.
         .and_then(|()| request::ensure_nothing_open(&settings))
         .and_then(|()| {
-            let mut written = FileTransaction::default();
-            written.write_secret(&settings.file, &text)?;
-            written.commit();
+            let mut transaction = FileTransaction::default();
+            transaction.write_secret(&settings.file, &text)?;
+            transaction.commit();
             Ok(())
         })
-        .map_err(|failure| restart_after_failure(running, failure))?;
-    if let Some(service) = running {
+        .map_err(|failure| restart_after_failure(active_service, failure))?;
+    if let Some(service) = active_service {
         service.start().map_err(|e| CliError::internal(error_chain(&e)))?;
     }
 
     let mut out = plain_output();
-    writeln!(out, "Backups of `{}` go to {} now.", installation.cluster, new.display())?;
-    if running.is_none() {
+    writeln!(out, "Backups of `{}` go to {} now.", installation.cluster, new_dir.display())?;
+    if active_service.is_none() {
         writeln!(out, "Restart the host agent: it uses the old directory until then.")?;
     }
-    if old.entry_exists() {
+    if old_dir.entry_exists() {
         writeln!(
             out,
             "Those that exist stay in {}: remove it when nobody needs them.",
-            old.display()
+            old_dir.display()
         )?;
     }
     Ok(())
@@ -366,12 +382,13 @@ struct BackupLocation {
 }
 
 /// Replaces `backup_dir` in a configuration, preserving the rest of the text.
-fn with_backup_dir(text: &str, installation: &Installation, new: &Path) -> Option<String> {
-    let named: InstallationArg = toml::from_str(text).ok()?;
-    let ours = named.installation.iter().find(|it| it.cluster == installation.cluster.as_str())?;
-    let Range { start, end } = ours.backup_dir.span();
+fn with_backup_dir(text: &str, installation: &Installation, new_dir: &Path) -> Option<String> {
+    let config: InstallationArg = toml::from_str(text).ok()?;
+    let location =
+        config.installation.iter().find(|it| it.cluster == installation.cluster.as_str())?;
+    let Range { start, end } = location.backup_dir.span();
     let (before, after) = (text.get(..start)?, text.get(end..)?);
-    Some(format!("{before}{}{after}", Value::from(new.to_str()?)))
+    Some(format!("{before}{}{after}", Value::from(new_dir.to_str()?)))
 }
 
 #[cfg(test)]

@@ -35,7 +35,8 @@ use crate::{
 pub(super) struct DoctorArgs {
     #[command(flatten)]
     chosen: InstallationArgs,
-    /// Read the configuration and the plugins of a DolphinDB server directory; nothing needs to run
+    /// Read the configuration and the plugins of a DolphinDB server directory; nothing needs to
+    /// run
     #[arg(long, value_name = "DIR", conflicts_with_all = ["cluster", "report", "replay"])]
     files: Option<PathBuf>,
     /// Also assess an upgrade from this version; the exit codes are then those of `grayfin assess`
@@ -56,15 +57,15 @@ pub(super) struct DoctorArgs {
 }
 
 /// Runs the diagnosis and prints the findings.
-pub(super) fn doctor(ask: &DoctorArgs) -> Result<(), CliError> {
-    match (&ask.files, &ask.replay) {
-        (Some(folder), _) => inspect_files(folder, ask),
+pub(super) fn doctor(args: &DoctorArgs) -> Result<(), CliError> {
+    match (&args.files, &args.replay) {
+        (Some(folder), _) => inspect_files(folder, args),
         (None, Some(file)) => {
-            let record =
+            let report =
                 doctor::read_report(file).map_err(|e| CliError::usage(None, error_chain(&e)))?;
-            print_findings(&Findings::from_report(&record), ask.json)
+            print_findings(&Findings::from_report(&report), args.json)
         }
-        (None, None) => run_doctor(ask),
+        (None, None) => run_doctor(args),
     }
 }
 
@@ -87,33 +88,35 @@ fn inspect_files(folder: &Path, args: &DoctorArgs) -> Result<(), CliError> {
         Some(assessment) if !assessment.complete => 3,
         Some(_) | None => return Ok(()),
     };
-    Err(CliError { exit, code: None, words: String::new() })
+    Err(CliError { exit, code: None, message: String::new() })
 }
 
-fn run_doctor(ask: &DoctorArgs) -> Result<(), CliError> {
-    let (settings, installation) = select_installation(&ask.chosen).map_err(|mut bad| {
-        if !ask.chosen.config.file().exists() {
-            bad.words.push_str(
+fn run_doctor(args: &DoctorArgs) -> Result<(), CliError> {
+    let (settings, installation) = select_installation(&args.chosen).map_err(|mut error| {
+        if !args.chosen.config.file().exists() {
+            error.message.push_str(
                 ". Before that, `grayfin-agent doctor --files DIR` reads DolphinDB's own files",
             );
         }
-        bad
+        error
     })?;
-    if let Some(file) = &ask.report {
+    if let Some(file) = &args.report {
         doctor::ensure_new(file).map_err(|e| CliError::usage(None, error_chain(&e)))?;
     }
+
     let cluster = installation.cluster.clone();
     let prober = crate::terminal::build_prober(&settings, &installation)?;
     let runtime = command_runtime()?;
     // It can take a minute where there are many chunks.
-    if !ask.json {
+    if !args.json {
         writeln!(io::stderr(), "Probing {cluster}; nothing is changed.")?;
     }
-    let record = runtime.block_on(DoctorReport::diagnose(&prober));
-    let shown = print_findings(&Findings::from_report(&record), ask.json);
-    if let Some(file) = &ask.report {
+    let report = runtime.block_on(DoctorReport::diagnose(&prober));
+
+    let verdict = print_findings(&Findings::from_report(&report), args.json);
+    if let Some(file) = &args.report {
         let users = prober.pool().credentials().users();
-        doctor::write_report(file, &record, &users)
+        doctor::write_report(file, &report, &users)
             .map_err(|e| CliError::internal(error_chain(&e)))?;
         writeln!(
             io::stderr(),
@@ -121,7 +124,7 @@ fn run_doctor(ask: &DoctorArgs) -> Result<(), CliError> {
             file.display()
         )?;
     }
-    shown
+    verdict
 }
 
 /// Prints the findings; fails if a rollout cannot rely on all of them.
@@ -134,9 +137,11 @@ fn print_findings(findings: &Findings, as_json: bool) -> Result<(), CliError> {
     if findings.well {
         return Ok(());
     }
-    let (bad, all) = (findings.failed_rows().count(), findings.rows.len());
-    let words = format!("{bad} of {all} checks failed: no rollout can start before they pass");
-    Err(CliError { exit: 1, code: None, words })
+    let failed = findings.failed_rows().count();
+    let total = findings.rows.len();
+    let message =
+        format!("{failed} of {total} checks failed: no rollout can start before they pass");
+    Err(CliError { exit: 1, code: None, message })
 }
 
 /// What to do about the canary.
@@ -155,42 +160,47 @@ pub(super) enum CanaryCommand {
     },
 }
 
-pub(super) fn run_canary(verb: &CanaryCommand) -> Result<(), CliError> {
-    let CanaryCommand::Check { chosen, rollout, json } = verb;
+pub(super) fn run_canary(command: &CanaryCommand) -> Result<(), CliError> {
+    let CanaryCommand::Check { chosen, rollout, json } = command;
     let (settings, installation) = select_installation(chosen)?;
     let cluster = &installation.cluster;
     let newest = || newest_rollout(&settings.state_dir, cluster);
     let Some(rollout) = rollout.clone().or_else(newest) else {
-        let words = format!("this host has no journal of a canary of `{cluster}`");
-        return Err(CliError { exit: 1, code: Some(Code::NoSuchObject), words });
+        let message = format!("this host has no journal of a canary of `{cluster}`");
+        return Err(CliError { exit: 1, code: Some(Code::NoSuchObject), message });
     };
     // Without a journal nothing is checked, and that must not look like "0 lost".
     if !settings.state_dir.join("canary").join(cluster.as_str()).join(rollout.as_str()).exists() {
-        let words = format!(
-            "this host has no journal of rollout {rollout}: it keeps only those of the last rollout whose canary wrote from here"
+        let message = format!(
+            "this host has no journal of rollout {rollout}: it keeps only those of the last \
+             rollout whose canary wrote from here"
         );
-        return Err(CliError { exit: 1, code: Some(Code::NoSuchObject), words });
+        return Err(CliError { exit: 1, code: Some(Code::NoSuchObject), message });
     }
-    let held = ledger::peek(&settings.state_dir)
+
+    let is_locked = ledger::peek(&settings.state_dir)
         .map_err(|e| CliError::refused(e.code(), &e))?
         .lock
         .is_some();
     let (reports, _unused) = mpsc::channel(1);
     let sites = build_probers(&settings)?.into_iter().map(|(cluster, prober)| {
-        (cluster, CanaryCluster::new(prober, CanaryTimeouts::default(), move || held))
+        (cluster, CanaryCluster::new(prober, CanaryTimeouts::default(), move || is_locked))
     });
     let canaries =
         Canaries::new(settings.host.clone(), &settings.state_dir, sites.collect(), reports);
+
     // The epochs and the table come from the journals, not from this order.
     let order = CanaryOrder::new(rollout.clone(), 0, CanarySpec::Off);
     let runtime = command_runtime()?;
     let status = runtime.block_on(canaries.check(cluster, &order));
     if runtime.block_on(canaries.is_superseded(cluster, &rollout, &status)) {
-        let words = format!(
-            "this host has no journal of the canary's present rows: those of rollout {rollout} were removed when a later rollout began"
+        let message = format!(
+            "this host has no journal of the canary's present rows: those of rollout {rollout} \
+             were removed when a later rollout began"
         );
-        return Err(CliError { exit: 1, code: Some(Code::NoSuchObject), words });
+        return Err(CliError { exit: 1, code: Some(Code::NoSuchObject), message });
     }
+
     print_canary_status(&rollout, &status, *json)?;
     canary_verdict(&status)
 }
@@ -203,6 +213,7 @@ fn print_canary_status(
     if as_json {
         return print_json(&json!({ "rollout": rollout, "canary": status }));
     }
+
     let mut out = plain_output();
     writeln!(
         out,
@@ -214,8 +225,10 @@ fn print_canary_status(
         status.duplicates,
         status.unknown
     )?;
+
     for engine in status.engines.iter().filter(|_| status.engines.len() > 1) {
-        let (name, rows) = (&engine.engine, engine.acknowledged);
+        let name = &engine.engine;
+        let rows = engine.acknowledged;
         writeln!(
             out,
             "  {name}: {rows} acknowledged, {} found, {} lost",
@@ -230,11 +243,11 @@ fn print_canary_status(
 
 fn canary_verdict(status: &CanaryStatus) -> Result<(), CliError> {
     if status.lost > 0 {
-        let words = format!("{} acknowledged rows of the canary are missing", status.lost);
-        return Err(CliError { exit: 1, code: Some(Code::CanaryLoss), words });
+        let message = format!("{} acknowledged rows of the canary are missing", status.lost);
+        return Err(CliError { exit: 1, code: Some(Code::CanaryLoss), message });
     }
     match &status.problem {
-        Some(why) => Err(CliError { exit: 1, code: Some(Code::CanaryDown), words: why.clone() }),
+        Some(why) => Err(CliError { exit: 1, code: Some(Code::CanaryDown), message: why.clone() }),
         None => Ok(()),
     }
 }
@@ -247,9 +260,9 @@ fn newest_rollout(state_dir: &Path, cluster: &ClusterId) -> Option<RolloutId> {
         let Ok(id) = rollout.file_name().to_string_lossy().parse::<RolloutId>() else { continue };
         let Ok(journals) = std::fs::read_dir(rollout.path()) else { continue };
         for journal in journals.flatten() {
-            let Ok(at) = journal.metadata().and_then(|m| m.modified()) else { continue };
-            if newest.as_ref().is_none_or(|(before, _)| at > *before) {
-                newest = Some((at, id.clone()));
+            let Ok(modified_at) = journal.metadata().and_then(|m| m.modified()) else { continue };
+            if newest.as_ref().is_none_or(|(newest_at, _)| modified_at > *newest_at) {
+                newest = Some((modified_at, id.clone()));
             }
         }
     }
@@ -275,7 +288,11 @@ mod tests {
             json: false,
         };
         let refused = doctor(&ask).unwrap_err();
-        assert!(refused.words.contains("`grayfin-agent join`"), "{}", refused.words);
-        assert!(refused.words.contains("`grayfin-agent doctor --files DIR`"), "{}", refused.words);
+        assert!(refused.message.contains("`grayfin-agent join`"), "{}", refused.message);
+        assert!(
+            refused.message.contains("`grayfin-agent doctor --files DIR`"),
+            "{}",
+            refused.message
+        );
     }
 }

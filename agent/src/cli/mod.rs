@@ -43,7 +43,8 @@ use crate::{
     threads,
 };
 
-/// Grayfin's host agent: watches the DolphinDB nodes on this host, and upgrades them when a rollout says so.
+/// Grayfin's host agent: watches the DolphinDB nodes on this host, and upgrades them when a rollout
+/// says so.
 #[derive(Debug, Parser)]
 #[command(name = "grayfin-agent", version, after_help = EXIT_CODES)]
 pub(crate) struct Cli {
@@ -54,7 +55,7 @@ pub(crate) struct Cli {
 }
 
 const EXIT_CODES: &str = "Exit codes: 0 done; 1 refused or failed; 2 bad command line or \
-    configuration; 70 a fault in Grayfin itself.";
+                          configuration; 70 a fault in Grayfin itself.";
 
 #[derive(Debug, Subcommand)]
 enum Command {
@@ -88,25 +89,27 @@ enum Command {
     Idle(ConfigArg),
 }
 
-/// Runs the command line. `args` starts with the executable's name. `commit` is the one that it was built from.
+/// Runs the command line. `args` starts with the executable's name. `commit` is the one that it was
+/// built from.
 pub fn main(args: impl IntoIterator<Item = OsString>, commit: &str) -> ExitCode {
     let matches = command_line::with_commit(definition(), commit).try_get_matches_from(args);
     let cli = match matches.and_then(|it| <Cli as clap::FromArgMatches>::from_arg_matches(&it)) {
         Ok(cli) => cli,
-        Err(refused) => {
+        Err(error) => {
             // Help and version also arrive as errors; they go to stdout and exit with 0.
-            let exit = if refused.use_stderr() { 2 } else { 0 };
-            drop(suggest_other_binary(refused).print());
+            let exit = if error.use_stderr() { 2 } else { 0 };
+            drop(suggest_other_binary(error).print());
             return exit.into();
         }
     };
+
     // The service's output is a log, which is not translated.
     if !matches!(cli.command, Command::Run(_)) {
         cli.language_option.apply();
     }
     match dispatch(&cli.command) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(failure) if failure.words.is_empty() => failure.exit.into(),
+        Err(failure) if failure.message.is_empty() => failure.exit.into(),
         Err(failure) => {
             drop(writeln!(io::stderr(), "{}", format_for_stderr(&failure.render())));
             failure.exit.into()
@@ -124,16 +127,16 @@ const OF_GRAYFIN: [&str; 8] =
     ["coordinators", "hosts", "package", "plan", "preflight", "rollout", "setup", "token"];
 
 /// Suggests `grayfin` for its subcommands: the parser does not know that there are two binaries.
-fn suggest_other_binary(mut refused: clap::Error) -> clap::Error {
+fn suggest_other_binary(mut error: clap::Error) -> clap::Error {
     use clap::error::{ContextKind, ContextValue};
-    let typed = refused.get(ContextKind::InvalidSubcommand).cloned();
-    if let Some(ContextValue::String(verb)) = typed
+    let subcommand = error.get(ContextKind::InvalidSubcommand).cloned();
+    if let Some(ContextValue::String(verb)) = subcommand
         && OF_GRAYFIN.contains(&verb.as_str())
     {
-        let meant = ContextValue::Strings(vec![format!("grayfin {verb}")]);
-        refused.insert(ContextKind::SuggestedSubcommand, meant);
+        let suggestion = ContextValue::Strings(vec![format!("grayfin {verb}")]);
+        error.insert(ContextKind::SuggestedSubcommand, suggestion);
     }
-    refused
+    error
 }
 
 fn dispatch(command: &Command) -> Result<(), CliError> {
@@ -143,9 +146,9 @@ fn dispatch(command: &Command) -> Result<(), CliError> {
         Command::Join(join) => joining::run(join),
         Command::Leave(leave) => leave::run(leave),
         Command::CheckConfig(config) => check_config(&config.file()),
-        Command::Doctor(ask) => inspect::doctor(ask),
-        Command::Backup(verb) => backup::run(verb),
-        Command::Canary(verb) => inspect::run_canary(verb),
+        Command::Doctor(args) => inspect::doctor(args),
+        Command::Backup(subcommand) => backup::run(subcommand),
+        Command::Canary(subcommand) => inspect::run_canary(subcommand),
         Command::FailPoints => {
             let mut out = io::stdout().lock();
             for name in ledger::fail_points() {
@@ -169,42 +172,46 @@ fn print_json(document: &serde_json::Value) -> Result<(), CliError> {
     Ok(writeln!(io::stdout(), "{}", command_line::sanitize_json(&line))?)
 }
 
-/// The grace period for running tasks at shutdown; then the process exits anyway. The next start resumes from the
-/// ledger.
+/// The grace period for running tasks at shutdown; then the process exits anyway. The next start
+/// resumes from the ledger.
 const SHUTDOWN_MAX: Duration = Duration::from_secs(2);
 
 /// Runs the host agent until a signal or an error ends it.
 fn run_agent(config: &Path) -> Result<(), CliError> {
     logging::init_logging();
-    let usage = |e: Error| CliError::usage(Some(e.code()), error_chain(&e));
-    PsIdentity::current().check().map_err(usage)?;
+    let usage_error = |e: Error| CliError::usage(Some(e.code()), error_chain(&e));
+    PsIdentity::current().check().map_err(usage_error)?;
     let settings = load_config(config)?;
     settings.tls.check().map_err(|e| cert_mismatch(config, &e))?;
-    let generation = settings.check_identity().map_err(usage)?;
+    let generation = settings.check_identity().map_err(usage_error)?;
+
     let runtime =
         threads::build_service_runtime().map_err(|e| crate::terminal::runtime_error(&e))?;
     let settings = Arc::new(settings);
     let probers = build_probers(&settings)?;
-    let ended = runtime.block_on(async {
+
+    let result = runtime.block_on(async {
         let mut terminate = signal(SignalKind::terminate())
             .map_err(|e| CliError::internal(format!("wait for signals: {e}")))?;
         let mut interrupt = signal(SignalKind::interrupt())
             .map_err(|e| CliError::internal(format!("wait for signals: {e}")))?;
         tokio::select! {
-            ended = serve::serve(Arc::clone(&settings), generation, build_backends(&settings, probers)) => {
-                ended.map_err(|e| CliError::refused(e.code(), &e))
+            result = serve::serve(Arc::clone(&settings), generation, build_backends(&settings, probers)) => {
+                result.map_err(|e| CliError::refused(e.code(), &e))
             }
             _ = terminate.recv() => on_shutdown_signal(),
             _ = interrupt.recv() => on_shutdown_signal(),
         }
     });
+
     threads::shut_down_service(runtime, SHUTDOWN_MAX);
-    ended
+    result
 }
 
 fn on_shutdown_signal() -> Result<(), CliError> {
     tracing::info!(
-        "the host agent stops, as a signal asked; DolphinDB's nodes and an open lock stay as they are"
+        "the host agent stops, as a signal asked; DolphinDB's nodes and an open lock stay as they \
+         are"
     );
     Ok(())
 }
@@ -223,16 +230,18 @@ fn build_backends(
         let nodes: Arc<dyn NodeControl> = Arc::new(ProbedNodes::new(prober.clone()));
         (cluster.clone(), nodes)
     });
-    let look = Probers::new(probers.clone());
-    let (host, state_dir) = (settings.host.clone(), settings.state_dir.clone());
+    let fact_source = Probers::new(probers.clone());
+    let host = settings.host.clone();
+    let state_dir = settings.state_dir.clone();
+
     Backends {
         executor: Arc::new(HostSteps::new(nodes.collect())),
-        look: Arc::new(look),
+        prober: Arc::new(fact_source),
         canary: move |ledger: &Arc<Ledger>, reports| {
             let sites = probers.into_iter().map(|(cluster, prober)| {
                 let ledger = Arc::clone(ledger);
-                let held = move || ledger.state(|state| state.lock.is_some());
-                (cluster, CanaryCluster::new(prober, CanaryTimeouts::default(), held))
+                let is_locked = move || ledger.state(|state| state.lock.is_some());
+                (cluster, CanaryCluster::new(prober, CanaryTimeouts::default(), is_locked))
             });
             Canaries::new(host, &state_dir, sites.collect(), reports)
         },
@@ -241,39 +250,43 @@ fn build_backends(
 
 /// Prints the effective configuration, warns about what is missing, and fails on what cannot work.
 fn check_config(file: &Path) -> Result<(), CliError> {
-    let bad = |e: Error| CliError::usage(Some(e.code()), error_chain(&e));
+    let usage_error = |e: Error| CliError::usage(Some(e.code()), error_chain(&e));
     let settings = load_config(file)?;
-    PsIdentity::current().check().map_err(bad)?;
+    PsIdentity::current().check().map_err(usage_error)?;
     settings.tls.check().map_err(|e| cert_mismatch(file, &e))?;
-    let generation = settings.check_identity().map_err(bad)?;
+    let generation = settings.check_identity().map_err(usage_error)?;
+
     let mut out = plain_output();
     writeln!(out, "host {} generation {generation}", settings.host)?;
     writeln!(out, "state_dir {}", settings.state_dir.display())?;
     writeln!(out, "coordinators {}", settings.coordinators.join(" "))?;
-    for one in &settings.installations {
-        print_installation(&mut out, one)?;
+    for installation in &settings.installations {
+        print_installation(&mut out, installation)?;
     }
     out.flush()?;
+
     // Only warnings: a host may be checked before DolphinDB is installed.
-    for one in &settings.installations {
-        for path in [one.executable_path(), one.work_dir.clone()] {
+    for installation in &settings.installations {
+        for path in [installation.executable_path(), installation.work_dir.clone()] {
             if !path.exists() {
                 warn(&format!("`{}` does not exist", path.display()));
             }
         }
-        if let Some(exposed) = exposed_backups(one) {
-            warn(&format!("`backup_dir` of `{}`: {}", one.cluster, exposed.detail));
+        if let Some(problem) = exposed_backups(installation) {
+            warn(&format!("`backup_dir` of `{}`: {}", installation.cluster, problem.detail));
         }
-        if let Some(Err(unknown)) = one.user.as_deref().map(Owner::from_name) {
-            warn(&format!("`user` of `{}`: {}", one.cluster, error_chain(&unknown)));
+        if let Some(Err(error)) = installation.user.as_deref().map(Owner::from_name) {
+            warn(&format!("`user` of `{}`: {}", installation.cluster, error_chain(&error)));
         }
-        let credentials = Credentials::new(one.credentials_file.clone());
+        let credentials = Credentials::new(installation.credentials_file.clone());
         credentials.refresh();
-        if let Some(complaint) = credentials.load_error() {
-            warn(&format!("the accounts of `{}` cannot be used: {complaint}", one.cluster));
+        if let Some(error) = credentials.load_error() {
+            warn(&format!("the accounts of `{}` cannot be used: {error}", installation.cluster));
         }
     }
-    let (validity, now_ms) = (settings.tls.validity(), system_ms());
+
+    let validity = settings.tls.validity();
+    let now_ms = system_ms();
     if let Some(validity) = validity.ok().filter(|validity| validity.is_renewal_due(now_ms)) {
         let cert = settings.tls.cert.display();
         warn(&if validity.until_ms <= now_ms {
@@ -285,57 +298,64 @@ fn check_config(file: &Path) -> Result<(), CliError> {
             format!("`{cert}` expires in {} days", validity.days_left(now_ms))
         });
     }
+
     check_coordinators(&settings, &mut out)
 }
 
-fn print_installation(out: &mut impl Write, one: &Installation) -> io::Result<()> {
-    writeln!(out, "installation of {}:", one.cluster)?;
-    writeln!(out, "  executable {}", one.executable_path().display())?;
-    writeln!(out, "  work_dir {}", one.work_dir.display())?;
-    writeln!(out, "  package_dir {}", one.package_dir.display())?;
-    writeln!(out, "  backup_dir {}", one.backup_dir.display())?;
-    writeln!(out, "  credentials_file {}", one.credentials_file.display())?;
-    writeln!(out, "  upgrade_script {}", one.upgrade_script.display())?;
-    writeln!(out, "  start_controller {}", one.start_controller.join(" "))?;
-    writeln!(out, "  start_ddb_agent {}", one.start_ddb_agent.join(" "))?;
-    writeln!(out, "  stop {:?}", one.stop)?;
-    for (whose, unit) in &one.units.names {
-        writeln!(out, "  unit of {whose}: {unit}")?;
+fn print_installation(out: &mut impl Write, installation: &Installation) -> io::Result<()> {
+    writeln!(out, "installation of {}:", installation.cluster)?;
+    writeln!(out, "  executable {}", installation.executable_path().display())?;
+    writeln!(out, "  work_dir {}", installation.work_dir.display())?;
+    writeln!(out, "  package_dir {}", installation.package_dir.display())?;
+    writeln!(out, "  backup_dir {}", installation.backup_dir.display())?;
+    writeln!(out, "  credentials_file {}", installation.credentials_file.display())?;
+    writeln!(out, "  upgrade_script {}", installation.upgrade_script.display())?;
+    writeln!(out, "  start_controller {}", installation.start_controller.join(" "))?;
+    writeln!(out, "  start_ddb_agent {}", installation.start_ddb_agent.join(" "))?;
+    writeln!(out, "  stop {:?}", installation.stop)?;
+    for (node, unit) in &installation.units.names {
+        writeln!(out, "  unit of {node}: {unit}")?;
     }
     Ok(())
 }
 
-fn warn(words: &str) {
+fn warn(message: &str) {
     // A failed write to stderr cannot be reported.
-    writeln!(io::stderr(), "{}", format_for_stderr(&format!("warning: {words}"))).ok();
+    writeln!(io::stderr(), "{}", format_for_stderr(&format!("warning: {message}"))).ok();
 }
 
-/// Connects to each coordinator. An unreachable one is no configuration error; one that refuses this host is.
+/// Connects to each coordinator. An unreachable one is no configuration error; one that refuses
+/// this host is.
 fn check_coordinators(settings: &AgentConfig, out: &mut impl Write) -> Result<(), CliError> {
-    if let Some(bad) = settings.coordinators.iter().find_map(|it| client::parse_address(it).err()) {
-        let words = format!("`coordinators` of `{}`: {bad}", settings.file.display());
-        return Err(CliError::usage(Some(Code::ConfigUnreadable), words));
+    if let Some(error) = settings.coordinators.iter().find_map(|it| client::parse_address(it).err())
+    {
+        let message = format!("`coordinators` of `{}`: {error}", settings.file.display());
+        return Err(CliError::usage(Some(Code::ConfigUnreadable), message));
     }
-    let (runtime, caller) = (command_runtime()?, AgentClient::new(settings));
-    let (mut accepted, mut refused) = (false, Vec::new());
+
+    let runtime = command_runtime()?;
+    let agent_client = AgentClient::new(settings);
+    let mut is_accepted = false;
+    let mut refusals = Vec::new();
     for address in &settings.coordinators {
-        match runtime.block_on(caller.handshake(address)) {
+        match runtime.block_on(agent_client.handshake(address)) {
             Ok(greeting) => {
-                accepted = true;
+                is_accepted = true;
                 writeln!(out, "coordinator {address} answers")?;
                 if !greeting.refused.is_empty() {
-                    refused.push(format!("`{address}`: {}", greeting.refused));
+                    refusals.push(format!("`{address}`: {}", greeting.refused));
                 }
             }
-            Err(unheard) if unheard.refusal => refused.push(unheard.why),
-            Err(unheard) => warn(&unheard.why),
+            Err(error) if error.refusal => refusals.push(error.why),
+            Err(error) => warn(&error.why),
         }
     }
-    if !accepted {
+
+    if !is_accepted {
         // During a CA rotation, coordinators accept certificates of both CAs.
         settings.tls.check_issuer().map_err(|e| cert_mismatch(&settings.file, &e))?;
     }
-    if refused.is_empty() {
+    if refusals.is_empty() {
         let restart = SERVICE.restart_command();
         writeln!(
             out,
@@ -343,7 +363,7 @@ fn check_coordinators(settings: &AgentConfig, out: &mut impl Write) -> Result<()
         )?;
         return Ok(());
     }
-    Err(CliError::usage(Some(Code::BadIdentity), refused.join("; ")))
+    Err(CliError::usage(Some(Code::BadIdentity), refusals.join("; ")))
 }
 
 #[cfg(test)]
@@ -361,7 +381,10 @@ pub(crate) mod tests {
     /// The configuration of `db1` in cluster `trade`, with all paths under one directory.
     pub(crate) fn configuration(folder: &Path) -> String {
         format!(
-            "host = \"db1\"\nstate_dir = \"{0}/state\"\ncoordinators = [\"c:1\"]\n[tls]\nca = \"\"\ncert = \"\"\nkey = \"\"\n[[installation]]\ncluster = \"trade\"\nserver_dir = \"{0}\"\npackage_dir = \"{0}\"\nbackup_dir = \"{0}\"\ncredentials_file = \"{0}/credentials.toml\"\n",
+            "host = \"db1\"\nstate_dir = \"{0}/state\"\ncoordinators = [\"c:1\"]\n[tls]\nca = \
+             \"\"\ncert = \"\"\nkey = \"\"\n[[installation]]\ncluster = \"trade\"\nserver_dir = \
+             \"{0}\"\npackage_dir = \"{0}\"\nbackup_dir = \"{0}\"\ncredentials_file = \
+             \"{0}/credentials.toml\"\n",
             folder.display()
         )
     }

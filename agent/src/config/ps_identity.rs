@@ -38,28 +38,30 @@ impl PsIdentity {
             &self.user,
             "run the host agent as another user, such as root",
         )?;
+
         let executable = self.executable.to_string_lossy();
         check_forbidden_word(
             "the path of its own executable",
             &executable,
             "install it in another directory",
         )?;
+
         for argument in &self.arguments {
-            let what = format!("the argument `{argument}`");
-            check_forbidden_word(&what, argument, "move the file to another directory")?;
+            let subject = format!("the argument `{argument}`");
+            check_forbidden_word(&subject, argument, "move the file to another directory")?;
         }
         Ok(())
     }
 }
 
 pub(super) fn check_forbidden_word(
-    what: &str,
+    subject: &str,
     text: &str,
     remedy: &'static str,
 ) -> Result<(), Error> {
     // Case-insensitive: a site may edit its script to grep with -i.
     if text.to_ascii_lowercase().contains(FORBIDDEN) {
-        return Err(Error::ForbiddenWord { what: what.to_owned(), remedy });
+        return Err(Error::ForbiddenWord { what: subject.to_owned(), remedy });
     }
     Ok(())
 }

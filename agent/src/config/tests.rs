@@ -94,7 +94,8 @@ fn hooks_have_a_limit_and_are_optional() {
 
 #[test]
 fn each_bad_value_is_named_with_its_line() {
-    let second = "\n[[installation]]\ncluster = \"trade\"\nserver_dir = \"/x\"\npackage_dir = \"/p\"\nbackup_dir = \"/b\"\ncredentials_file = \"/c\"\n";
+    let second = "\n[[installation]]\ncluster = \"trade\"\nserver_dir = \"/x\"\npackage_dir = \
+                  \"/p\"\nbackup_dir = \"/b\"\ncredentials_file = \"/c\"\n";
     let twice = GOOD.to_owned() + second;
     let cases: Vec<(String, &str, usize)> = vec![
         (GOOD.replace("\"host43\"", "\"ho st\""), "`host`", 2),

@@ -12,8 +12,8 @@ use crate::{
     ledger,
 };
 
-/// Reports are kept, and recomputed after a restart, for this many orders per cluster. The coordinator has at most a
-/// stop and a check outstanding, each perhaps repeated once.
+/// Reports are kept, and recomputed after a restart, for this many orders per cluster. The
+/// coordinator has at most a stop and a check outstanding, each perhaps repeated once.
 const OWED_MAX: usize = 4;
 
 /// Executes the canary orders of all installations.
@@ -30,7 +30,8 @@ pub struct CanaryLoop<C> {
 /// The next job of the canary loop.
 enum CanaryJob {
     Start(ClusterId, OrderNumber, CanaryOrder),
-    /// The ledger does not want this writer any more, and no order stopped it: the host was readmitted.
+    /// The ledger does not want this writer any more, and no order stopped it: the host was
+    /// readmitted.
     End(ClusterId),
     Owed(ClusterId, OrderNumber, CanaryTask),
     Forget(ClusterId, OrderNumber),
@@ -46,13 +47,14 @@ impl<C: Canary> CanaryLoop<C> {
 
     /// Runs until the ledger fails.
     pub async fn run(mut self) -> Result<(), ledger::Error> {
-        let mut changed = self.link.ledger.watch();
+        let mut ledger_changes = self.link.ledger.watch();
         let mut trust = self.link.watch_trust();
         if self.next_job().is_some() {
             lost_state::wait_for_trust_verdict(&trust).await;
         }
+
         loop {
-            changed.borrow_and_update();
+            ledger_changes.borrow_and_update();
             if *trust.borrow_and_update() == LedgerTrust::StaleLedger {
                 // Orders from a stale ledger must be neither started nor continued.
                 while let Some(cluster) = self.started.keys().next().cloned() {
@@ -60,19 +62,22 @@ impl<C: Canary> CanaryLoop<C> {
                 }
             }
             lost_state::wait_while_stale(&trust).await;
-            let Some(next) = self.next_job() else {
-                let more = tokio::select! {
-                    more = changed.changed() => more,
+
+            let Some(job) = self.next_job() else {
+                let wakeup = tokio::select! {
+                    more = ledger_changes.changed() => more,
                     more = trust.changed() => more,
                 };
-                if more.is_err() {
+                if wakeup.is_err() {
                     return Ok(());
                 }
                 continue;
             };
-            match next {
+
+            match job {
                 CanaryJob::Start(cluster, number, mut order) => {
-                    // An order from before a restart may belong to a rollout that is long over, so it deletes nothing.
+                    // An order from before a restart may belong to a rollout that is long over, so
+                    // it deletes nothing.
                     if self.inherited.get(&cluster).is_some_and(|last| number <= *last) {
                         order.reset = false;
                     } else {
@@ -115,27 +120,29 @@ impl<C: Canary> CanaryLoop<C> {
 
     fn next_job(&self) -> Option<CanaryJob> {
         self.link.ledger.state(|state| {
-            for (cluster, known) in &state.clusters {
-                if known.canary_owed.len() > OWED_MAX
-                    && let Some((number, _)) = known.canary_owed.first_key_value()
+            for (cluster, record) in &state.clusters {
+                if record.canary_owed.len() > OWED_MAX
+                    && let Some((number, _)) = record.canary_owed.first_key_value()
                 {
                     return Some(CanaryJob::Forget(cluster.clone(), *number));
                 }
-                let owed = known.canary_owed.iter();
-                for (number, task) in owed {
+                let pending_reports = record.canary_owed.iter();
+                for (number, task) in pending_reports {
                     if !self.link.has_canary_report(cluster, *number) {
                         return Some(CanaryJob::Owed(cluster.clone(), *number, task.clone()));
                     }
                 }
-                if let Some((number, order)) = &known.canary
-                    && self.started.get(cluster).map(|(started, _)| started) != Some(number)
+                if let Some((number, order)) = &record.canary
+                    && self.started.get(cluster).map(|(started_number, _)| started_number)
+                        != Some(number)
                 {
                     return Some(CanaryJob::Start(cluster.clone(), *number, order.clone()));
                 }
             }
-            let wanted = |cluster| state.cluster(cluster).is_some_and(|it| it.canary.is_some());
-            let unwanted = self.started.keys().find(|cluster| !wanted(cluster));
-            unwanted.map(|cluster| CanaryJob::End(cluster.clone()))
+
+            let is_ordered = |cluster| state.cluster(cluster).is_some_and(|it| it.canary.is_some());
+            let orphan = self.started.keys().find(|cluster| !is_ordered(cluster));
+            orphan.map(|cluster| CanaryJob::End(cluster.clone()))
         })
     }
 }
@@ -171,12 +178,13 @@ impl Link {
             status: Some(documents::to_document(status)),
             order: number.0,
         };
+
         {
             let mut answers = self.answers.lock();
             answers.insert((cluster.clone(), number.0), report.clone());
         }
-        // Without a session nothing is lost: the next one starts by resending the reports. With a session the queue
-        // drains soon.
+        // Without a session nothing is lost: the next one starts by resending the reports. With a
+        // session the queue drains soon.
         if self.connected.borrow().is_some() {
             drop(self.canary.send(report).await);
         }

@@ -26,11 +26,12 @@ const ANSWER_MAX: Duration = Duration::from_secs(20);
 /// Renews the certificate whenever less than a third of its lifetime is left. Runs forever.
 pub(super) async fn renewal_loop(link: Arc<Link>) {
     let tls = &link.settings.tls;
-    let mut connected = link.watch_session();
+    let mut sessions = link.watch_session();
     loop {
-        let Ok(session) = connected.wait_for(Option::is_some).await.map(|it| it.clone()) else {
+        let Ok(session) = sessions.wait_for(Option::is_some).await.map(|it| it.clone()) else {
             return;
         };
+
         if let Some(session) = session
             && run_blocking(|| tls.validity())
                 .is_ok_and(|validity| validity.is_renewal_due(system_ms()))
@@ -48,13 +49,13 @@ pub(super) async fn renewal_loop(link: Arc<Link>) {
 
 async fn renew(tls: &certificate_files::TlsFiles, channel: Channel) -> Result<u64, String> {
     let mut client = HostAgentLinkClient::new(channel);
-    let asking = client.renew_certificate(Request::new(Empty {}));
-    let answer = tokio::time::timeout(ANSWER_MAX, asking).await;
-    let answer = answer.map_err(|_| "no answer in time".to_owned())?;
-    let renewed = answer.map_err(|status| status.message().to_owned())?.into_inner();
-    let life = run_blocking(|| tls.install_renewed(&renewed.pem))
+    let call = client.renew_certificate(Request::new(Empty {}));
+    let response = tokio::time::timeout(ANSWER_MAX, call).await;
+    let response = response.map_err(|_| "no answer in time".to_owned())?;
+    let certificate = response.map_err(|status| status.message().to_owned())?.into_inner();
+    let validity = run_blocking(|| tls.install_renewed(&certificate.pem))
         .map_err(|e| grayfin_proto::client::error_chain(&e))?;
-    Ok(life.days_left(system_ms()))
+    Ok(validity.days_left(system_ms()))
 }
 
 /// Caches the certificate's validity by the file's modification time: every probe reports it.
@@ -63,12 +64,12 @@ pub(super) struct CertExpiryCache(Mutex<Option<(SystemTime, Validity)>>);
 
 impl CertExpiryCache {
     pub(super) fn lifetime(&self, tls: &certificate_files::TlsFiles) -> Option<Validity> {
-        let changed = tls.cert.stat().and_then(|file| file.modified()).ok()?;
-        let mut known = self.0.lock();
-        if known.is_none_or(|(at, _)| at != changed) {
-            *known = Some((changed, tls.validity().ok()?));
+        let modified_at = tls.cert.stat().and_then(|file| file.modified()).ok()?;
+        let mut cache = self.0.lock();
+        if cache.is_none_or(|(cached_at, _)| cached_at != modified_at) {
+            *cache = Some((modified_at, tls.validity().ok()?));
         }
-        known.map(|(_, validity)| validity)
+        cache.map(|(_, validity)| validity)
     }
 }
 
@@ -83,20 +84,21 @@ pub(super) enum Expiry {
 /// Blocks.
 pub(super) fn certificate_expiry(
     tls: &certificate_files::TlsFiles,
-    known: &CertExpiryCache,
+    cache: &CertExpiryCache,
 ) -> Option<Expiry> {
-    judge_expiry(&tls.cert.display().to_string(), known.lifetime(tls)?, system_ms())
+    judge_expiry(&tls.cert.display().to_string(), cache.lifetime(tls)?, system_ms())
 }
 
-fn judge_expiry(file: &str, life: Validity, now_ms: u64) -> Option<Expiry> {
+fn judge_expiry(file: &str, validity: Validity, now_ms: u64) -> Option<Expiry> {
     let problem =
         |detail| Problem { code: Code::CertificateEnds, subject: file.to_owned(), detail };
-    if life.until_ms <= now_ms {
+    if validity.until_ms <= now_ms {
         let detail = "the host agent's certificate has expired: its next connection is refused";
         return Some(Expiry::Past(problem(detail.to_owned())));
     }
-    let detail = format!("the host agent's certificate expires in {} days", life.days_left(now_ms));
-    life.is_renewal_due(now_ms).then(|| Expiry::Soon(problem(detail)))
+    let detail =
+        format!("the host agent's certificate expires in {} days", validity.days_left(now_ms));
+    validity.is_renewal_due(now_ms).then(|| Expiry::Soon(problem(detail)))
 }
 
 #[cfg(test)]

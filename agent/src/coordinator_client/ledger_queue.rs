@@ -1,5 +1,5 @@
-//! Serializes a session's ledger IO off the session's task. While a write hangs, the session still answers pings and
-//! reports facts, among them the hung volume.
+//! Serializes a session's ledger IO off the session's task. While a write hangs, the session still
+//! answers pings and reports facts, among them the hung volume.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -54,33 +54,34 @@ pub(super) enum LedgerJobResult {
     Welcomed,
     Answer(Box<Message>),
     Reports(ReportBatch),
-    /// The job belonged to an earlier session, so this session's hello does not reflect what it wrote.
+    /// The job belonged to an earlier session, so this session's hello does not reflect what it
+    /// wrote.
     Late,
 }
 
 /// Serial queue of ledger IO. It survives reconnects, because a blocked write cannot be cancelled.
 #[derive(Debug, Default)]
 pub(super) struct LedgerQueue {
-    waiting: VecDeque<LedgerJob>,
-    at_work: Option<JoinHandle<Result<LedgerJobResult, ledger::Error>>>,
+    pending_jobs: VecDeque<LedgerJob>,
+    running_job: Option<JoinHandle<Result<LedgerJobResult, ledger::Error>>>,
     is_late: bool,
 }
 
 impl LedgerQueue {
     /// Drops the previous session's pending jobs. Call it before building the hello.
     pub(super) fn on_session_start(&mut self) {
-        self.waiting.clear();
-        self.at_work.take_if(|work| work.is_finished());
-        self.is_late = self.at_work.is_some();
+        self.pending_jobs.clear();
+        self.running_job.take_if(|task| task.is_finished());
+        self.is_late = self.running_job.is_some();
     }
 
     pub(super) const fn is_idle(&self) -> bool {
-        self.at_work.is_none()
+        self.running_job.is_none()
     }
 
     pub(super) fn submit(&mut self, link: &Arc<Link>, stale_ledger: bool, job: LedgerJob) {
-        if self.waiting.len() < WAITING_MAX && !self.waiting.contains(&job) {
-            self.waiting.push_back(job);
+        if self.pending_jobs.len() < WAITING_MAX && !self.pending_jobs.contains(&job) {
+            self.pending_jobs.push_back(job);
         }
         self.start_next(link, stale_ledger);
     }
@@ -88,22 +89,22 @@ impl LedgerQueue {
     /// Starts the next job, unless one is running.
     pub(super) fn start_next(&mut self, link: &Arc<Link>, stale_ledger: bool) {
         if self.is_idle()
-            && let Some(job) = self.waiting.pop_front()
+            && let Some(job) = self.pending_jobs.pop_front()
         {
             let link = Arc::clone(link);
-            self.at_work =
+            self.running_job =
                 Some(tokio::task::spawn_blocking(move || run_job(&link, stale_ledger, job)));
         }
     }
 
     /// Waits for the running job to finish; pends forever if there is none.
     pub(super) async fn next_result(&mut self) -> Result<LedgerJobResult, ledger::Error> {
-        let Some(work) = &mut self.at_work else { return std::future::pending().await };
-        let ended = work.await;
-        self.at_work = None;
-        match ended {
-            Ok(done) if self.is_late => done.map(|_| LedgerJobResult::Late),
-            Ok(done) => done,
+        let Some(task) = &mut self.running_job else { return std::future::pending().await };
+        let outcome = task.await;
+        self.running_job = None;
+        match outcome {
+            Ok(result) if self.is_late => result.map(|_| LedgerJobResult::Late),
+            Ok(result) => result,
             Err(e) if e.is_panic() => std::panic::resume_unwind(e.into_panic()),
             // The task was cancelled: the process is exiting.
             Err(_) => std::future::pending().await,
@@ -117,16 +118,16 @@ fn run_job(
     job: LedgerJob,
 ) -> Result<LedgerJobResult, ledger::Error> {
     let ledger = &link.ledger;
-    let answer = match job {
+    let response = match job {
         LedgerJob::Welcome(welcome) => {
-            let judge = |state: &State| match welcome.entry_to_record(state) {
-                Ok(news) => (news, LedgerJobResult::Welcomed),
+            let decide = |state: &State| match welcome.entry_to_record(state) {
+                Ok(entry) => (entry, LedgerJobResult::Welcomed),
                 Err(_) => (None, LedgerJobResult::Late),
             };
-            return ledger.decide_and_append(judge).map(|(_, done)| done);
+            return ledger.decide_and_append(decide).map(|(_, result)| result);
         }
-        LedgerJob::Promise(asked) => {
-            Message::Promise(orders::handle_promise(ledger, stale_ledger, asked)?)
+        LedgerJob::Promise(request) => {
+            Message::Promise(orders::handle_promise(ledger, stale_ledger, request)?)
         }
         LedgerJob::Order(order) => {
             Message::Order(orders::handle_order(ledger, stale_ledger, &link.boot_id, &order)?)
@@ -135,5 +136,5 @@ fn run_job(
             return ledger.reports_after(after, max).map(LedgerJobResult::Reports);
         }
     };
-    Ok(LedgerJobResult::Answer(Box::new(answer)))
+    Ok(LedgerJobResult::Answer(Box::new(response)))
 }

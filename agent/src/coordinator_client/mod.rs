@@ -1,4 +1,5 @@
-//! The client of the coordinators: one session at a time, with the leader. It reconnects with backoff and jitter.
+//! The client of the coordinators: one session at a time, with the leader. It reconnects with
+//! backoff and jitter.
 //!
 //! The host agent dials out and opens no port. A session that breaks is replaced; nothing is lost
 //! with it: durable reports are sent again from where the coordinator has them, orders and promises
@@ -57,24 +58,26 @@ use crate::{
 use self::cert_renewal::{CertExpiryCache, Expiry, certificate_expiry, renewal_loop};
 pub use canary::CanaryLoop;
 
-/// The initial reconnect backoff, doubled up to [`BACKOFF_MAX`]. A restarting coordinator is back in a second or two,
-/// and a locked host waits for it.
+/// The initial reconnect backoff, doubled up to [`BACKOFF_MAX`]. A restarting coordinator is back
+/// in a second or two, and a locked host waits for it.
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 
 /// Small enough that a coordinator that comes back is found within the 6 s that a starting host
 /// agent waits for one; 10,000 host agents make 5,000 connects a second of it at worst.
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
 
-/// The maximum backoff if every coordinator refuses this host agent, or is refused by it. Somebody has to fix that
-/// first; then it reconnects within half a minute.
+/// The maximum backoff if every coordinator refuses this host agent, or is refused by it. Somebody
+/// has to fix that first; then it reconnects within half a minute.
 const REFUSED_MAX: Duration = Duration::from_secs(30);
 /// The backoff after a coordinator at its connection limit, plus up to as much jitter.
 const FULL_PAUSE: Duration = Duration::from_secs(30);
 
-/// For so long after a promise another host may be waiting for its permit, which needs the facts of this one.
+/// For so long after a promise another host may be waiting for its permit, which needs the facts of
+/// this one.
 const PROMISE_RECENT: Duration = Duration::from_mins(10);
 
-/// The maximum number of coordinator addresses. Coordinators send each other's, and no group is larger.
+/// The maximum number of coordinator addresses. Coordinators send each other's, and no group is
+/// larger.
 const ADDRESSES_MAX: usize = 16;
 
 /// The file of revoked certificates in the state directory.
@@ -98,7 +101,7 @@ pub(crate) fn revocation_file(state_dir: &Path) -> RevocationFile {
 #[derive(Debug, Clone)]
 struct ActiveSession {
     id: u64,
-    to: mpsc::Sender<v1::FromHost>,
+    sender: mpsc::Sender<v1::FromHost>,
     channel: Channel,
 }
 
@@ -114,20 +117,20 @@ pub struct Link {
     trust: watch::Sender<LedgerTrust>,
     readmission_request: watch::Sender<Option<ReadmissionRequest>>,
     /// Permit requests that await their response.
-    gos: Mutex<BTreeMap<u64, oneshot::Sender<v1::GoAnswer>>>,
-    /// The counter for permit request and session ids. It starts at a random value, so that a restart does not repeat
-    /// ids.
-    numbers: AtomicU64,
-    passing: mpsc::Sender<Report>,
+    permit_requests: Mutex<BTreeMap<u64, oneshot::Sender<v1::GoAnswer>>>,
+    /// The counter for permit request and session ids. It starts at a random value, so that a
+    /// restart does not repeat ids.
+    id_counter: AtomicU64,
+    transient_reports: mpsc::Sender<Report>,
     canary: mpsc::Sender<v1::CanaryReport>,
-    looks: mpsc::Sender<ProbeResult>,
+    probe_results: mpsc::Sender<ProbeResult>,
     /// The temporary settings of this host's controllers: the targets, and the reported status.
-    wanted: watch::Sender<temporary_settings::SettingsTargets>,
-    said: watch::Sender<temporary_settings::SettingsStatus>,
+    settings_targets: watch::Sender<temporary_settings::SettingsTargets>,
+    settings_status: watch::Sender<temporary_settings::SettingsStatus>,
     traffic: Arc<TrafficHooks>,
     /// The newest request for `admit` or `withdraw` of each cluster, until it is taken.
     hook_requests: watch::Sender<BTreeMap<ClusterId, TrafficRequest>>,
-    travels: packages::Downloads,
+    downloads: packages::Downloads,
     /// Canary reports that respond to an order: resent in each session until they are replaced.
     answers: Mutex<BTreeMap<(ClusterId, u64), v1::CanaryReport>>,
 }
@@ -135,10 +138,10 @@ pub struct Link {
 /// The outgoing queues and other state that outlive a session.
 #[derive(Debug)]
 struct Queues {
-    passing: mpsc::Receiver<Report>,
+    transient_reports: mpsc::Receiver<Report>,
     canary: mpsc::Receiver<v1::CanaryReport>,
-    looks: mpsc::Receiver<ProbeResult>,
-    desk: ledger_queue::LedgerQueue,
+    probe_results: mpsc::Receiver<ProbeResult>,
+    ledger_queue: ledger_queue::LedgerQueue,
     credentials: credentials::CredentialLoader,
     /// The ping interval that the last leader requested.
     ping_after: Duration,
@@ -162,14 +165,15 @@ impl Link {
         boot_id: String,
         traffic: Arc<TrafficHooks>,
     ) -> (Arc<Self>, LinkLoop) {
-        let (passing, passing_queue) = mpsc::channel(PASSING_MAX);
+        let (transient_reports, transient_queue) = mpsc::channel(PASSING_MAX);
         let (canary, canary_queue) = mpsc::channel(PASSING_MAX);
-        let (looks, looks_queue) = mpsc::channel(LOOKS_MAX);
+        let (probe_results, probe_queue) = mpsc::channel(LOOKS_MAX);
         let trust = if ledger.stale_reason().is_some() {
             LedgerTrust::StaleLedger
         } else {
             LedgerTrust::Unknown
         };
+
         let link = Arc::new(Self {
             revoked: revocation_file(&settings.state_dir),
             settings,
@@ -179,23 +183,24 @@ impl Link {
             connected: watch::Sender::new(None),
             trust: watch::Sender::new(trust),
             readmission_request: watch::Sender::new(None),
-            gos: Mutex::default(),
-            numbers: AtomicU64::new(uuid::Uuid::new_v4().as_u64_pair().0 >> 1),
-            passing,
+            permit_requests: Mutex::default(),
+            id_counter: AtomicU64::new(uuid::Uuid::new_v4().as_u64_pair().0 >> 1),
+            transient_reports,
             canary,
-            looks,
-            wanted: watch::Sender::default(),
-            said: watch::Sender::default(),
+            probe_results,
+            settings_targets: watch::Sender::default(),
+            settings_status: watch::Sender::default(),
             traffic,
             hook_requests: watch::Sender::default(),
-            travels: packages::Downloads::default(),
+            downloads: packages::Downloads::default(),
             answers: Mutex::default(),
         });
+
         let queues = Queues {
-            passing: passing_queue,
+            transient_reports: transient_queue,
             canary: canary_queue,
-            looks: looks_queue,
-            desk: ledger_queue::LedgerQueue::default(),
+            probe_results: probe_queue,
+            ledger_queue: ledger_queue::LedgerQueue::default(),
             credentials: credentials::CredentialLoader::default(),
             ping_after: Duration::ZERO,
             promised_at: None,
@@ -205,7 +210,7 @@ impl Link {
 
     /// The sender for transient reports, which are dropped if the queue is full.
     pub fn transient_sender(&self) -> mpsc::Sender<Report> {
-        self.passing.clone()
+        self.transient_reports.clone()
     }
 
     /// The sender for transient canary reports (`order` 0), which are dropped if the queue is full.
@@ -232,56 +237,61 @@ impl Link {
     }
 
     fn next_id(&self) -> u64 {
-        self.numbers.fetch_add(1, Ordering::Relaxed)
+        self.id_counter.fetch_add(1, Ordering::Relaxed)
     }
 
     fn register_permit_request(&self) -> (u64, oneshot::Receiver<v1::GoAnswer>) {
         let (sender, receiver) = oneshot::channel();
         let request = self.next_id();
-        self.gos.lock().insert(request, sender);
+        self.permit_requests.lock().insert(request, sender);
         (request, receiver)
     }
 
     fn remove_permit_request(&self, request: u64) {
-        self.gos.lock().remove(&request);
+        self.permit_requests.lock().remove(&request);
     }
 
-    fn resolve_permit_request(&self, answer: v1::GoAnswer) {
-        let waiting = self.gos.lock().remove(&answer.request);
-        if let Some(waiting) = waiting {
+    fn resolve_permit_request(&self, response: v1::GoAnswer) {
+        let sender = self.permit_requests.lock().remove(&response.request);
+        if let Some(sender) = sender {
             // The requester may have given up meanwhile.
-            drop(waiting.send(answer));
+            drop(sender.send(response));
         }
     }
 }
 
 impl LinkLoop {
-    /// Maintains a session with the leader forever. Returns only when the ledger fails or a background task panics:
-    /// nothing else would do that task's work before the next start.
-    pub async fn run<L: FactSource>(self, look: Arc<L>) -> Result<(), FatalError> {
+    /// Maintains a session with the leader forever. Returns only when the ledger fails or a
+    /// background task panics: nothing else would do that task's work before the next start.
+    pub async fn run<L: FactSource>(self, fact_source: Arc<L>) -> Result<(), FatalError> {
         let Self { link, mut queues } = self;
-        let looks = Arc::new(ProbeScheduler::new(Arc::clone(&link), look));
+        let probes = Arc::new(ProbeScheduler::new(Arc::clone(&link), fact_source));
+
         // The background tasks are aborted when this set is dropped.
-        let mut beside = JoinSet::new();
-        beside.spawn(renewal_loop(Arc::clone(&link)));
+        let mut tasks = JoinSet::new();
+        tasks.spawn(renewal_loop(Arc::clone(&link)));
         for installation in &link.settings.installations {
-            beside.spawn(SettingsReconciler::new(&link, &looks, &installation.cluster).run());
+            tasks.spawn(SettingsReconciler::new(&link, &probes, &installation.cluster).run());
             if !installation.hooks.admit.is_empty() {
                 let cluster = || installation.cluster.clone();
-                beside.spawn(traffic::hook_loop(Arc::clone(&link), cluster()));
-                beside.spawn(traffic::report_loop(
+                tasks.spawn(traffic::hook_loop(Arc::clone(&link), cluster()));
+                tasks.spawn(traffic::report_loop(
                     Arc::clone(&link),
-                    Arc::clone(&looks),
+                    Arc::clone(&probes),
                     cluster(),
                 ));
             }
         }
-        beside.spawn(probe_scheduler::send_calendars(Arc::clone(&link), Arc::clone(&looks.look)));
-        beside.spawn(packages::follow_offers(Arc::clone(&link)));
-        beside.spawn(packages::download_loop(Arc::clone(&link)));
+        tasks.spawn(probe_scheduler::send_calendars(
+            Arc::clone(&link),
+            Arc::clone(&probes.fact_source),
+        ));
+        tasks.spawn(packages::follow_offers(Arc::clone(&link)));
+        tasks.spawn(packages::download_loop(Arc::clone(&link)));
+
         tokio::select! {
-            error = session_loop(&link, &looks, &mut queues) => Err(error.into()),
-            Some(Err(panic)) = beside.join_next() => Err(FatalError::Panic(panic)),
+            error = session_loop(&link, &probes, &mut queues) => Err(error.into()),
+            Some(Err(panic)) = tasks.join_next() => Err(FatalError::Panic(panic)),
         }
     }
 }
@@ -289,27 +299,29 @@ impl LinkLoop {
 /// Reconnects in a loop, until the ledger fails.
 async fn session_loop<L: FactSource>(
     link: &Arc<Link>,
-    looks: &Arc<ProbeScheduler<L>>,
+    probes: &Arc<ProbeScheduler<L>>,
     queues: &mut Queues,
 ) -> ledger::Error {
     let mut dialler = Dialler::new(&link.settings.coordinators);
     loop {
         let address = dialler.next_address();
-        let mut session = Session::new(link, looks, queues);
-        let ended = session.run(&address).await;
-        let known = std::mem::take(&mut session.coordinators);
-        let within = session.come_back_within;
+        let mut session = Session::new(link, probes, queues);
+        let session_end = session.run(&address).await;
+        let addresses = std::mem::take(&mut session.coordinators);
+        let reconnect_window = session.come_back_within;
+
         link.connected.send_replace(None);
-        dialler.learn_addresses(known);
-        if matches!(ended, SessionEnd::Displaced) {
-            looks.double.mark_detected();
+        dialler.learn_addresses(addresses);
+        if matches!(session_end, SessionEnd::Displaced) {
+            probes.duplicate_agent.mark_detected();
         }
-        if let SessionEnd::Ledger(error) = ended {
+        if let SessionEnd::Ledger(error) = session_end {
             return error;
         }
-        dialler.on_session_end(&address, ended);
-        if !within.is_zero() {
-            dialler.spread = within;
+
+        dialler.on_session_end(&address, session_end);
+        if !reconnect_window.is_zero() {
+            dialler.spread = reconnect_window;
         }
         dialler.has_promised = queues.promised_at.is_some_and(|at| at.elapsed() < PROMISE_RECENT);
         tokio::time::sleep(dialler.reconnect_delay(link.is_locked())).await;
@@ -320,49 +332,49 @@ async fn session_loop<L: FactSource>(
 #[derive(Debug)]
 struct Dialler {
     addresses: Vec<String>,
-    configured: usize,
-    at: usize,
+    configured_count: usize,
+    next_index: usize,
     /// The leader, as named by a coordinator.
-    hint: Option<String>,
+    leader_hint: Option<String>,
     /// Redirects since the last working session; bounded, to break redirect loops.
     hops: u32,
     backoff: Backoff,
     /// Consecutive refusals.
-    refused: usize,
+    refusals: usize,
     /// Extra jitter range: other host agents lost their sessions at the same moment.
     spread: Duration,
     /// A coordinator has just named the address to dial.
     redirected: bool,
     /// This host agent gave a promise recently, so a host of its cluster has its turn.
     has_promised: bool,
-    /// The connection errors already logged. Each distinct one is logged once, so that a refusal after an unreachable
-    /// coordinator still appears.
-    told: BTreeSet<String>,
+    /// The connection errors already logged. Each distinct one is logged once, so that a refusal
+    /// after an unreachable coordinator still appears.
+    logged_errors: BTreeSet<String>,
 }
 
 impl Dialler {
     fn new(configured: &[String]) -> Self {
         Self {
             addresses: configured.to_vec(),
-            configured: configured.len(),
-            at: 0,
-            hint: None,
+            configured_count: configured.len(),
+            next_index: 0,
+            leader_hint: None,
             hops: 0,
             backoff: Backoff::starting_at(BACKOFF_MIN),
-            refused: 0,
+            refusals: 0,
             spread: Duration::ZERO,
             redirected: false,
             has_promised: false,
-            told: BTreeSet::new(),
+            logged_errors: BTreeSet::new(),
         }
     }
 
     fn next_address(&mut self) -> String {
-        if let Some(hint) = self.hint.take() {
+        if let Some(hint) = self.leader_hint.take() {
             return hint;
         }
-        let index = self.at % self.addresses.len().max(1);
-        self.at = self.at.wrapping_add(1);
+        let index = self.next_index % self.addresses.len().max(1);
+        self.next_index = self.next_index.wrapping_add(1);
         self.addresses.get(index).cloned().unwrap_or_default()
     }
 
@@ -371,7 +383,7 @@ impl Dialler {
         if addresses.is_empty() {
             return;
         }
-        self.addresses.truncate(self.configured);
+        self.addresses.truncate(self.configured_count);
         for address in addresses {
             if !self.addresses.contains(&address) && self.addresses.len() < ADDRESSES_MAX {
                 self.addresses.push(address);
@@ -379,23 +391,24 @@ impl Dialler {
         }
     }
 
-    fn on_session_end(&mut self, address: &str, ended: SessionEnd) {
-        self.refused =
-            if matches!(ended, SessionEnd::Refused { .. }) { self.refused + 1 } else { 0 };
+    fn on_session_end(&mut self, address: &str, session_end: SessionEnd) {
+        self.refusals =
+            if matches!(session_end, SessionEnd::Refused { .. }) { self.refusals + 1 } else { 0 };
         self.redirected = false;
-        match ended {
+
+        match session_end {
             SessionEnd::NotLeader { leader } if !leader.is_empty() && self.hops < 3 => {
                 self.hops += 1;
                 self.backoff = Backoff::starting_at(BACKOFF_MIN);
                 self.redirected = true;
-                self.hint = Some(leader);
+                self.leader_hint = Some(leader);
             }
             SessionEnd::Broken { worked: true, why } => {
                 tracing::warn!(address, why, "lost the connection to the coordinator");
-                self.told.clear();
+                self.logged_errors.clear();
                 self.hops = 0;
                 self.backoff = Backoff::starting_at(BACKOFF_MIN);
-                self.hint = Some(address.to_owned());
+                self.leader_hint = Some(address.to_owned());
             }
             SessionEnd::NotLeader { .. } => {
                 self.hops = 0;
@@ -412,52 +425,56 @@ impl Dialler {
             SessionEnd::RateLimited => {
                 self.backoff = Backoff::starting_at(BACKOFF_MIN);
                 self.redirected = true;
-                self.hint = Some(address.to_owned());
+                self.leader_hint = Some(address.to_owned());
             }
             SessionEnd::Displaced => {
                 self.log_once(address, WHY.to_owned());
                 self.hops = 0;
                 self.backoff = Backoff::starting_at(REST);
-                self.hint = Some(address.to_owned());
+                self.leader_hint = Some(address.to_owned());
             }
             SessionEnd::Ledger(_) => {}
         }
     }
 
     fn log_once(&mut self, address: &str, why: String) {
-        if self.told.len() < TOLD_MAX && !self.told.contains(&why) {
+        if self.logged_errors.len() < TOLD_MAX && !self.logged_errors.contains(&why) {
             tracing::warn!(address, why, "cannot connect to this coordinator; trying again");
-            self.told.insert(why);
+            self.logged_errors.insert(why);
         }
     }
 
     fn back_off(&mut self) {
-        let by_all = self.refused >= self.addresses.len();
-        self.backoff.advance(if by_all { REFUSED_MAX } else { BACKOFF_MAX });
+        let is_refused_by_all = self.refusals >= self.addresses.len();
+        self.backoff.advance(if is_refused_by_all { REFUSED_MAX } else { BACKOFF_MAX });
     }
 
-    /// The backoff with jitter, so that a fleet does not reconnect simultaneously. A locked host needs a coordinator
-    /// soon: its backoff stays short, and is not spread over the fleet.
-    fn reconnect_delay(&self, held: bool) -> Duration {
-        let pause = self.backoff.delay().min(if held { BACKOFF_MAX } else { Duration::MAX });
-        let alone = held || self.redirected || self.has_promised;
-        pause + jitter(if alone { pause } else { pause + self.spread })
+    /// The backoff with jitter, so that a fleet does not reconnect simultaneously. A locked host
+    /// needs a coordinator soon: its backoff stays short, and is not spread over the fleet.
+    fn reconnect_delay(&self, is_locked: bool) -> Duration {
+        let pause = self.backoff.delay().min(if is_locked { BACKOFF_MAX } else { Duration::MAX });
+        let is_urgent = is_locked || self.redirected || self.has_promised;
+        pause + jitter(if is_urgent { pause } else { pause + self.spread })
     }
 }
 
-// Detects a second host agent with this one's certificate and ledger, as when one server is a clone of the other.
+// Detects a second host agent with this one's certificate and ledger, as when one server is a clone
+// of the other.
 //
-// The coordinators cannot distinguish the two, and close the older session. This host agent has one session at a time,
-// so being displaced shows that there is another.
+// The coordinators cannot distinguish the two, and close the older session. This host agent has one
+// session at a time, so being displaced shows that there is another.
 
 /// Both back off for this long, plus up to as much jitter, before they displace each other again.
 const REST: Duration = Duration::from_secs(5);
 
-/// The duplicate is reported for this long after it was detected. By then it has reconnected, unless it is gone.
+/// The duplicate is reported for this long after it was detected. By then it has reconnected,
+/// unless it is gone.
 const TOLD_FOR: Duration = Duration::from_secs(60);
 
 /// The message for the operator.
-const WHY: &str = "another server runs a host agent with the same certificate and ledger: one of the two is a copy of the other. Type `sudo grayfin-agent leave --alone` on the copy; without `--alone` the original would leave as well";
+const WHY: &str = "another server runs a host agent with the same certificate and ledger: one of \
+                   the two is a copy of the other. Type `sudo grayfin-agent leave --alone` on the \
+                   copy; without `--alone` the original would leave as well";
 
 /// When a duplicate host agent was last detected.
 #[derive(Debug, Default)]
@@ -471,8 +488,8 @@ impl DuplicateAgent {
 
     /// Reports a recently detected duplicate. `cert` is the shared certificate.
     fn problem(&self, cert: &Path) -> Option<Problem> {
-        let noticed = *self.0.lock();
-        noticed.filter(|at| at.elapsed() < TOLD_FOR).map(|_| Problem {
+        let detected_at = *self.0.lock();
+        detected_at.filter(|at| at.elapsed() < TOLD_FOR).map(|_| Problem {
             code: Code::BadIdentity,
             subject: cert.display().to_string(),
             detail: WHY.to_owned(),
@@ -498,8 +515,8 @@ pub trait Canary: Send + Sync + 'static {
         cluster: &ClusterId,
         order: &CanaryOrder,
     ) -> impl Future<Output = CanaryStatus> + Send;
-    /// As `check`, but rows that a later rollout dropped with their table are unreadable, not lost. A coordinator asks
-    /// for such rows after its state was restored from an old backup.
+    /// As `check`, but rows that a later rollout dropped with their table are unreadable, not lost.
+    /// A coordinator asks for such rows after its state was restored from an old backup.
     fn check_for_coordinator(
         &self,
         cluster: &ClusterId,
@@ -604,7 +621,7 @@ mod tests {
         for _ in 0..3 {
             let address = dialler.next_address();
             dialler.on_session_end(&address, SessionEnd::NotLeader { leader: "z".to_owned() });
-            assert_eq!(dialler.hint.as_deref(), Some("z"));
+            assert_eq!(dialler.leader_hint.as_deref(), Some("z"));
         }
         let address = dialler.next_address();
         dialler.on_session_end(&address, SessionEnd::NotLeader { leader: "z".to_owned() });

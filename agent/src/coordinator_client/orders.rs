@@ -1,4 +1,5 @@
-//! Handles promises and orders from the wire: parsed, checked by the core, and durable before the response.
+//! Handles promises and orders from the wire: parsed, checked by the core, and durable before the
+//! response.
 
 use std::{path::Path, time::Duration};
 
@@ -40,19 +41,25 @@ pub(super) fn parse_authority(wire: Option<&v1::Authority>) -> Authority {
 pub(super) fn handle_promise(
     ledger: &Ledger,
     stale_ledger: bool,
-    asked: v1::PromiseRequest,
+    request: v1::PromiseRequest,
 ) -> Result<v1::PromiseAnswer, ledger::Error> {
-    let token = Token(asked.token);
-    let decided = if stale_ledger {
+    let token = Token(request.token);
+    let decision = if stale_ledger {
         Err(stale_ledger_refusal())
     } else {
-        match asked.cluster.parse() {
+        match request.cluster.parse() {
             Ok(cluster) => {
-                let by = parse_authority(asked.authority.as_ref());
+                let authority = parse_authority(request.authority.as_ref());
                 // None from an older coordinator.
-                let held = HostId::new(asked.held).ok();
+                let locked_host = HostId::new(request.held).ok();
                 refuse_if_recoverable(ledger.decide_and_append(
-                    |state| match fence::check_promise(state, &by, &cluster, token, held.as_ref()) {
+                    |state| match fence::check_promise(
+                        state,
+                        &authority,
+                        &cluster,
+                        token,
+                        locked_host.as_ref(),
+                    ) {
                         PromiseVerdict::Record(body) => (Some(body), Ok(())),
                         PromiseVerdict::Already => (None, Ok(())),
                         PromiseVerdict::Refuse(refusal) => (None, Err(refusal)),
@@ -62,24 +69,26 @@ pub(super) fn handle_promise(
             Err(e) => Err(bad_request(format!("{e}"))),
         }
     };
-    if let Err(refusal) = &decided {
-        tracing::warn!(token = asked.token, code = %refusal.code, why = refusal.why, "promise refused");
+    if let Err(refusal) = &decision {
+        tracing::warn!(token = request.token, code = %refusal.code, why = refusal.why, "promise refused");
     }
-    let (code, why) = code_and_why(decided.as_ref().err());
+
+    let (code, why) = code_and_why(decision.as_ref().err());
     let mark = ledger.mark(None);
     Ok(v1::PromiseAnswer {
-        cluster: asked.cluster,
-        token: asked.token,
-        promised: decided.is_ok(),
+        cluster: request.cluster,
+        token: request.token,
+        promised: decision.is_ok(),
         code,
         why,
         ledger_position: mark.position,
         ledger_chain: mark.chain,
-        authority: asked.authority,
+        authority: request.authority,
     })
 }
 
-/// Handles an order, which is durable before this returns. The loops pick up the resulting work from the ledger.
+/// Handles an order, which is durable before this returns. The loops pick up the resulting work
+/// from the ledger.
 pub(super) fn handle_order(
     ledger: &Ledger,
     stale_ledger: bool,
@@ -87,30 +96,34 @@ pub(super) fn handle_order(
     wire: &v1::Order,
 ) -> Result<v1::OrderAnswer, ledger::Error> {
     let host = ledger.state(|state| state.host.clone()).map(display);
-    let (rollout, cluster) = (wire.rollout.escape_debug(), wire.cluster.escape_debug());
+    let rollout = wire.rollout.escape_debug();
+    let cluster = wire.cluster.escape_debug();
     let _span = tracing::error_span!("rollout", %rollout, %cluster, host).entered();
-    let decided = if stale_ledger {
+
+    let decision = if stale_ledger {
         Err(stale_ledger_refusal())
     } else {
         decide_order(ledger, boot_id, wire)?
     };
-    let answer = decided.unwrap_or_else(|refusal| OrderResponse::reject(refusal.code, refusal.why));
-    if answer.accepted {
+    let response =
+        decision.unwrap_or_else(|refusal| OrderResponse::reject(refusal.code, refusal.why));
+    if response.accepted {
         tracing::info!(number = wire.number, kind = wire.kind, token = wire.token, "order taken");
     } else {
-        tracing::warn!(number = wire.number, kind = wire.kind, why = answer.why, "order refused");
+        tracing::warn!(number = wire.number, kind = wire.kind, why = response.why, "order refused");
     }
+
     let mark = ledger.mark(None);
     Ok(v1::OrderAnswer {
         cluster: wire.cluster.clone(),
         number: wire.number,
         token: wire.token,
-        accepted: answer.accepted,
-        code: answer.code.map(|code| code.to_string()).unwrap_or_default(),
-        why: answer.why,
+        accepted: response.accepted,
+        code: response.code.map(|code| code.to_string()).unwrap_or_default(),
+        why: response.why,
         ledger_position: mark.position,
         ledger_chain: mark.chain,
-        state: answer.state.as_ref().map(documents::to_document),
+        state: response.state.as_ref().map(documents::to_document),
     })
 }
 
@@ -123,8 +136,9 @@ fn decide_order(
         Ok(order) => order,
         Err(why) => return Ok(Err(bad_request(why))),
     };
-    // Reserve disk space for the entire sequence before it begins (S5). A duplicate order already has it, and gets the
-    // same response even if the disk is full by now.
+
+    // Reserve disk space for the entire sequence before it begins (S5). A duplicate order already
+    // has it, and gets the same response even if the disk is full by now.
     let is_new = ledger.state(|state| order.number > state.last_order_number(&order.cluster));
     if is_new
         && matches!(order.task, Task::Run { .. })
@@ -132,20 +146,22 @@ fn decide_order(
     {
         return refuse_if_recoverable(Err(e));
     }
+
     refuse_if_recoverable(ledger.decide_and_append(|state| {
         match fence::check_order(state, &order, boot_id) {
-            OrderVerdict::Record(body, answer) => (Some(*body), Ok(answer)),
-            OrderVerdict::Repeat(answer) => (None, Ok(answer)),
+            OrderVerdict::Record(body, response) => (Some(*body), Ok(response)),
+            OrderVerdict::Repeat(response) => (None, Ok(response)),
             OrderVerdict::Refuse(refusal) => (None, Err(refusal)),
         }
     }))
 }
 
-/// Maps a full disk or an illegal entry to a refusal. Any other ledger error is fatal to the host agent.
+/// Maps a full disk or an illegal entry to a refusal. Any other ledger error is fatal to the host
+/// agent.
 fn refuse_if_recoverable<T>(
-    decided: Result<(u64, Result<T, Refusal>), ledger::Error>,
+    decision: Result<(u64, Result<T, Refusal>), ledger::Error>,
 ) -> Result<Result<T, Refusal>, ledger::Error> {
-    match decided {
+    match decision {
         Ok((_, result)) => Ok(result),
         Err(e @ ledger::Error::Illegal(_)) => {
             Ok(Err(Refusal { code: Code::Internal, why: e.to_string() }))
@@ -168,6 +184,7 @@ fn parse_order(wire: &v1::Order) -> Result<Order, String> {
         Ok::<_, String>(Box::new(plan))
     };
     let canary = || documents::read("canary order", document).map_err(|e| describe_parse_error(&e));
+
     let kind = v1::OrderKind::try_from(wire.kind).map_err(|_| {
         format!("this host agent does not know orders of kind {}: upgrade it", wire.kind)
     })?;
@@ -193,6 +210,7 @@ fn parse_order(wire: &v1::Order) -> Result<Order, String> {
         }
         v1::OrderKind::Unspecified => return Err("the order has no kind".to_owned()),
     };
+
     Ok(Order {
         authority: parse_authority(wire.authority.as_ref()),
         cluster: wire.cluster.parse().map_err(|e| text(&e))?,
@@ -203,21 +221,22 @@ fn parse_order(wire: &v1::Order) -> Result<Order, String> {
     })
 }
 
-/// Prevents path traversal: a package is read and written by this name in the host agent's directories.
+/// Prevents path traversal: a package is read and written by this name in the host agent's
+/// directories.
 fn validate_package_name(file: &str) -> Result<(), String> {
-    let plain = !file.contains(['/', '\0']) && !matches!(file, "." | "..");
-    if plain { Ok(()) } else { Err(format!("`{file}` is not the plain name of a package")) }
+    let is_plain = !file.contains(['/', '\0']) && !matches!(file, "." | "..");
+    if is_plain { Ok(()) } else { Err(format!("`{file}` is not the plain name of a package")) }
 }
 
 /// Describes why an order's document cannot be parsed.
 fn describe_parse_error(error: &documents::Error) -> String {
-    let mut words = grayfin_proto::client::error_chain(error);
+    let mut message = grayfin_proto::client::error_chain(error);
     if matches!(error, documents::Error::Malformed { .. }) {
-        // A newer coordinator may send a field or a value that this build does not know. It must not be ignored: it may
-        // be a limit.
-        words.push_str("; if the coordinator is newer, upgrade this host agent");
+        // A newer coordinator may send a field or a value that this build does not know. It must
+        // not be ignored: it may be a limit.
+        message.push_str("; if the coordinator is newer, upgrade this host agent");
     }
-    words
+    message
 }
 
 fn bad_request(why: String) -> Refusal {
@@ -225,7 +244,8 @@ fn bad_request(why: String) -> Refusal {
 }
 
 fn stale_ledger_refusal() -> Refusal {
-    let why = "the ledger of this host agent was lost or replaced by an older copy: readmit the host with `grayfin host readmit CLUSTER/HOST`";
+    let why = "the ledger of this host agent was lost or replaced by an older copy: readmit the \
+               host with `grayfin host readmit CLUSTER/HOST`";
     Refusal { code: Code::StaleLedger, why: why.to_owned() }
 }
 
@@ -233,8 +253,9 @@ fn code_and_why(refusal: Option<&Refusal>) -> (String, String) {
     refusal.map_or_else(Default::default, |r| (r.code.to_string(), r.why.clone()))
 }
 
-/// The timeout for one permit request before it is resent, perhaps to another coordinator. The coordinator confirms its
-/// leadership (one round among coordinators) and may wait for a fresh probe by the observer.
+/// The timeout for one permit request before it is resent, perhaps to another coordinator. The
+/// coordinator confirms its leadership (one round among coordinators) and may wait for a fresh
+/// probe by the observer.
 const ANSWER_MAX: Duration = Duration::from_secs(10);
 
 /// The delay before the next request, after an invalid response or a closed session.
@@ -249,70 +270,74 @@ const FETCH_AGAIN: Duration = Duration::from_secs(1);
 impl Coordination for Link {
     fn request_permit<'a>(
         &'a self,
-        work: &'a StepInput,
+        input: &'a StepInput,
         nodes: &'a [NodeAlias],
         limit: Duration,
     ) -> Boxed<'a, Result<(), PermitDenied>> {
-        Box::pin(self.request_permit(work, nodes, Instant::now() + limit))
+        Box::pin(self.request_permit(input, nodes, Instant::now() + limit))
     }
 
     fn fetch_package<'a>(
         &'a self,
-        work: &'a StepInput,
+        input: &'a StepInput,
         package: &'a Package,
         target: &'a Path,
     ) -> Boxed<'a, Result<(), StepError>> {
         Box::pin(async move {
             failpoint::hit_fail_point(&["act.fetch_package.before"]);
-            let fetched = self.fetch_with_retry(work, package, target).await;
+            let result = self.fetch_with_retry(input, package, target).await;
             failpoint::hit_fail_point(&["act.fetch_package.after"]);
-            fetched
+            result
         })
     }
 
-    fn reapply_settings<'a>(&'a self, work: &'a StepInput) -> Boxed<'a, Result<(), String>> {
-        Box::pin(self.reapply_to_controller(work))
+    fn reapply_settings<'a>(&'a self, input: &'a StepInput) -> Boxed<'a, Result<(), String>> {
+        Box::pin(self.reapply_to_controller(input))
     }
 }
 
 impl Link {
     async fn request_permit(
         &self,
-        work: &StepInput,
+        input: &StepInput,
         nodes: &[NodeAlias],
         deadline: Instant,
     ) -> Result<(), PermitDenied> {
         // A coordinator that waits for facts is silent too.
-        let why = "no permit came in time: no leading coordinator is reachable, or it lacks fresh facts of the cluster";
+        let why = "no permit came in time: no leading coordinator is reachable, or it lacks fresh \
+                   facts of the cluster";
         let timed_out = || PermitDenied { reasons: Vec::new(), why: why.to_owned() };
         let mut sessions = self.watch_session();
         loop {
             let session = match timeout_at(deadline, sessions.wait_for(Option::is_some)).await {
-                Ok(Ok(now)) => now.clone(),
+                Ok(Ok(current)) => current.clone(),
                 Ok(Err(_)) | Err(_) => return Err(timed_out()),
             };
             let Some(session) = session else { continue };
-            let (request, mut answer) = self.register_permit_request();
-            let asked = v1::GoRequest {
-                cluster: work.installation.cluster.to_string(),
-                token: work.token.0,
+
+            let (request, mut receiver) = self.register_permit_request();
+            let permit_request = v1::GoRequest {
+                cluster: input.installation.cluster.to_string(),
+                token: input.token.0,
                 request,
                 nodes: nodes.iter().map(ToString::to_string).collect(),
             };
-            let message = v1::from_host::Message::Go(asked);
-            let until = deadline.min(Instant::now() + ANSWER_MAX);
-            let answered = tokio::select! {
+            let message = v1::from_host::Message::Go(permit_request);
+
+            let response_deadline = deadline.min(Instant::now() + ANSWER_MAX);
+            let response = tokio::select! {
                 // The session died: retry on the next one.
                 gone = sessions.wait_for(|now| now.as_ref().map(|s| s.id) != Some(session.id)) => {
                     drop(gone);
                     None
                 }
-                answered = timeout_at(until, send_permit_request(&session, message, &mut answer)) => {
+                answered = timeout_at(response_deadline, send_permit_request(&session, message, &mut receiver)) => {
                     answered.ok().flatten()
                 }
             };
             self.remove_permit_request(request);
-            match answered.and_then(|answer| self.evaluate_permit(work, request, answer)) {
+
+            match response.and_then(|answer| self.evaluate_permit(input, request, answer)) {
                 Some(verdict) => return verdict,
                 None if Instant::now() >= deadline => return Err(timed_out()),
                 None => tokio::time::sleep(ASK_AGAIN).await,
@@ -323,62 +348,69 @@ impl Link {
     /// `None` if the response must be ignored.
     fn evaluate_permit(
         &self,
-        work: &StepInput,
+        input: &StepInput,
         request: u64,
-        answer: v1::GoAnswer,
+        response: v1::GoAnswer,
     ) -> Option<Result<(), PermitDenied>> {
-        let ours = answer.request == request
-            && answer.token == work.token.0
-            && answer.cluster == work.installation.cluster.as_str();
-        let by = parse_authority(answer.authority.as_ref());
-        let raised =
-            self.ledger.decide_and_append(|state| match fence::check_authority(state, &by) {
+        let matches_request = response.request == request
+            && response.token == input.token.0
+            && response.cluster == input.installation.cluster.as_str();
+        let authority = parse_authority(response.authority.as_ref());
+        let authority_check = self.ledger.decide_and_append(|state| {
+            match fence::check_authority(state, &authority) {
                 Ok(AuthorityRank::Known) => (None, true),
                 Ok(AuthorityRank::Higher) => {
-                    (Some(EntryBody::Raised { authority: by.clone() }), true)
+                    (Some(EntryBody::Raised { authority: authority.clone() }), true)
                 }
                 Err(_) => (None, false),
-            });
-        if !ours || !matches!(raised, Ok((_, true))) {
+            }
+        });
+        if !matches_request || !matches!(authority_check, Ok((_, true))) {
             tracing::warn!(
                 request,
-                "ignored an answer to a permit request: it answers another one, comes from an older leader, or the ledger cannot be written"
+                "ignored an answer to a permit request: it answers another one, comes from an \
+                 older leader, or the ledger cannot be written"
             );
             return None;
         }
-        if answer.allowed {
-            let suspends = work.plan.policy.recovery == RecoveryPolicy::Suspend;
-            if suspends && !self.has_settings_request(&work.installation.cluster, work.token) {
+
+        if response.allowed {
+            let suspends_recovery = input.plan.policy.recovery == RecoveryPolicy::Suspend;
+            if suspends_recovery
+                && !self.has_settings_request(&input.installation.cluster, input.token)
+            {
                 let why = "recovery is to be suspended, and no coordinator asked this host for it";
                 return Some(Err(PermitDenied { reasons: Vec::new(), why: why.to_owned() }));
             }
             return Some(Ok(()));
         }
+
         let reasons: Vec<Reason> =
-            documents::read("reasons", answer.reasons.as_ref()).unwrap_or_default();
+            documents::read("reasons", response.reasons.as_ref()).unwrap_or_default();
         Some(Err(PermitDenied { reasons, why: "the coordinator gave no permit".to_owned() }))
     }
 
     async fn fetch_with_retry(
         &self,
-        work: &StepInput,
+        input: &StepInput,
         package: &Package,
         target: &Path,
     ) -> Result<(), StepError> {
-        let wanted = PackageToFetch {
+        let request = PackageToFetch {
             file: package.file.clone(),
             sha256: package.sha256.clone(),
             bytes: package.bytes,
-            free_floor_bytes: work.plan.policy.free_floor_bytes,
+            free_floor_bytes: input.plan.policy.free_floor_bytes,
         };
-        let fetched = FetchedPackages::new(&self.settings.state_dir);
-        let until = Instant::now() + FETCH_PATIENCE;
+        let store = FetchedPackages::new(&self.settings.state_dir);
+
+        let deadline = Instant::now() + FETCH_PATIENCE;
         loop {
-            match packages::download(self, &fetched, &wanted, target, &|_| true).await {
+            match packages::download(self, &store, &request, target, &|_| true).await {
                 Ok(()) => return Ok(()),
-                Err(trouble) if trouble.lasts || Instant::now() > until => {
-                    let why = format!("fetch `{}` from the coordinator: {trouble}", package.file);
-                    return Err(StepError::new(trouble.code, why));
+                Err(error) if error.lasts || Instant::now() > deadline => {
+                    let why = format!("fetch `{}` from the coordinator: {error}", package.file);
+                    return Err(StepError::new(error.code, why));
                 }
                 Err(_) => tokio::time::sleep(FETCH_AGAIN).await,
             }
@@ -389,10 +421,10 @@ impl Link {
 async fn send_permit_request(
     session: &ActiveSession,
     message: v1::from_host::Message,
-    answer: &mut oneshot::Receiver<v1::GoAnswer>,
+    receiver: &mut oneshot::Receiver<v1::GoAnswer>,
 ) -> Option<v1::GoAnswer> {
-    session.to.send(v1::FromHost { message: Some(message) }).await.ok()?;
-    answer.await.ok()
+    session.sender.send(v1::FromHost { message: Some(message) }).await.ok()?;
+    receiver.await.ok()
 }
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
-//! Automatic package distribution: the leader announces the available packages, and those that this host may need are
-//! downloaded into its package directories, long before a rollout.
+//! Automatic package distribution: the leader announces the available packages, and those that this
+//! host may need are downloaded into its package directories, long before a rollout.
 
 use std::{
     fs::Metadata,
@@ -37,7 +37,8 @@ const PIECE_MAX: Duration = Duration::from_secs(30);
 /// The minimum backoff before a piece that did not arrive is requested again.
 const AGAIN_MIN: Duration = Duration::from_millis(50);
 
-/// The interval between scans of the directories: a file may have been removed, or disk space freed.
+/// The interval between scans of the directories: a file may have been removed, or disk space
+/// freed.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 
 /// The minimum interval between progress reports.
@@ -47,22 +48,24 @@ const SAY_EVERY: Duration = Duration::from_millis(500);
 #[derive(Debug, Default)]
 pub(super) struct Downloads {
     /// The leader's latest offer; `None` before the first.
-    offered: watch::Sender<Option<Vec<PackageWanted>>>,
-    arrivals: watch::Sender<Vec<PackageTransfer>>,
+    offers: watch::Sender<Option<Vec<PackageWanted>>>,
+    transfers: watch::Sender<Vec<PackageTransfer>>,
     /// Serializes downloads.
-    turn: tokio::sync::Mutex<()>,
+    download_lock: tokio::sync::Mutex<()>,
 }
 
 impl Downloads {
-    fn set_state(&self, cluster: &ClusterId, file: &str, arrival: TransferState) {
-        self.arrivals.send_if_modified(|all| {
-            let known = all.iter_mut().find(|one| &one.cluster == cluster && one.file == file);
-            match known {
-                Some(known) if known.arrival == arrival => return false,
-                Some(known) => known.arrival = arrival,
+    fn set_state(&self, cluster: &ClusterId, file: &str, state: TransferState) {
+        self.transfers.send_if_modified(|transfers| {
+            let existing =
+                transfers.iter_mut().find(|it| &it.cluster == cluster && it.file == file);
+            match existing {
+                Some(transfer) if transfer.arrival == state => return false,
+                Some(transfer) => transfer.arrival = state,
                 None => {
-                    let (cluster, file) = (cluster.clone(), file.to_owned());
-                    all.push(PackageTransfer { cluster, file, arrival });
+                    let cluster = cluster.clone();
+                    let file = file.to_owned();
+                    transfers.push(PackageTransfer { cluster, file, arrival: state });
                 }
             }
             true
@@ -72,48 +75,51 @@ impl Downloads {
 
 /// Exchanges package offers and transfer states with the leader. Runs forever.
 pub(super) async fn follow_offers(link: Arc<Link>) {
-    let mut connected = link.watch_session();
+    let mut sessions = link.watch_session();
     loop {
-        let Ok(session) = connected.wait_for(Option::is_some).await.map(|it| it.clone()) else {
+        let Ok(session) = sessions.wait_for(Option::is_some).await.map(|it| it.clone()) else {
             return;
         };
         let Some(session) = session else { continue };
+
         let id = session.id;
-        let another = connected.wait_for(|now| now.as_ref().map(|it| it.id) != Some(id));
-        let ended = tokio::select! {
-            ended = run_offer_stream(&link.travels, session) => ended,
-            other = another => {
+        let session_change =
+            sessions.wait_for(|current| current.as_ref().map(|it| it.id) != Some(id));
+        let status = tokio::select! {
+            result = run_offer_stream(&link.downloads, session) => result,
+            other = session_change => {
                 drop(other);
                 continue;
             }
         };
-        tracing::debug!(why = ended.message(), "packages are not followed");
-        tokio::time::sleep(legacy::packages_backoff(&ended).unwrap_or(SAY_EVERY)).await;
+        tracing::debug!(why = status.message(), "packages are not followed");
+        tokio::time::sleep(legacy::packages_backoff(&status).unwrap_or(SAY_EVERY)).await;
     }
 }
 
-async fn run_offer_stream(travels: &Downloads, session: ActiveSession) -> Status {
-    let (say, said) = mpsc::channel(1);
+async fn run_offer_stream(downloads: &Downloads, session: ActiveSession) -> Status {
+    let (sender, receiver) = mpsc::channel(1);
     let mut client = PackagesClient::new(session.channel);
-    let mut offered = match client.follow(ReceiverStream::new(said)).await {
+    let mut offers = match client.follow(ReceiverStream::new(receiver)).await {
         Ok(stream) => stream.into_inner(),
         Err(status) => return status,
     };
-    let mut arrivals = travels.arrivals.subscribe();
-    arrivals.mark_changed();
+
+    let mut transfers = downloads.transfers.subscribe();
+    transfers.mark_changed();
     loop {
         tokio::select! {
-            message = offered.message() => match message {
-                Ok(Some(all)) => drop(travels.offered.send_replace(Some(all.packages))),
+            message = offers.message() => match message {
+                Ok(Some(all)) => drop(downloads.offers.send_replace(Some(all.packages))),
                 Ok(None) => return Status::unavailable("the coordinator closed the stream"),
                 Err(status) => return status,
             },
-            changed = arrivals.changed() => {
+            changed = transfers.changed() => {
                 // The sender lives as long as the link.
                 drop(changed);
                 tokio::time::sleep(SAY_EVERY).await;
-                let now = arrivals.borrow_and_update().clone();
-                if say.send(documents::to_document(&now)).await.is_err() {
+                let now = transfers.borrow_and_update().clone();
+                if sender.send(documents::to_document(&now)).await.is_err() {
                     return Status::unavailable("the coordinator does not listen any more");
                 }
             }
@@ -123,48 +129,50 @@ async fn run_offer_stream(travels: &Downloads, session: ActiveSession) -> Status
 
 /// Downloads the packages that are offered and needed. Runs forever.
 pub(super) async fn download_loop(link: Arc<Link>) {
-    let mut offered = link.travels.offered.subscribe();
-    let fetched = FetchedPackages::new(&link.settings.state_dir);
+    let mut offers = link.downloads.offers.subscribe();
+    let store = FetchedPackages::new(&link.settings.state_dir);
     loop {
-        let all = offered.borrow_and_update().clone();
-        if let Some(all) = all {
-            remove_withdrawn(&link, &fetched, all.clone()).await;
-            for wanted in all {
-                sync_package(&link, &fetched, wanted).await;
+        let latest_offers = offers.borrow_and_update().clone();
+        if let Some(latest_offers) = latest_offers {
+            remove_withdrawn(&link, &store, latest_offers.clone()).await;
+            for offer in latest_offers {
+                sync_package(&link, &store, offer).await;
             }
         }
         // Its sender lives as long as the link.
-        drop(timeout(LOOK_EVERY, offered.changed()).await);
+        drop(timeout(LOOK_EVERY, offers.changed()).await);
     }
 }
 
-/// Removes packages that are no longer offered. Not while a lock is open: its sequence may need them.
-async fn remove_withdrawn(link: &Link, fetched: &FetchedPackages, offered: Vec<PackageWanted>) {
-    link.travels.arrivals.send_if_modified(|all| {
-        let before = all.len();
-        all.retain(|one| {
-            offered.iter().any(|wanted| {
-                wanted.cluster == one.cluster.as_str()
-                    && wanted.package.as_ref().is_some_and(|package| package.file == one.file)
+/// Removes packages that are no longer offered. Not while a lock is open: its sequence may need
+/// them.
+async fn remove_withdrawn(link: &Link, store: &FetchedPackages, offers: Vec<PackageWanted>) {
+    link.downloads.transfers.send_if_modified(|transfers| {
+        let count_before = transfers.len();
+        transfers.retain(|transfer| {
+            offers.iter().any(|offer| {
+                offer.cluster == transfer.cluster.as_str()
+                    && offer.package.as_ref().is_some_and(|package| package.file == transfer.file)
             })
         });
-        all.len() != before
+        transfers.len() != count_before
     });
+
     if is_locked(link) {
         return;
     }
-    let _turn = link.travels.turn.lock().await;
+    let _guard = link.downloads.download_lock.lock().await;
     let folders: Vec<PathBuf> =
         link.settings.installations.iter().map(|it| it.package_dir.clone()).collect();
-    let fetched = fetched.clone();
-    let work = move || {
-        let known = |file: &str, digits: &str| {
-            let mut packages = offered.iter().filter_map(|wanted| wanted.package.as_ref());
-            packages.any(|package| package.file == file && package.sha256.starts_with(digits))
+    let store = store.clone();
+    let clean_up = move || {
+        let is_offered = |file: &str, hash_prefix: &str| {
+            let mut packages = offers.iter().filter_map(|offer| offer.package.as_ref());
+            packages.any(|package| package.file == file && package.sha256.starts_with(hash_prefix))
         };
-        fetched.clean_up(&folders, &known);
+        store.clean_up(&folders, &is_offered);
     };
-    if let Err(error) = tokio::task::spawn_blocking(work).await {
+    if let Err(error) = tokio::task::spawn_blocking(clean_up).await {
         tracing::warn!(%error, "cannot remove old packages");
     }
 }
@@ -181,106 +189,113 @@ fn is_sequence_running(link: &Link) -> bool {
 }
 
 /// Checks one package, and downloads it if it is needed here.
-async fn sync_package(link: &Link, fetched: &FetchedPackages, wanted: PackageWanted) {
-    let Ok(cluster) = wanted.cluster.parse::<ClusterId>() else { return };
-    let (Some(installation), Some(package)) =
-        (link.settings.installation(&cluster), wanted.package)
+async fn sync_package(link: &Link, store: &FetchedPackages, offer: PackageWanted) {
+    let Ok(cluster) = offer.cluster.parse::<ClusterId>() else { return };
+    let (Some(installation), Some(package)) = (link.settings.installation(&cluster), offer.package)
     else {
         return;
     };
     // A valid package name cannot escape the directory.
     let Some((platform, _)) = parse_added_name(&package.file) else { return };
-    let say = |arrival| link.travels.set_state(&cluster, &package.file, arrival);
+    let report = |state| link.downloads.set_state(&cluster, &package.file, state);
     if platform != local_platform() {
-        return say(TransferState::OtherPlatform);
+        return report(TransferState::OtherPlatform);
     }
+
     let target = installation.package_dir.join(&package.file);
     // The directory may be on a network volume that hangs.
     match file_metadata(&target).await {
-        Some(found) if found.is_file() && found.len() == package.bytes => {
-            return say(TransferState::Present);
+        Some(metadata) if metadata.is_file() && metadata.len() == package.bytes => {
+            return report(TransferState::Present);
         }
-        Some(found) => {
+        Some(metadata) => {
             let why = format!(
-                "`{}` has {} bytes, and the package that was added has {}: remove it, and the right one comes",
+                "`{}` has {} bytes, and the package that was added has {}: remove it, and the \
+                 right one comes",
                 target.display(),
-                found.len(),
+                metadata.len(),
                 package.bytes
             );
-            return say(TransferState::Stuck { why });
+            return report(TransferState::Stuck { why });
         }
-        None if !wanted.needed => return,
+        None if !offer.needed => return,
         None => {}
     }
+
     let PackageFile { file, sha256, bytes } = package.clone();
-    let wanted = PackageToFetch { file, sha256, bytes, free_floor_bytes: wanted.free_floor_bytes };
-    let goes_on = |bytes| {
-        say(TransferState::InTransit { bytes });
+    let request = PackageToFetch { file, sha256, bytes, free_floor_bytes: offer.free_floor_bytes };
+    let on_progress = |bytes| {
+        report(TransferState::InTransit { bytes });
         !is_sequence_running(link)
     };
-    match download(link, fetched, &wanted, &target, &goes_on).await {
-        Ok(()) => say(TransferState::Present),
+    match download(link, store, &request, &target, &on_progress).await {
+        Ok(()) => report(TransferState::Present),
         Err(FetchError { why, lasts: true, .. }) => {
-            tracing::warn!(file = wanted.file, why, "the package cannot be fetched");
-            say(TransferState::Stuck { why });
+            tracing::warn!(file = request.file, why, "the package cannot be fetched");
+            report(TransferState::Stuck { why });
         }
-        Err(trouble) => tracing::info!(file = wanted.file, why = trouble.why, "later"),
+        Err(error) => tracing::info!(file = request.file, why = error.why, "later"),
     }
 }
 
-/// Downloads a package, resuming a partial download. `goes_on` receives the byte count so far, and cancels by returning
-/// false.
+/// Downloads a package, resuming a partial download. `on_progress` receives the byte count so far,
+/// and cancels by returning false.
 pub(super) async fn download(
     link: &Link,
-    fetched: &FetchedPackages,
-    wanted: &PackageToFetch,
+    store: &FetchedPackages,
+    request: &PackageToFetch,
     target: &Path,
-    goes_on: &(dyn Fn(u64) -> bool + Sync),
+    on_progress: &(dyn Fn(u64) -> bool + Sync),
 ) -> Result<(), FetchError> {
-    let _turn = link.travels.turn.lock().await;
-    if file_metadata(target).await.is_some_and(|found| found.is_file()) {
+    let _guard = link.downloads.download_lock.lock().await;
+    if file_metadata(target).await.is_some_and(|metadata| metadata.is_file()) {
         return Ok(());
     }
-    let (goal, what) = (target.to_path_buf(), wanted.clone());
-    let mut part = run_blocking(move || PartialDownload::open(&goal, &what)).await?;
-    while !part.is_complete() {
-        if !goes_on(part.received_bytes()) {
+
+    let path = target.to_path_buf();
+    let package = request.clone();
+    let mut partial = run_blocking(move || PartialDownload::open(&path, &package)).await?;
+    while !partial.is_complete() {
+        if !on_progress(partial.received_bytes()) {
             return Err(FetchError::transient("this host is being worked on"));
         }
-        let data = fetch_piece(link, wanted, part.received_bytes()).await?;
+        let data = fetch_piece(link, request, partial.received_bytes()).await?;
         if !data.is_empty() {
-            part = run_blocking(move || part.append_chunk(&data).map(|()| part)).await?;
+            partial = run_blocking(move || partial.append_chunk(&data).map(|()| partial)).await?;
         }
     }
-    let fetched = fetched.clone();
-    run_blocking(move || part.finish(&fetched)).await?;
-    tracing::info!(file = wanted.file, bytes = wanted.bytes, "the package has arrived");
+
+    let store = store.clone();
+    run_blocking(move || partial.finish(&store)).await?;
+    tracing::info!(file = request.file, bytes = request.bytes, "the package has arrived");
     Ok(())
 }
 
 /// Requests the next piece. Returns no bytes, after a delay, if others are served first.
 async fn fetch_piece(
     link: &Link,
-    wanted: &PackageToFetch,
+    package: &PackageToFetch,
     offset: u64,
 ) -> Result<Vec<u8>, FetchError> {
     let session = link.watch_session().borrow().clone();
     let session = session.ok_or_else(|| {
         FetchError::transient("no coordinator is connected to fetch the package from")
     })?;
-    let PackageToFetch { file, sha256, bytes, .. } = wanted.clone();
-    let asked = PackageGet { package: Some(PackageFile { file, sha256, bytes }), offset };
+
+    let PackageToFetch { file, sha256, bytes, .. } = package.clone();
+    let request = PackageGet { package: Some(PackageFile { file, sha256, bytes }), offset };
     let mut client = PackagesClient::new(session.channel).max_decoding_message_size(MESSAGE_MAX);
-    let answer = timeout(PIECE_MAX, client.get(asked)).await;
-    let answer =
-        answer.map_err(|_| FetchError::transient("the coordinator does not answer in time"))?;
-    let piece = match answer {
+    let response = timeout(PIECE_MAX, client.get(request)).await;
+    let response =
+        response.map_err(|_| FetchError::transient("the coordinator does not answer in time"))?;
+    let piece = match response {
         Ok(piece) => piece.into_inner(),
         Err(status) => return Err(FetchError::transient(legacy::explain_failed_fetch(&status))),
     };
+
     if piece.data.is_empty() {
-        let again = Duration::from_millis(piece.again_ms.into());
-        tokio::time::sleep(again.clamp(AGAIN_MIN, PIECE_MAX)).await;
+        let retry_delay = Duration::from_millis(piece.again_ms.into());
+        tokio::time::sleep(retry_delay.clamp(AGAIN_MIN, PIECE_MAX)).await;
     }
     Ok(piece.data)
 }
@@ -293,8 +308,8 @@ async fn file_metadata(path: &Path) -> Option<Metadata> {
 async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, FetchError> + Send + 'static,
 ) -> Result<T, FetchError> {
-    let done = tokio::task::spawn_blocking(work).await;
-    done.unwrap_or_else(|e| {
+    let result = tokio::task::spawn_blocking(work).await;
+    result.unwrap_or_else(|e| {
         Err(FetchError::permanent(Code::Internal, format!("it broke off: {e}")))
     })
 }

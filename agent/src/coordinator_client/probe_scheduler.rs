@@ -31,15 +31,16 @@ use crate::{
     probe::{FactSource, agent_status},
 };
 
-/// The timeout of a quick probe. A slower result is useless: by default, facts older than 15 s are ignored.
+/// The timeout of a quick probe. A slower result is useless: by default, facts older than 15 s are
+/// ignored.
 const LOOK_MAX: Duration = Duration::from_secs(30);
 
 /// The subject of a probe. One probe of each kind runs per cluster at a time.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum ProbeKind {
     Host,
-    /// The entire cluster, with or without a chunk scan. The coordinator already has the scan `known_scan`, and may
-    /// request a comparison with a baseline list.
+    /// The entire cluster, with or without a chunk scan. The coordinator already has the scan
+    /// `known_scan`, and may request a comparison with a baseline list.
     Cluster {
         chunks: bool,
         known_scan: u64,
@@ -54,14 +55,14 @@ pub(super) enum ProbeKind {
 
 impl ProbeKind {
     /// Parses a coordinator's request for a cluster probe.
-    pub(super) fn for_cluster(wanted: &v1::Observe) -> Self {
-        let digest = Some(wanted.list_digest.clone()).filter(|digest| !digest.is_empty());
-        let rollout = wanted.list_rollout.parse().ok();
+    pub(super) fn for_cluster(request: &v1::Observe) -> Self {
+        let digest = Some(request.list_digest.clone()).filter(|digest| !digest.is_empty());
+        let rollout = request.list_rollout.parse().ok();
         Self::Cluster {
-            chunks: wanted.chunks,
-            known_scan: wanted.known_scan,
+            chunks: request.chunks,
+            known_scan: request.known_scan,
             list: rollout.map(|rollout| BaselineRequest { rollout, digest }),
-            reads: documents::read("ReadProbe", wanted.read_probe.as_ref()).ok(),
+            reads: documents::read("ReadProbe", request.read_probe.as_ref()).ok(),
         }
     }
 
@@ -74,12 +75,12 @@ impl ProbeKind {
     }
 
     /// Coalesces a newer request with a queued one.
-    fn coalesce(self, waiting: Option<Self>) -> Self {
-        match (self, waiting) {
+    fn coalesce(self, queued: Option<Self>) -> Self {
+        match (self, queued) {
             (
                 Self::Cluster { chunks, known_scan, list, reads },
-                Some(Self::Cluster { chunks: before, .. }),
-            ) => Self::Cluster { chunks: chunks || before, known_scan, list, reads },
+                Some(Self::Cluster { chunks: queued_chunks, .. }),
+            ) => Self::Cluster { chunks: chunks || queued_chunks, known_scan, list, reads },
             (newer, Some(_) | None) => newer,
         }
     }
@@ -100,11 +101,11 @@ type RunningProbes = BTreeMap<(ClusterId, u8), Option<ProbeKind>>;
 /// Runs probes concurrently, and coalesces requests for the same one.
 pub(super) struct ProbeScheduler<L> {
     link: Arc<Link>,
-    pub(super) look: Arc<L>,
+    pub(super) fact_source: Arc<L>,
     count: AtomicU64,
     /// The number of the most recently started quick probe of this host.
     last_quick: AtomicU64,
-    places: Mutex<RunningProbes>,
+    slots: Mutex<RunningProbes>,
     /// When this session's newest probe request was sent, by the coordinator's clock.
     asked_ms: AtomicU64,
     /// The same for this session's last full probe. Quick probes repeat the sizes that it found.
@@ -114,22 +115,22 @@ pub(super) struct ProbeScheduler<L> {
     /// The validity of this host agent's certificate, reported with each probe.
     certificate: coordinator_client::CertExpiryCache,
     /// Detects another host agent with the same certificate.
-    pub(super) double: DuplicateAgent,
+    pub(super) duplicate_agent: DuplicateAgent,
 }
 
 impl<L: FactSource> ProbeScheduler<L> {
-    pub(super) fn new(link: Arc<Link>, look: Arc<L>) -> Self {
+    pub(super) fn new(link: Arc<Link>, fact_source: Arc<L>) -> Self {
         Self {
             link,
-            look,
+            fact_source,
             count: AtomicU64::new(0),
             last_quick: AtomicU64::new(0),
-            places: Mutex::default(),
+            slots: Mutex::default(),
             asked_ms: AtomicU64::new(0),
             full_ms: Mutex::default(),
             session: AtomicU64::new(0),
             certificate: coordinator_client::CertExpiryCache::default(),
-            double: DuplicateAgent::default(),
+            duplicate_agent: DuplicateAgent::default(),
         }
     }
 
@@ -143,26 +144,27 @@ impl<L: FactSource> ProbeScheduler<L> {
     }
 
     /// Starts a probe now, or queues it behind the running one of its kind.
-    pub(super) fn schedule(self: &Arc<Self>, cluster: &ClusterId, ask: ProbeKind) {
-        let place = (cluster.clone(), ask.slot());
+    pub(super) fn schedule(self: &Arc<Self>, cluster: &ClusterId, kind: ProbeKind) {
+        let slot = (cluster.clone(), kind.slot());
         {
-            let mut places = self.places.lock();
-            if let Some(waiting) = places.get_mut(&place) {
-                *waiting = Some(ask.coalesce(waiting.take()));
+            let mut slots = self.slots.lock();
+            if let Some(queued) = slots.get_mut(&slot) {
+                *queued = Some(kind.coalesce(queued.take()));
                 return;
             }
-            places.insert(place.clone(), None);
+            slots.insert(slot.clone(), None);
         }
-        let looks = Arc::clone(self);
+
+        let scheduler = Arc::clone(self);
         tokio::spawn(async move {
-            let _free = ProbeSlotGuard { looks: &looks, place: &place };
-            let mut ask = Some(ask);
-            while let Some(now) = ask.take() {
-                looks.run_probe(&place.0, now).await;
-                let mut places = looks.places.lock();
-                ask = places.get_mut(&place).and_then(Option::take);
-                if ask.is_none() {
-                    places.remove(&place);
+            let _guard = ProbeSlotGuard { scheduler: &scheduler, slot: &slot };
+            let mut next_kind = Some(kind);
+            while let Some(kind) = next_kind.take() {
+                scheduler.run_probe(&slot.0, kind).await;
+                let mut slots = scheduler.slots.lock();
+                next_kind = slots.get_mut(&slot).and_then(Option::take);
+                if next_kind.is_none() {
+                    slots.remove(&slot);
                 }
             }
         });
@@ -176,56 +178,60 @@ impl<L: FactSource> ProbeScheduler<L> {
         self.session.fetch_add(1, Ordering::SeqCst);
     }
 
-    /// Whether the session `came_in` is still the current one.
-    fn is_current_session(&self, came_in: u64) -> bool {
-        self.session.load(Ordering::SeqCst) == came_in
+    /// Whether the session `session` is still the current one.
+    fn is_current_session(&self, session: u64) -> bool {
+        self.session.load(Ordering::SeqCst) == session
     }
 
-    async fn run_probe(self: &Arc<Self>, cluster: &ClusterId, ask: ProbeKind) {
-        let look = self.count.fetch_add(1, Ordering::Relaxed).saturating_add(1);
-        let standing = || agent_status(&self.link.ledger, self.link.generation);
+    async fn run_probe(self: &Arc<Self>, cluster: &ClusterId, kind: ProbeKind) {
+        let probe_number = self.count.fetch_add(1, Ordering::Relaxed).saturating_add(1);
+        let status = || agent_status(&self.link.ledger, self.link.generation);
         let session = self.session.load(Ordering::SeqCst);
         let asked_ms = self.asked_ms.load(Ordering::SeqCst);
         // Another coordinator's request time means nothing to this one.
-        let after = |asked_ms| Some(if self.is_current_session(session) { asked_ms } else { 0 });
-        let found = match ask {
+        let request_time =
+            |asked_ms| Some(if self.is_current_session(session) { asked_ms } else { 0 });
+
+        let outcome = match kind {
             ProbeKind::Host => {
-                self.last_quick.fetch_max(look, Ordering::SeqCst);
+                self.last_quick.fetch_max(probe_number, Ordering::SeqCst);
                 let full_ms = self.full_ms().get(cluster).copied().unwrap_or_default();
-                let facts = self.look.host_facts(cluster, standing(), None);
+                let facts = self.fact_source.host_facts(cluster, status(), None);
                 let facts = timeout(LOOK_MAX, self.with_expiry_note(facts)).await;
-                facts.map(|facts| self.host_result(look, after(full_ms), facts))
+                facts.map(|facts| self.host_result(probe_number, request_time(full_ms), facts))
             }
             ProbeKind::Package { version } => {
-                // No timeout: this reads entire packages and measures backups. Nothing can cancel that, and a
-                // concurrent probe would only make a slow disk slower.
-                let facts = self.look.host_facts(cluster, standing(), Some(&version));
+                // No timeout: this reads entire packages and measures backups. Nothing can cancel
+                // that, and a concurrent probe would only make a slow disk slower.
+                let facts = self.fact_source.host_facts(cluster, status(), Some(&version));
                 let facts = self.with_expiry_note(facts).await;
                 if self.is_current_session(session) {
                     self.full_ms().insert(cluster.clone(), asked_ms);
                 }
-                // Coordinators keep the most recently started probe, so the requester would have to wait for the next
-                // quick one.
-                if self.last_quick.load(Ordering::SeqCst) > look {
+                // Coordinators keep the most recently started probe, so the requester would have to
+                // wait for the next quick one.
+                if self.last_quick.load(Ordering::SeqCst) > probe_number {
                     self.schedule(cluster, ProbeKind::Host);
                 }
-                Ok(self.host_result(look, after(asked_ms), facts))
+                Ok(self.host_result(probe_number, request_time(asked_ms), facts))
             }
             ProbeKind::Cluster { chunks, known_scan, list, reads } => {
-                let facts = self.look.cluster_facts(cluster, chunks, list.as_ref(), reads.as_ref());
+                let facts =
+                    self.fact_source.cluster_facts(cluster, chunks, list.as_ref(), reads.as_ref());
                 let facts = timeout(LOOK_MAX, facts).await;
                 let facts = facts.map(|facts| ClusterFacts {
-                    look,
-                    asked_ms: after(asked_ms),
+                    look: probe_number,
+                    asked_ms: request_time(asked_ms),
                     chunks: omit_known_scan(facts.chunks, known_scan),
                     ..facts
                 });
                 facts.map(|facts| ProbeResult::Cluster(documents::to_document(&facts)))
             }
         };
-        match found {
+
+        match outcome {
             // Without a session the result is dropped; the next probe is fresher anyway.
-            Ok(found) => drop(self.link.looks.try_send(found)),
+            Ok(result) => drop(self.link.probe_results.try_send(result)),
             Err(_) => {
                 tracing::warn!(%cluster, "a check took too long and was ended; the next one follows");
             }
@@ -235,15 +241,18 @@ impl<L: FactSource> ProbeScheduler<L> {
     /// Adds a note if this host agent's certificate expires soon.
     async fn with_expiry_note(
         self: &Arc<Self>,
-        look: impl Future<Output = HostFacts>,
+        probe: impl Future<Output = HostFacts>,
     ) -> HostFacts {
-        let looks = Arc::clone(self);
-        let note = move || {
-            coordinator_client::certificate_expiry(&looks.link.settings.tls, &looks.certificate)
+        let scheduler = Arc::clone(self);
+        let check_expiry = move || {
+            coordinator_client::certificate_expiry(
+                &scheduler.link.settings.tls,
+                &scheduler.certificate,
+            )
         };
-        let note = tokio::task::spawn_blocking(note);
-        let mut facts = look.await;
-        match note.await.ok().flatten() {
+        let expiry_task = tokio::task::spawn_blocking(check_expiry);
+        let mut facts = probe.await;
+        match expiry_task.await.ok().flatten() {
             Some(coordinator_client::Expiry::Soon(note)) => facts.notes.push(note),
             Some(coordinator_client::Expiry::Past(problem)) => facts.problems.push(problem),
             None => {}
@@ -252,38 +261,49 @@ impl<L: FactSource> ProbeScheduler<L> {
     }
 
     /// Completes the facts with the link's state.
-    fn host_result(&self, look: u64, asked_ms: Option<u64>, mut facts: HostFacts) -> ProbeResult {
-        (facts.look, facts.asked_ms) = (look, asked_ms);
+    fn host_result(
+        &self,
+        probe_number: u64,
+        asked_ms: Option<u64>,
+        mut facts: HostFacts,
+    ) -> ProbeResult {
+        (facts.look, facts.asked_ms) = (probe_number, asked_ms);
         facts.boot_id.clone_from(&self.link.boot_id);
-        facts.problems.extend(self.double.problem(&self.link.settings.tls.cert));
-        facts.temporary = self.link.said.borrow().get(&facts.cluster).map(|(_, said)| said.clone());
+        facts.problems.extend(self.duplicate_agent.problem(&self.link.settings.tls.cert));
+        facts.temporary = self
+            .link
+            .settings_status
+            .borrow()
+            .get(&facts.cluster)
+            .map(|(_, status)| status.clone());
         facts.problems.extend(self.link.admission_problem(&facts.cluster));
         facts.traffic = self.link.traffic_facts(&facts.cluster);
         ProbeResult::Host(Box::new(facts))
     }
 }
 
-/// Omits a scan that the coordinator already has: it can have megabytes, and probes run several times a second.
+/// Omits a scan that the coordinator already has: it can have megabytes, and probes run several
+/// times a second.
 fn omit_known_scan(chunks: Observed<ChunkFacts>, known_scan: u64) -> Observed<ChunkFacts> {
     match chunks {
         Observed::Known(chunks) if known_scan != 0 && chunks.scan == known_scan => {
             Observed::Unknown("the next scan is not there yet".to_owned())
         }
-        told @ (Observed::Known(_) | Observed::Unknown(_)) => told,
+        chunks @ (Observed::Known(_) | Observed::Unknown(_)) => chunks,
     }
 }
 
 /// Releases a probe's slot on drop, also after a panic.
 struct ProbeSlotGuard<'a, L> {
-    looks: &'a ProbeScheduler<L>,
-    place: &'a (ClusterId, u8),
+    scheduler: &'a ProbeScheduler<L>,
+    slot: &'a (ClusterId, u8),
 }
 
 impl<L> Drop for ProbeSlotGuard<'_, L> {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            let mut places = self.looks.places.lock();
-            places.remove(self.place);
+            let mut slots = self.scheduler.slots.lock();
+            slots.remove(self.slot);
         }
     }
 }

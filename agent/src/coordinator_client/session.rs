@@ -36,7 +36,8 @@ use crate::{
     probe::FactSource,
 };
 
-/// The timeout for connecting (2 s at most), the handshake, and the coordinator's durable enrolment.
+/// The timeout for connecting (2 s at most), the handshake, and the coordinator's durable
+/// enrolment.
 const WELCOME_MAX: Duration = Duration::from_secs(8);
 
 /// The send timeout. Backpressure for this long means that the coordinator is not reading.
@@ -45,8 +46,8 @@ const SEND_MAX: Duration = Duration::from_secs(10);
 /// The time allowed for a coordinator to read that it was refused.
 const HEARD_MAX: Duration = Duration::from_secs(1);
 
-/// Caps the ping interval that a coordinator requests: a step waits 30 s for a permit, and another leader has to be
-/// found in that time.
+/// Caps the ping interval that a coordinator requests: a step waits 30 s for a permit, and another
+/// leader has to be found in that time.
 const PING_AFTER_MAX: Duration = Duration::from_secs(15);
 
 /// The outgoing queue's capacity. A report is about 300 bytes, facts some 20 KiB.
@@ -108,21 +109,21 @@ struct NewLeader {
 /// The host agent's end of its gRPC stream to the leading coordinator.
 pub(super) struct Session<'a, L> {
     link: &'a Arc<Link>,
-    looks: &'a Arc<ProbeScheduler<L>>,
+    probes: &'a Arc<ProbeScheduler<L>>,
     queues: &'a mut Queues,
     /// The coordinator addresses from the welcome.
     pub(super) coordinators: Vec<String>,
-    worked: bool,
+    was_welcomed: bool,
     new_leader: Option<NewLeader>,
     stale_ledger: bool,
     /// The readmission that came with the welcome.
     readmission: Option<String>,
     /// Reports up to this ledger position were sent, or are committed.
-    reported: u64,
+    reported_position: u64,
     /// The facts of this host that the coordinator already has.
-    told: SentFacts,
+    sent_facts: SentFacts,
     /// The connection has a long keepalive interval, as a large fleet needs.
-    pings_seldom: bool,
+    has_long_keepalive: bool,
     /// The last ping that was sent from here.
     ping: Option<u64>,
     /// The coordinator's window for reconnecting after the session is lost.
@@ -132,21 +133,21 @@ pub(super) struct Session<'a, L> {
 impl<'a, L: FactSource> Session<'a, L> {
     pub(super) fn new(
         link: &'a Arc<Link>,
-        looks: &'a Arc<ProbeScheduler<L>>,
+        probes: &'a Arc<ProbeScheduler<L>>,
         queues: &'a mut Queues,
     ) -> Self {
         Self {
             link,
-            looks,
+            probes,
             queues,
             coordinators: Vec::new(),
-            worked: false,
+            was_welcomed: false,
             new_leader: None,
             stale_ledger: false,
             readmission: None,
-            reported: 0,
-            told: SentFacts::default(),
-            pings_seldom: false,
+            reported_position: 0,
+            sent_facts: SentFacts::default(),
+            has_long_keepalive: false,
             ping: None,
             come_back_within: Duration::ZERO,
         }
@@ -155,18 +156,18 @@ impl<'a, L: FactSource> Session<'a, L> {
     pub(super) async fn run(&mut self, address: &str) -> SessionEnd {
         match self.connect_and_serve(address).await {
             Ok(never) => match never {},
-            Err(ended) => ended,
+            Err(session_end) => session_end,
         }
     }
 
     fn broken(&self, why: impl ToString) -> SessionEnd {
-        SessionEnd::Broken { worked: self.worked, why: why.to_string() }
+        SessionEnd::Broken { worked: self.was_welcomed, why: why.to_string() }
     }
 
     /// Classifies the status that ended an established session.
     fn classify_stream_error(&self, status: &Status) -> SessionEnd {
-        let displaced = status.code() == tonic::Code::Aborted;
-        if displaced { SessionEnd::Displaced } else { self.broken(status.message()) }
+        let is_displaced = status.code() == tonic::Code::Aborted;
+        if is_displaced { SessionEnd::Displaced } else { self.broken(status.message()) }
     }
 
     /// Classifies the status that prevented a session.
@@ -174,10 +175,8 @@ impl<'a, L: FactSource> Session<'a, L> {
         let refusals = [tonic::Code::PermissionDenied, tonic::Code::Unauthenticated];
         let why = status.message().to_owned();
         match ConnectError::find_in_chain(status) {
-            Some(trouble) if trouble.is_refusal() => {
-                SessionEnd::Refused { why: trouble.to_string() }
-            }
-            Some(trouble) => self.broken(trouble),
+            Some(error) if error.is_refusal() => SessionEnd::Refused { why: error.to_string() },
+            Some(error) => self.broken(error),
             None if refusals.contains(&status.code()) => SessionEnd::Refused { why },
             None if status.code() == tonic::Code::ResourceExhausted => SessionEnd::Full { why },
             None => self.broken(why),
@@ -188,75 +187,87 @@ impl<'a, L: FactSource> Session<'a, L> {
         &mut self,
         address: &str,
     ) -> Result<std::convert::Infallible, SessionEnd> {
-        let read = self.queues.credentials.load(self.link).await;
-        let caller = read.map_err(|why| self.broken(why))?;
+        let credentials = self.queues.credentials.load(self.link).await;
+        let connector = credentials.map_err(|why| self.broken(why))?;
         // A locked host must find out quickly that it needs another leader.
-        let is_held = self.link.is_locked();
-        self.pings_seldom = !is_held && self.queues.ping_after > KEEPALIVE_INTERVAL;
-        let caller = if is_held { caller } else { caller.with_keepalive(self.queues.ping_after) };
+        let is_locked = self.link.is_locked();
+        self.has_long_keepalive = !is_locked && self.queues.ping_after > KEEPALIVE_INTERVAL;
+        let connector =
+            if is_locked { connector } else { connector.with_keepalive(self.queues.ping_after) };
         let revoked = self.link.revoked.revoked_names().map_err(|e| self.broken(e))?;
-        let channel = caller.channel_with_revoked(address, revoked).map_err(|e| self.broken(e))?;
-        self.queues.desk.on_session_start();
-        let (to, outgoing) = mpsc::channel(OUTGOING_MAX);
-        let mut changed = self.link.ledger.watch();
-        self.looks.on_session_start();
-        send(&to, from_host::Message::Hello(self.build_hello()))
+        let channel =
+            connector.channel_with_revoked(address, revoked).map_err(|e| self.broken(e))?;
+
+        self.queues.ledger_queue.on_session_start();
+        let (sender, outgoing) = mpsc::channel(OUTGOING_MAX);
+        let mut ledger_changes = self.link.ledger.watch();
+        self.probes.on_session_start();
+        send(&sender, from_host::Message::Hello(self.build_hello()))
             .await
             .map_err(|e| self.broken(e))?;
+
         let mut client = HostAgentLinkClient::new(channel.clone())
             .max_decoding_message_size(MESSAGE_MAX)
             .max_encoding_message_size(MESSAGE_MAX);
-        let opening = async {
+        let handshake = async {
             let stream = client.session(ReceiverStream::new(outgoing)).await?;
-            let mut from = stream.into_inner();
-            let mut first = from.message().await?;
-            if let Some(to_host::Message::Prove(asked)) =
+            let mut incoming = stream.into_inner();
+            let mut first = incoming.message().await?;
+            if let Some(to_host::Message::Prove(request)) =
                 first.as_ref().and_then(|m| m.message.as_ref())
             {
-                let mark = self.link.ledger.mark(Some(asked.position));
+                let mark = self.link.ledger.mark(Some(request.position));
                 let proof = v1::LedgerProof { position: mark.position, chain: mark.chain };
-                send(&to, from_host::Message::Proof(proof)).await.map_err(Status::unavailable)?;
-                first = from.message().await?;
+                send(&sender, from_host::Message::Proof(proof))
+                    .await
+                    .map_err(Status::unavailable)?;
+                first = incoming.message().await?;
             }
-            Ok::<_, Status>((from, first))
+            Ok::<_, Status>((incoming, first))
         };
-        let opened = timeout(WELCOME_MAX, opening).await;
-        let (mut from, first) = opened
+
+        let result = timeout(WELCOME_MAX, handshake).await;
+        let (mut incoming, first) = result
             .map_err(|_| self.broken("the coordinator did not answer in time"))?
             .map_err(|status| self.classify_connect_error(&status))?;
         let Some(to_host::Message::Welcome(welcome)) = first.and_then(|m| m.message) else {
             return Err(self.broken("the coordinator answered with an unexpected message"));
         };
+
         self.coordinators.clone_from(&welcome.coordinators);
         if !welcome.leads {
             return Err(SessionEnd::NotLeader { leader: welcome.leader_address });
         }
-        let wanted = Duration::from_millis(welcome.ping_after_ms.into()).min(PING_AFTER_MAX);
-        if std::mem::replace(&mut self.queues.ping_after, wanted) < wanted && !is_held {
+        let ping_interval = Duration::from_millis(welcome.ping_after_ms.into()).min(PING_AFTER_MAX);
+        if std::mem::replace(&mut self.queues.ping_after, ping_interval) < ping_interval
+            && !is_locked
+        {
             return Err(SessionEnd::RateLimited);
         }
+
         let is_new = match self.verify_welcome(&welcome).await {
             Ok(is_new) => is_new,
-            Err(refusal) => return Err(send_refusal(&to, &mut from, refusal).await),
+            Err(refusal) => return Err(send_refusal(&sender, &mut incoming, refusal).await),
         };
         self.link.traffic.set_leader_requests_admit(welcome.requests_admit);
         let interval_ms = match welcome.look_interval_ms {
             0 => millis(self.link.settings.look_interval),
-            told => u64::from(told),
+            requested_ms => u64::from(requested_ms),
         };
         let address = address.to_owned();
         self.new_leader = Some(NewLeader { address, welcome, channel, temporary: Vec::new() });
         if !is_new {
-            self.adopt_leader(&to).await?;
+            self.adopt_leader(&sender).await?;
         }
-        self.event_loop(from, to, &mut changed, interval_ms).await
+        self.event_loop(incoming, sender, &mut ledger_changes, interval_ms).await
     }
 
     fn build_hello(&self) -> v1::Hello {
         let link = self.link;
         let clusters = link.settings.installations.iter().map(|i| &i.cluster);
         let mark = link.ledger.mark(None);
-        let lost = link.ledger.stale_reason().unwrap_or_default();
+        let stale_reason = link.ledger.stale_reason().unwrap_or_default();
+
         link.ledger.state(|state| v1::Hello {
             agent_version: env!("CARGO_PKG_VERSION").to_owned(),
             wire: WIRE,
@@ -277,25 +288,34 @@ impl<'a, L: FactSource> Session<'a, L> {
                 .collect(),
             own_token: state.own.0,
             promised_for: state.promised_for.iter().map(promised_for).collect(),
-            ledger_lost: lost,
+            ledger_lost: stale_reason,
             left_down: state.left_down().map(documents::to_document).collect(),
         })
     }
 
-    /// Refuses a coordinator, or returns whether it is a new leader, in which case its ledger entry is queued.
+    /// Refuses a coordinator, or returns whether it is a new leader, in which case its ledger entry
+    /// is queued.
     async fn verify_welcome(&mut self, welcome: &v1::Welcome) -> Result<bool, v1::Refusal> {
-        let by = orders::parse_authority(welcome.authority.as_ref());
-        // The act comes with each welcome, but is verified only when needed: its signer's certificate expires
-        // eventually.
-        let raises = self.link.ledger.state(|state| {
-            state.authority.as_ref().is_some_and(|known| known.incarnation < by.incarnation)
+        let authority = orders::parse_authority(welcome.authority.as_ref());
+        // The act comes with each welcome, but is verified only when needed: its signer's
+        // certificate expires eventually.
+        let raises_incarnation = self.link.ledger.state(|state| {
+            state
+                .authority
+                .as_ref()
+                .is_some_and(|current| current.incarnation < authority.incarnation)
         });
-        let recovery_act = if raises { self.verified_recovery_act(welcome).await? } else { None };
-        let asked = ledger_queue::Welcome { by, membership: welcome.membership, recovery_act };
-        let (news, position) =
-            self.link.ledger.state(|state| (asked.entry_to_record(state), state.position));
-        let news = news.map_err(|no| v1::Refusal { code: no.code.to_string(), why: no.why })?;
-        // Check before the welcome's entry extends the ledger, which could hide that it is an old copy.
+        let recovery_act =
+            if raises_incarnation { self.verified_recovery_act(welcome).await? } else { None };
+        let claim =
+            ledger_queue::Welcome { by: authority, membership: welcome.membership, recovery_act };
+        let (entry, position) =
+            self.link.ledger.state(|state| (claim.entry_to_record(state), state.position));
+        let entry = entry
+            .map_err(|refusal| v1::Refusal { code: refusal.code.to_string(), why: refusal.why })?;
+
+        // Check before the welcome's entry extends the ledger, which could hide that it is an old
+        // copy.
         self.stale_ledger = welcome.committed_position > position
             || !welcome.stale_ledger.is_empty()
             || self.link.ledger.stale_reason().is_some();
@@ -306,56 +326,68 @@ impl<'a, L: FactSource> Session<'a, L> {
                 why = welcome.stale_ledger, "this host's ledger was lost or replaced by an older copy"
             );
         }
-        if news.is_some() {
-            self.submit_job(LedgerJob::Welcome(Box::new(asked)));
+
+        if entry.is_some() {
+            self.submit_job(LedgerJob::Welcome(Box::new(claim)));
         }
-        self.worked = true;
-        self.reported = welcome.committed_position;
-        self.told = SentFacts::for_session(welcome);
+        self.was_welcomed = true;
+        self.reported_position = welcome.committed_position;
+        self.sent_facts = SentFacts::for_session(welcome);
         self.come_back_within = Duration::from_millis(welcome.come_back_within_ms.into());
-        Ok(news.is_some())
+        Ok(entry.is_some())
     }
 
     /// Publishes the leader to the rest of the host agent, once it is recorded in the ledger.
-    async fn adopt_leader(&mut self, to: &mpsc::Sender<v1::FromHost>) -> Result<(), SessionEnd> {
+    async fn adopt_leader(
+        &mut self,
+        sender: &mpsc::Sender<v1::FromHost>,
+    ) -> Result<(), SessionEnd> {
         let Some(NewLeader { address, welcome, channel, temporary }) = self.new_leader.take()
         else {
             return Ok(());
         };
-        let by = orders::parse_authority(welcome.authority.as_ref());
-        self.forward_readmission(&welcome, &by);
-        let (link, revoked) = (Arc::clone(self.link), welcome.revoked.clone());
+
+        let authority = orders::parse_authority(welcome.authority.as_ref());
+        self.forward_readmission(&welcome, &authority);
+        let link = Arc::clone(self.link);
+        let revoked = welcome.revoked.clone();
         tokio::task::spawn_blocking(move || {
             if let Err(error) = link.revoked.merge(&revoked) {
                 tracing::warn!(%error, "cannot save which certificates were revoked; after a restart, the coordinators send the list again");
             }
         });
+
         if !self.stale_ledger {
             self.link.trust.send_replace(LedgerTrust::Confirmed);
         }
         tracing::info!(
             address,
             coordinator = welcome.coordinator,
-            term = by.term.0,
+            term = authority.term.0,
             "connected to the coordinator"
         );
-        let session = ActiveSession { id: self.link.next_id(), to: to.clone(), channel };
+        let session = ActiveSession { id: self.link.next_id(), sender: sender.clone(), channel };
         self.link.connected.send_replace(Some(session));
+
         for report in self.link.canary_reports() {
-            self.send(to, from_host::Message::Canary(report)).await?;
+            self.send(sender, from_host::Message::Canary(report)).await?;
         }
         temporary.iter().for_each(|settings| self.link.request_settings(settings));
         self.end_if_readmitted()
     }
 
-    /// Forwards a welcome's readmission to the runner, which applies it between two steps. The next hello reports it.
-    fn forward_readmission(&mut self, welcome: &v1::Welcome, by: &Authority) {
+    /// Forwards a welcome's readmission to the runner, which applies it between two steps. The next
+    /// hello reports it.
+    fn forward_readmission(&mut self, welcome: &v1::Welcome, authority: &Authority) {
         let Some(document) = &welcome.readmit else { return };
         match documents::read::<Readmit>("readmission", Some(document)) {
             Ok(readmit) => {
                 self.readmission = Some(readmit.act.clone());
-                let readmission_request =
-                    ReadmissionRequest { readmit, by: by.clone(), stale_ledger: self.stale_ledger };
+                let readmission_request = ReadmissionRequest {
+                    readmit,
+                    by: authority.clone(),
+                    stale_ledger: self.stale_ledger,
+                };
                 self.link.readmission_request.send_replace(Some(readmission_request));
             }
             Err(error) => {
@@ -366,38 +398,43 @@ impl<'a, L: FactSource> Session<'a, L> {
 
     /// Ends the session when the readmission that came with its welcome is in the ledger.
     fn end_if_readmitted(&self) -> Result<(), SessionEnd> {
-        let taken = self.link.ledger.state(|state| state.readmitted.clone());
-        if self.readmission.is_some() && self.readmission == taken {
+        let recorded_act = self.link.ledger.state(|state| state.readmitted.clone());
+        if self.readmission.is_some() && self.readmission == recorded_act {
             self.link.readmission_request.send_replace(None);
             return Err(self.broken("the host is readmitted: connecting again"));
         }
         Ok(())
     }
 
-    /// Returns a welcome's recovery act, if its signature is valid. Refuses the coordinator if the signer is revoked. Only
-    /// what this host knew before counts: so one that was offline follows an act whose signer was revoked later.
+    /// Returns a welcome's recovery act, if its signature is valid. Refuses the coordinator if the
+    /// signer is revoked. Only what this host knew before counts: so one that was offline
+    /// follows an act whose signer was revoked later.
     async fn verified_recovery_act(
         &self,
         welcome: &v1::Welcome,
     ) -> Result<Option<RecoveryAct>, v1::Refusal> {
-        let (link, document) = (Arc::clone(self.link), welcome.recovery_act.clone());
+        let link = Arc::clone(self.link);
+        let document = welcome.recovery_act.clone();
         let verify = move || {
             let signed: SignedRecoveryAct =
                 documents::read("recovery_act", Some(&document?)).ok()?;
             let revoked = link.revoked.revoked_names().ok()?;
             Some(recovery_act::verify(&link.settings.tls.ca, &revoked, &signed))
         };
-        let verified = timeout(WELCOME_MAX, tokio::task::spawn_blocking(verify)).await;
-        match verified.ok().and_then(Result::ok).flatten() {
+
+        let result = timeout(WELCOME_MAX, tokio::task::spawn_blocking(verify)).await;
+        match result.ok().and_then(Result::ok).flatten() {
             None => Ok(None),
-            Some(Ok((act, by))) => {
-                tracing::debug!(act = act.act, by, incarnation = %act.to, "operator's act");
+            Some(Ok((act, signer))) => {
+                tracing::debug!(act = act.act, by = signer, incarnation = %act.to, "operator's act");
                 Ok(Some(act))
             }
-            Some(Err(recovery_act::Error::Revoked(by))) => Err(v1::Refusal {
+            Some(Err(recovery_act::Error::Revoked(signer))) => Err(v1::Refusal {
                 code: Code::CoordinatorRefused.to_string(),
                 why: format!(
-                    "`{by}` signed its restore or recovery with a revoked certificate. Stop the coordinator, and run `grayfin coordinator force-recover` there with a valid operator's certificate"
+                    "`{signer}` signed its restore or recovery with a revoked certificate. Stop \
+                     the coordinator, and run `grayfin coordinator force-recover` there with a \
+                     valid operator's certificate"
                 ),
             }),
             Some(Err(error)) => {
@@ -409,64 +446,66 @@ impl<'a, L: FactSource> Session<'a, L> {
 
     async fn event_loop(
         &mut self,
-        mut from: Streaming<v1::ToHost>,
-        to: mpsc::Sender<v1::FromHost>,
+        mut incoming: Streaming<v1::ToHost>,
+        sender: mpsc::Sender<v1::FromHost>,
         changed: &mut watch::Receiver<u64>,
         interval_ms: u64,
     ) -> Result<std::convert::Infallible, SessionEnd> {
-        let mut looking = interval(Duration::from_millis(interval_ms.max(10)));
-        looking.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut probe_timer = interval(Duration::from_millis(interval_ms.max(10)));
+        probe_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
         // Facts that waited for a session would look fresh: their age is measured from receipt.
-        while self.queues.looks.try_recv().is_ok() {}
-        self.flush_reports(&to).await?;
-        // A connection's ping interval is fixed, and a lock may open later. Under a lock, the session sends its own
-        // pings.
-        let (mut due, mut awaits_echo) = (Instant::now() + KEEPALIVE_INTERVAL, false);
+        while self.queues.probe_results.try_recv().is_ok() {}
+        self.flush_reports(&sender).await?;
+
+        // A connection's ping interval is fixed, and a lock may open later. Under a lock, the
+        // session sends its own pings.
+        let mut ping_due = Instant::now() + KEEPALIVE_INTERVAL;
+        let mut awaits_echo = false;
         loop {
             tokio::select! {
-                () = sleep_until(due), if self.pings_seldom && self.link.is_locked() => {
+                () = sleep_until(ping_due), if self.has_long_keepalive && self.link.is_locked() => {
                     if awaits_echo {
                         return Err(self.broken("the coordinator did not answer in time"));
                     }
                     let nonce = *self.ping.insert(self.link.next_id());
-                    self.send(&to, from_host::Message::Ping(v1::Ping { nonce })).await?;
-                    (due, awaits_echo) = (Instant::now() + KEEPALIVE_TIMEOUT, true);
+                    self.send(&sender, from_host::Message::Ping(v1::Ping { nonce })).await?;
+                    (ping_due, awaits_echo) = (Instant::now() + KEEPALIVE_TIMEOUT, true);
                 }
-                message = from.message() => {
-                    (due, awaits_echo) = (Instant::now() + KEEPALIVE_INTERVAL, false);
+                message = incoming.message() => {
+                    (ping_due, awaits_echo) = (Instant::now() + KEEPALIVE_INTERVAL, false);
                     let message = message
                         .map_err(|status| self.classify_stream_error(&status))?
                         .ok_or_else(|| self.broken("the coordinator ended the session"))?;
-                    self.handle_message(&to, message).await?;
+                    self.handle_message(&sender, message).await?;
                 }
-                done = self.queues.desk.next_result() => self.handle_job_result(&to, done?).await?,
+                result = self.queues.ledger_queue.next_result() => self.handle_job_result(&sender, result?).await?,
                 changed = changed.changed() => {
                     changed.map_err(|_| self.broken("the ledger is gone"))?;
                     self.end_if_readmitted()?;
-                    self.flush_reports(&to).await?;
+                    self.flush_reports(&sender).await?;
                 }
-                Some(report) = self.queues.passing.recv() => {
+                Some(report) = self.queues.transient_reports.recv() => {
                     // A step's progress must not be reported before its start.
-                    self.flush_reports(&to).await?;
-                    self.send(&to, from_host::Message::Report(documents::to_document(&report))).await?;
+                    self.flush_reports(&sender).await?;
+                    self.send(&sender, from_host::Message::Report(documents::to_document(&report))).await?;
                 }
                 Some(report) = self.queues.canary.recv() => {
-                    self.send(&to, from_host::Message::Canary(report)).await?;
+                    self.send(&sender, from_host::Message::Canary(report)).await?;
                 }
-                Some(found) = self.queues.looks.recv() => {
-                    let message = match found {
+                Some(result) = self.queues.probe_results.recv() => {
+                    let message = match result {
                         ProbeResult::Host(mut facts) => {
                             // Only now: a probe may take a minute.
                             facts.standing.wall_ms = Some(grayfin_proto::clock::wall_ms());
-                            self.told.encode(*facts)
+                            self.sent_facts.encode(*facts)
                         }
                         ProbeResult::Cluster(facts) => from_host::Message::ClusterFacts(facts),
                     };
-                    self.send(&to, message).await?;
+                    self.send(&sender, message).await?;
                 }
-                _ = looking.tick() => {
+                _ = probe_timer.tick() => {
                     for installation in &self.link.settings.installations {
-                        self.looks.schedule(&installation.cluster, ProbeKind::Host);
+                        self.probes.schedule(&installation.cluster, ProbeKind::Host);
                     }
                 }
             }
@@ -475,21 +514,30 @@ impl<'a, L: FactSource> Session<'a, L> {
 
     async fn send(
         &self,
-        to: &mpsc::Sender<v1::FromHost>,
+        sender: &mpsc::Sender<v1::FromHost>,
         message: from_host::Message,
     ) -> Result<(), SessionEnd> {
-        send(to, message).await.map_err(|why| self.broken(why))
+        send(sender, message).await.map_err(|why| self.broken(why))
     }
 
-    /// Sends the ledger's unsent reports. An order's response precedes the reports that follow from it.
-    async fn flush_reports(&mut self, to: &mpsc::Sender<v1::FromHost>) -> Result<(), SessionEnd> {
+    /// Sends the ledger's unsent reports. An order's response precedes the reports that follow from
+    /// it.
+    async fn flush_reports(
+        &mut self,
+        sender: &mpsc::Sender<v1::FromHost>,
+    ) -> Result<(), SessionEnd> {
         let ledger = &self.link.ledger;
-        while !self.stale_ledger && self.reported < ledger.position() && self.queues.desk.is_idle()
+        while !self.stale_ledger
+            && self.reported_position < ledger.position()
+            && self.queues.ledger_queue.is_idle()
         {
-            match ledger.recent_reports(self.reported, REPORTS_MAX) {
-                Some(reports) => self.send_reports(to, reports).await?,
+            match ledger.recent_reports(self.reported_position, REPORTS_MAX) {
+                Some(reports) => self.send_reports(sender, reports).await?,
                 None => {
-                    self.submit_job(LedgerJob::Reports { after: self.reported, max: REPORTS_MAX });
+                    self.submit_job(LedgerJob::Reports {
+                        after: self.reported_position,
+                        max: REPORTS_MAX,
+                    });
                 }
             }
         }
@@ -498,41 +546,41 @@ impl<'a, L: FactSource> Session<'a, L> {
 
     async fn send_reports(
         &mut self,
-        to: &mpsc::Sender<v1::FromHost>,
-        (reports, upto): ledger::ReportBatch,
+        sender: &mpsc::Sender<v1::FromHost>,
+        (reports, position): ledger::ReportBatch,
     ) -> Result<(), SessionEnd> {
         for report in reports {
-            self.send(to, from_host::Message::Report(documents::to_document(&report))).await?;
+            self.send(sender, from_host::Message::Report(documents::to_document(&report))).await?;
         }
-        self.reported = upto;
+        self.reported_position = position;
         Ok(())
     }
 
     fn submit_job(&mut self, job: LedgerJob) {
-        self.queues.desk.submit(self.link, self.stale_ledger, job);
+        self.queues.ledger_queue.submit(self.link, self.stale_ledger, job);
     }
 
     async fn handle_job_result(
         &mut self,
-        to: &mpsc::Sender<v1::FromHost>,
-        done: LedgerJobResult,
+        sender: &mpsc::Sender<v1::FromHost>,
+        result: LedgerJobResult,
     ) -> Result<(), SessionEnd> {
-        match done {
-            LedgerJobResult::Welcomed => self.adopt_leader(to).await?,
-            LedgerJobResult::Answer(answer) => self.send(to, *answer).await?,
-            LedgerJobResult::Reports(reports) => self.send_reports(to, reports).await?,
+        match result {
+            LedgerJobResult::Welcomed => self.adopt_leader(sender).await?,
+            LedgerJobResult::Answer(answer) => self.send(sender, *answer).await?,
+            LedgerJobResult::Reports(reports) => self.send_reports(sender, reports).await?,
             LedgerJobResult::Late => {
                 return Err(self.broken("the ledger has changed since the hello"));
             }
         }
-        self.flush_reports(to).await?;
-        self.queues.desk.start_next(self.link, self.stale_ledger);
+        self.flush_reports(sender).await?;
+        self.queues.ledger_queue.start_next(self.link, self.stale_ledger);
         Ok(())
     }
 
     async fn handle_message(
         &mut self,
-        to: &mpsc::Sender<v1::FromHost>,
+        sender: &mpsc::Sender<v1::FromHost>,
         message: v1::ToHost,
     ) -> Result<(), SessionEnd> {
         let Some(message) = message.message else {
@@ -541,14 +589,15 @@ impl<'a, L: FactSource> Session<'a, L> {
             );
             return Ok(());
         };
+
         match message {
             to_host::Message::Welcome(_) | to_host::Message::Prove(_) => {
                 return Err(self.broken("the coordinator sent an unexpected message"));
             }
-            to_host::Message::Observe(wanted) => self.handle_observe(&wanted),
-            to_host::Message::Promise(asked) => {
+            to_host::Message::Observe(request) => self.handle_observe(&request),
+            to_host::Message::Promise(request) => {
                 self.queues.promised_at = Some(Instant::now());
-                self.submit_job(LedgerJob::Promise(asked));
+                self.submit_job(LedgerJob::Promise(request));
             }
             to_host::Message::Order(order) => self.submit_job(LedgerJob::Order(order)),
             to_host::Message::Temporary(settings) if !self.stale_ledger => {
@@ -572,48 +621,51 @@ impl<'a, L: FactSource> Session<'a, L> {
             to_host::Message::Go(answer) => self.link.resolve_permit_request(answer),
             // The echo of this session's own ping.
             to_host::Message::Ping(ping) if self.ping == Some(ping.nonce) => {}
-            to_host::Message::Ping(ping) => self.send(to, from_host::Message::Ping(ping)).await?,
+            to_host::Message::Ping(ping) => {
+                self.send(sender, from_host::Message::Ping(ping)).await?;
+            }
         }
         Ok(())
     }
 
-    fn handle_observe(&self, wanted: &v1::Observe) {
-        let cluster = wanted.cluster.parse().ok();
+    fn handle_observe(&self, request: &v1::Observe) {
+        let cluster = request.cluster.parse().ok();
         let installation = cluster.and_then(|c| self.link.settings.installation(&c));
         let Some(installation) = installation else {
             tracing::warn!(
-                cluster = wanted.cluster,
+                cluster = request.cluster,
                 "the coordinator asked about a cluster that agent.toml does not name"
             );
             return;
         };
-        self.looks.record_request_time(wanted.asked_ms);
-        if let Ok(nodes) = documents::read("WriteProbe", wanted.write_probe.as_ref()) {
-            self.looks.look.set_write_targets(&installation.cluster, nodes);
+
+        self.probes.record_request_time(request.asked_ms);
+        if let Ok(nodes) = documents::read("WriteProbe", request.write_probe.as_ref()) {
+            self.probes.fact_source.set_write_targets(&installation.cluster, nodes);
         }
-        if wanted.package_version.is_empty() {
-            self.looks.schedule(&installation.cluster, ProbeKind::Host);
+        if request.package_version.is_empty() {
+            self.probes.schedule(&installation.cluster, ProbeKind::Host);
         } else {
-            let version = wanted.package_version.clone();
-            self.looks.schedule(&installation.cluster, ProbeKind::Package { version });
+            let version = request.package_version.clone();
+            self.probes.schedule(&installation.cluster, ProbeKind::Package { version });
         }
-        if wanted.whole_cluster {
-            self.looks.schedule(&installation.cluster, ProbeKind::for_cluster(wanted));
+        if request.whole_cluster {
+            self.probes.schedule(&installation.cluster, ProbeKind::for_cluster(request));
         }
     }
 }
 
 /// Sends the refusal to the coordinator, so that operators see it there too.
 async fn send_refusal(
-    to: &mpsc::Sender<v1::FromHost>,
-    from: &mut Streaming<v1::ToHost>,
+    sender: &mpsc::Sender<v1::FromHost>,
+    incoming: &mut Streaming<v1::ToHost>,
     refusal: v1::Refusal,
 ) -> SessionEnd {
     let why = format!("{}: refused: {}", refusal.code, refusal.why);
-    if send(to, from_host::Message::Refusal(refusal)).await.is_ok() {
+    if send(sender, from_host::Message::Refusal(refusal)).await.is_ok() {
         // The coordinator closes the session after reading the refusal; an older one keeps waiting.
-        let ended = async { while let Ok(Some(_)) = from.message().await {} };
-        timeout(HEARD_MAX, ended).await.ok();
+        let drain = async { while let Ok(Some(_)) = incoming.message().await {} };
+        timeout(HEARD_MAX, drain).await.ok();
     }
     SessionEnd::Refused { why }
 }
@@ -623,12 +675,12 @@ fn promised_for((host, token): (&HostId, &Token)) -> v1::PromisedFor {
 }
 
 async fn send(
-    to: &mpsc::Sender<v1::FromHost>,
+    sender: &mpsc::Sender<v1::FromHost>,
     message: from_host::Message,
 ) -> Result<(), &'static str> {
     let deadline = Instant::now() + SEND_MAX;
     let message = v1::FromHost { message: Some(message) };
-    match tokio::time::timeout_at(deadline, to.send(message)).await {
+    match tokio::time::timeout_at(deadline, sender.send(message)).await {
         Ok(Ok(())) => Ok(()),
         Ok(Err(_)) => Err("the connection is gone"),
         Err(_) => Err("the coordinator does not read"),

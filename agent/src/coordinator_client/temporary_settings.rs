@@ -1,8 +1,8 @@
-//! Reconciles this host's DolphinDB controller with the settings that the coordinators want while a host of its cluster
-//! is down (S10).
+//! Reconciles this host's DolphinDB controller with the settings that the coordinators want while a
+//! host of its cluster is down (S10).
 //!
-//! One loop per cluster does everything sequentially. It needs no session: a restarted controller has lost its
-//! settings, and they are reapplied.
+//! One loop per cluster does everything sequentially. It needs no session: a restarted controller
+//! has lost its settings, and they are reapplied.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -33,57 +33,69 @@ use crate::{
 #[derive(Debug, Clone, Default)]
 pub(super) struct SettingsTargets {
     /// The newest settings that coordinators requested since this process started.
-    asked: BTreeMap<ClusterId, TemporarySettings>,
+    requested: BTreeMap<ClusterId, TemporarySettings>,
     /// How often a step requested an immediate reconciliation, after starting a controller.
-    steps: u64,
+    step_requests: u64,
 }
 
 /// Per cluster: the latest settings status, and the request count that it reflects.
 pub(super) type SettingsStatus = BTreeMap<ClusterId, (u64, TemporaryFacts)>;
 
 impl Link {
-    /// Accepts a coordinator's settings request. Versions older than the newest known one are ignored.
+    /// Accepts a coordinator's settings request. Versions older than the newest known one are
+    /// ignored.
     pub(super) fn request_settings(&self, wire: &v1::TemporarySettings) {
-        let by = orders::parse_authority(wire.authority.as_ref());
-        let counts = self.ledger.state(|state| fence::check_authority(state, &by).is_ok());
-        let asked = documents::read("temporary settings", wire.document.as_ref());
-        let (Ok(cluster), Ok(asked), true) = (wire.cluster.parse(), asked, counts) else {
+        let authority = orders::parse_authority(wire.authority.as_ref());
+        let is_authorized =
+            self.ledger.state(|state| fence::check_authority(state, &authority).is_ok());
+        let request = documents::read("temporary settings", wire.document.as_ref());
+        let (Ok(cluster), Ok(request), true) = (wire.cluster.parse(), request, is_authorized)
+        else {
             tracing::warn!(
                 cluster = wire.cluster,
                 "ignored temporary settings: they cannot be read, or come from an older leader"
             );
             return;
         };
-        let asked: TemporarySettings = asked;
-        self.wanted.send_if_modified(|wanted| {
-            let newest = wanted.asked.entry(cluster).or_default();
-            let newer = asked.version > newest.version;
-            if newer {
-                *newest = asked;
+
+        let request: TemporarySettings = request;
+        self.settings_targets.send_if_modified(|targets| {
+            let newest = targets.requested.entry(cluster).or_default();
+            let is_newer = request.version > newest.version;
+            if is_newer {
+                *newest = request;
             }
-            newer
+            is_newer
         });
     }
 
     /// Whether coordinators requested the settings for this lock.
     pub(super) fn has_settings_request(&self, cluster: &ClusterId, token: Token) -> bool {
-        let known = self.ledger.state(|state| state.recorded_settings(cluster).asked.lock);
-        let asked = self.wanted.borrow().asked.get(cluster).and_then(|asked| asked.lock);
-        known.max(asked) == Some(token)
+        let recorded_lock = self.ledger.state(|state| state.recorded_settings(cluster).asked.lock);
+        let requested = self
+            .settings_targets
+            .borrow()
+            .requested
+            .get(cluster)
+            .and_then(|requested| requested.lock);
+        recorded_lock.max(requested) == Some(token)
     }
 
-    /// Waits until the controller of this host, which has just been started, has its settings again.
-    pub(super) async fn reapply_to_controller(&self, work: &StepInput) -> Result<(), String> {
-        let (mut said, mut asked) = (self.said.subscribe(), 0);
-        self.wanted.send_modify(|wanted| {
-            wanted.steps += 1;
-            asked = wanted.steps;
+    /// Waits until the controller of this host, which has just been started, has its settings
+    /// again.
+    pub(super) async fn reapply_to_controller(&self, input: &StepInput) -> Result<(), String> {
+        let mut updates = self.settings_status.subscribe();
+        let mut request_number = 0;
+        self.settings_targets.send_modify(|targets| {
+            targets.step_requests += 1;
+            request_number = targets.step_requests;
         });
-        let cluster = &work.installation.cluster;
-        let later =
-            |said: &SettingsStatus| said.get(cluster).is_some_and(|(steps, _)| *steps >= asked);
-        let said = said.wait_for(later).await.map_err(|e| e.to_string())?;
-        let problem = said.get(cluster).and_then(|(_, facts)| facts.problem.clone());
+        let cluster = &input.installation.cluster;
+        let is_answered = |status: &SettingsStatus| {
+            status.get(cluster).is_some_and(|(steps, _)| *steps >= request_number)
+        };
+        let status = updates.wait_for(is_answered).await.map_err(|e| e.to_string())?;
+        let problem = status.get(cluster).and_then(|(_, facts)| facts.problem.clone());
         problem.map_or(Ok(()), Err)
     }
 }
@@ -91,14 +103,14 @@ impl Link {
 /// Reconciles the temporary settings of one cluster's local DolphinDB controller.
 pub(super) struct SettingsReconciler<L> {
     link: Arc<Link>,
-    looks: Arc<ProbeScheduler<L>>,
+    probes: Arc<ProbeScheduler<L>>,
     cluster: ClusterId,
     /// When this process started; earlier ones had exited by then.
-    began: Instant,
+    started_at: Instant,
     /// The settings version that the controller last accepted, and its process at the time.
-    taken: (u64, Option<String>),
+    last_accepted: (u64, Option<String>),
     /// The settings that the controller's process has and lacks; `None` before the first call.
-    told: Option<ControllerSettings>,
+    controller_settings: Option<ControllerSettings>,
 }
 
 /// The settings applied to one controller process. A restart loses them.
@@ -106,7 +118,7 @@ pub(super) struct SettingsReconciler<L> {
 struct ControllerSettings {
     process: Option<String>,
     /// Applied, or possibly applied. Only these must be restored.
-    made: Vec<TemporarySetting>,
+    applied: Vec<TemporarySetting>,
     /// The controller does not support these.
     unsupported: Vec<TemporarySetting>,
     /// The controller accepts these only as the leader, so they are retried.
@@ -114,51 +126,56 @@ struct ControllerSettings {
 }
 
 impl ControllerSettings {
-    fn lacks(&self, effect: TemporarySetting) -> bool {
-        let is_in = |list: &[TemporarySetting]| list.iter().any(|it| it.is_same_setting(effect));
-        (is_in(&self.unsupported) || is_in(&self.deferred)) && !is_in(&self.made)
+    fn lacks(&self, setting: TemporarySetting) -> bool {
+        let is_in = |list: &[TemporarySetting]| list.iter().any(|it| it.is_same_setting(setting));
+        (is_in(&self.unsupported) || is_in(&self.deferred)) && !is_in(&self.applied)
     }
 
-    /// Applies or restores a setting, and records the outcome. Returns whether the controller accepted it.
+    /// Applies or restores a setting, and records the outcome. Returns whether the controller
+    /// accepted it.
     async fn apply(
         &mut self,
-        effect: TemporarySetting,
+        setting: TemporarySetting,
         undo: bool,
         call: impl Future<Output = Result<ApplyOutcome, String>>,
     ) -> Result<bool, String> {
-        let other = |it: &TemporarySetting| !it.is_same_setting(effect);
-        let was_made = !self.made.iter().all(other);
-        if !undo && !was_made {
-            self.made.push(effect);
+        let is_other = |it: &TemporarySetting| !it.is_same_setting(setting);
+        let was_applied = !self.applied.iter().all(is_other);
+        if !undo && !was_applied {
+            self.applied.push(setting);
         }
-        let applied = call.await?;
-        if applied != ApplyOutcome::Done {
-            self.made.retain(|it| was_made || other(it));
+
+        let outcome = call.await?;
+        if outcome != ApplyOutcome::Done {
+            self.applied.retain(|it| was_applied || is_other(it));
         }
-        let is_news = self.deferred.iter().chain(&self.unsupported).all(other);
-        if !matches!(applied, ApplyOutcome::NotSent(_)) {
-            self.deferred.retain(other);
-            self.unsupported.retain(other);
+        let is_first_refusal = self.deferred.iter().chain(&self.unsupported).all(is_other);
+        if !matches!(outcome, ApplyOutcome::NotSent(_)) {
+            self.deferred.retain(is_other);
+            self.unsupported.retain(is_other);
         }
-        let (list, reason) = match applied {
+
+        let (list, reason) = match outcome {
             ApplyOutcome::Done => {
-                self.made.retain(|it| !undo || other(it));
+                self.applied.retain(|it| !undo || is_other(it));
                 return Ok(true);
             }
-            ApplyOutcome::OnlyAsLeader(why) if undo && was_made => {
+            ApplyOutcome::OnlyAsLeader(why) if undo && was_applied => {
                 return Err(format!(
-                    "{why}. Only a leader takes that call. Restart this controller while all others run: it has the setting only in memory"
+                    "{why}. Only a leader takes that call. Restart this controller while all \
+                     others run: it has the setting only in memory"
                 ));
             }
             ApplyOutcome::Unsupported(why) | ApplyOutcome::OnlyAsLeader(why) if undo => {
-                return if was_made { Err(why) } else { Ok(false) };
+                return if was_applied { Err(why) } else { Ok(false) };
             }
             ApplyOutcome::NotSent(why) => return Err(why),
             ApplyOutcome::Unsupported(why) => (&mut self.unsupported, why),
             ApplyOutcome::OnlyAsLeader(why) => (&mut self.deferred, why),
         };
-        list.push(effect);
-        if is_news {
+
+        list.push(setting);
+        if is_first_refusal {
             tracing::warn!(%reason, "the DolphinDB controller goes without a temporary setting");
         }
         Ok(false)
@@ -168,153 +185,191 @@ impl ControllerSettings {
 impl<L: FactSource> SettingsReconciler<L> {
     pub(super) fn new(
         link: &Arc<Link>,
-        looks: &Arc<ProbeScheduler<L>>,
+        probes: &Arc<ProbeScheduler<L>>,
         cluster: &ClusterId,
     ) -> Self {
-        let (link, looks, cluster) = (Arc::clone(link), Arc::clone(looks), cluster.clone());
-        Self { link, looks, cluster, began: Instant::now(), taken: (0, None), told: None }
+        let link = Arc::clone(link);
+        let probes = Arc::clone(probes);
+        let cluster = cluster.clone();
+        Self {
+            link,
+            probes,
+            cluster,
+            started_at: Instant::now(),
+            last_accepted: (0, None),
+            controller_settings: None,
+        }
     }
 
     pub(super) async fn run(mut self) {
-        let (mut wanted, mut trust) = (self.link.wanted.subscribe(), self.link.watch_trust());
+        let mut target_updates = self.link.settings_targets.subscribe();
+        let mut trust = self.link.watch_trust();
         let pause = self.link.settings.look_interval;
         loop {
-            let now = wanted.borrow_and_update().clone();
-            // Until coordinators have confirmed that the ledger is current, only a step's request is acted on.
-            let trusted = match *trust.borrow_and_update() {
+            let targets = target_updates.borrow_and_update().clone();
+            // Until coordinators have confirmed that the ledger is current, only a step's request
+            // is acted on.
+            let is_trusted = match *trust.borrow_and_update() {
                 LedgerTrust::Confirmed => true,
-                LedgerTrust::Unknown => now.steps > 0,
+                LedgerTrust::Unknown => targets.step_requests > 0,
                 LedgerTrust::StaleLedger => false,
             };
-            let known =
+            let recorded =
                 self.link.ledger.state(|state| state.recorded_settings(&self.cluster).asked);
-            let newest = now.asked.get(&self.cluster).filter(|it| it.version > known.version);
-            let asked = newest.cloned().unwrap_or(known);
-            let found = self.looks.look.probe_controller(&self.cluster).await;
-            let done = match &found {
-                Ok(found) if trusted => self.reconcile(&asked, found.as_ref()).await,
+            let newest =
+                targets.requested.get(&self.cluster).filter(|it| it.version > recorded.version);
+            let desired = newest.cloned().unwrap_or(recorded);
+
+            let probe = self.probes.fact_source.probe_controller(&self.cluster).await;
+            let result = match &probe {
+                Ok(controller) if is_trusted => self.reconcile(&desired, controller.as_ref()).await,
                 Ok(_) => Err("no coordinator has confirmed this host's ledger yet".to_owned()),
                 Err(why) => Err(why.clone()),
             };
-            if done == Ok(true) {
+            if result == Ok(true) {
                 // The controller's state has changed: probe it again.
                 continue;
             }
-            self.publish_status(now.steps, &asked, found.ok().flatten(), done.err());
-            let changed =
-                async { tokio::select!(it = wanted.changed() => it, it = trust.changed() => it) };
-            drop(timeout(pause, changed).await);
+
+            self.publish_status(
+                targets.step_requests,
+                &desired,
+                probe.ok().flatten(),
+                result.err(),
+            );
+            let next_change = async {
+                tokio::select!(it = target_updates.changed() => it, it = trust.changed() => it)
+            };
+            drop(timeout(pause, next_change).await);
         }
     }
 
-    /// Returns whether any settings were applied or restored. The error describes why the controller is not in the
-    /// desired state.
+    /// Returns whether any settings were applied or restored. The error describes why the
+    /// controller is not in the desired state.
     async fn reconcile(
         &mut self,
-        asked: &TemporarySettings,
-        found: Option<&LocalController>,
+        desired: &TemporarySettings,
+        controller: Option<&LocalController>,
     ) -> Result<bool, String> {
-        let Some(controller) = found.filter(|_| asked.version > 0) else { return Ok(false) };
-        let (now, undo) = ((asked.version, controller.process.clone()), asked.lock.is_none());
-        if self.taken == now {
-            let Some(told) = self.told.as_mut().filter(|_| !undo) else { return Ok(false) };
-            let mut took = false;
-            for effect in told.deferred.clone() {
-                let call = self.looks.look.apply_temporary_setting(&self.cluster, effect, false);
-                took |= told.apply(effect, false, call).await?;
+        let Some(controller) = controller.filter(|_| desired.version > 0) else { return Ok(false) };
+        let target = (desired.version, controller.process.clone());
+        let undo = desired.lock.is_none();
+        if self.last_accepted == target {
+            let Some(settings) = self.controller_settings.as_mut().filter(|_| !undo) else {
+                return Ok(false);
+            };
+            let mut has_applied = false;
+            for setting in settings.deferred.clone() {
+                let call =
+                    self.probes.fact_source.apply_temporary_setting(&self.cluster, setting, false);
+                has_applied |= settings.apply(setting, false, call).await?;
             }
-            return Ok(took);
+            return Ok(has_applied);
         }
+
         if controller.process.is_none() && !undo {
             return Err(format!("`{}` does not run", controller.alias));
         }
-        let (ledger, interval_s) = (&self.link.ledger, controller.interval_s.known().copied());
-        let over = self.began + CALL_LIVES;
-        if Instant::now() < over
-            && ledger.state(|state| may_have_pending_calls(state, &self.cluster, asked))
+        let ledger = &self.link.ledger;
+        let interval_s = controller.interval_s.known().copied();
+        let calls_expire_at = self.started_at + CALL_LIVES;
+        if Instant::now() < calls_expire_at
+            && ledger.state(|state| may_have_pending_calls(state, &self.cluster, desired))
         {
-            // Report the wait to the coordinators. No step takes this for its response: 0 stands for no request.
+            // Report the wait to the coordinators. No step takes this for its response: 0 stands
+            // for no request.
             let why = "its host agent was restarted: for up to 10 s an earlier call can come late";
-            self.publish_status(0, asked, Some(controller.clone()), Some(why.to_owned()));
-            sleep_until(over).await;
+            self.publish_status(0, desired, Some(controller.clone()), Some(why.to_owned()));
+            sleep_until(calls_expire_at).await;
         }
-        let changed =
-            ledger.state(|state| planned_changes(state, &self.cluster, asked, interval_s));
+
+        let changes =
+            ledger.state(|state| planned_changes(state, &self.cluster, desired, interval_s));
         let process = controller.process.clone();
-        let mut told = match self.told.take() {
-            Some(told) if told.process == process => told,
+        let mut settings = match self.controller_settings.take() {
+            Some(settings) if settings.process == process => settings,
             // A controller's settings are lost with its process.
             Some(_) => ControllerSettings { process, ..ControllerSettings::default() },
             None => {
                 // An earlier host agent process may have applied the settings in the ledger.
-                let earlier =
+                let recorded_changes =
                     || ledger.state(|state| state.recorded_settings(&self.cluster).changed);
-                let made = if undo { changed.clone() } else { earlier() };
-                ControllerSettings { process, made, ..ControllerSettings::default() }
+                let applied = if undo { changes.clone() } else { recorded_changes() };
+                ControllerSettings { process, applied, ..ControllerSettings::default() }
             }
         };
-        let done = async {
-            self.persist(asked, &changed)?;
-            for effect in changed.iter().filter(|_| controller.process.is_some()) {
-                let call = self.looks.look.apply_temporary_setting(&self.cluster, *effect, undo);
-                told.apply(*effect, undo, call).await?;
+
+        let apply_all = async {
+            self.persist(desired, &changes)?;
+            for setting in changes.iter().filter(|_| controller.process.is_some()) {
+                let call =
+                    self.probes.fact_source.apply_temporary_setting(&self.cluster, *setting, undo);
+                settings.apply(*setting, undo, call).await?;
             }
             Ok::<(), String>(())
         };
-        let done = done.await;
-        self.told = Some(told);
-        done?;
+        let result = apply_all.await;
+        self.controller_settings = Some(settings);
+        result?;
+
         if undo {
-            self.persist(asked, &[])?;
+            self.persist(desired, &[])?;
         }
-        tracing::info!(cluster = %self.cluster, version = asked.version, undo, "the DolphinDB controller has its settings");
-        self.taken = now;
+        tracing::info!(cluster = %self.cluster, version = desired.version, undo, "the DolphinDB controller has its settings");
+        self.last_accepted = target;
         Ok(true)
     }
 
     fn persist(
         &self,
-        asked: &TemporarySettings,
+        desired: &TemporarySettings,
         changed: &[TemporarySetting],
     ) -> Result<(), String> {
-        let new = RecordedSettings { asked: asked.clone(), changed: changed.to_vec() };
-        let written = self.link.ledger.decide_and_append(|state| {
-            let news = state.recorded_settings(&self.cluster) != new;
-            let RecordedSettings { asked, changed } = new;
+        let record = RecordedSettings { asked: desired.clone(), changed: changed.to_vec() };
+        let result = self.link.ledger.decide_and_append(|state| {
+            let has_changed = state.recorded_settings(&self.cluster) != record;
+            let RecordedSettings { asked, changed } = record;
             let cluster = self.cluster.clone();
-            (news.then_some(EntryBody::Temporary { cluster, asked, changed }), ())
+            (has_changed.then_some(EntryBody::Temporary { cluster, asked, changed }), ())
         });
-        written.map(drop).map_err(|error| format!("cannot write the ledger: {error}"))
+        result.map(drop).map_err(|error| format!("cannot write the ledger: {error}"))
     }
 
     /// Publishes the status, and reports a change to the coordinators immediately.
     fn publish_status(
         &self,
         steps: u64,
-        asked: &TemporarySettings,
-        found: Option<LocalController>,
+        desired: &TemporarySettings,
+        controller: Option<LocalController>,
         problem: Option<String>,
     ) {
-        let before = self.link.said.borrow().get(&self.cluster).map(|(_, said)| said.clone());
-        let same = before.as_ref().filter(|it| it.version == asked.version);
-        let since_ms = same.and_then(|it| it.since_ms).unwrap_or_else(wall_ms);
-        let none = || Observed::Unknown("no controller of this host tells it".to_owned());
+        let previous =
+            self.link.settings_status.borrow().get(&self.cluster).map(|(_, facts)| facts.clone());
+        let same_version = previous.as_ref().filter(|it| it.version == desired.version);
+        let since_ms = same_version.and_then(|it| it.since_ms).unwrap_or_else(wall_ms);
+        let unknown = || Observed::Unknown("no controller of this host tells it".to_owned());
         let mut changed =
             self.link.ledger.state(|state| state.recorded_settings(&self.cluster).changed);
-        changed.retain(|effect| !self.told.as_ref().is_some_and(|told| told.lacks(*effect)));
+        changed.retain(|setting| {
+            !self.controller_settings.as_ref().is_some_and(|settings| settings.lacks(*setting))
+        });
+
         let facts = TemporaryFacts {
-            version: asked.version,
-            lock: asked.lock,
-            controller: found.as_ref().map(|it| it.alias.clone()),
-            restart_interval_s: found.map_or_else(none, |it| it.interval_s),
+            version: desired.version,
+            lock: desired.lock,
+            controller: controller.as_ref().map(|it| it.alias.clone()),
+            restart_interval_s: controller.map_or_else(unknown, |it| it.interval_s),
             changed,
             since_ms: problem.is_none().then_some(since_ms),
             problem,
         };
-        let news = before.as_ref() != Some(&facts);
-        self.link.said.send_modify(|said| drop(said.insert(self.cluster.clone(), (steps, facts))));
-        if news {
-            self.looks.schedule(&self.cluster, ProbeKind::Host);
+
+        let has_changed = previous.as_ref() != Some(&facts);
+        self.link
+            .settings_status
+            .send_modify(|status| drop(status.insert(self.cluster.clone(), (steps, facts))));
+        if has_changed {
+            self.probes.schedule(&self.cluster, ProbeKind::Host);
         }
     }
 }

@@ -39,10 +39,12 @@ impl Link {
 
     /// Queues a request in place of an earlier one.
     pub(super) fn request_hook(&self, wire: &v1::TrafficRequest) {
-        let by = orders::parse_authority(wire.authority.as_ref());
-        let counts = self.ledger.state(|state| fence::check_authority(state, &by).is_ok());
+        let authority = orders::parse_authority(wire.authority.as_ref());
+        let is_authorized =
+            self.ledger.state(|state| fence::check_authority(state, &authority).is_ok());
         let request = documents::read::<TrafficRequest>("TrafficRequest", wire.document.as_ref());
-        let (Ok(cluster), Ok(request), true) = (wire.cluster.parse(), request, counts) else {
+        let (Ok(cluster), Ok(request), true) = (wire.cluster.parse(), request, is_authorized)
+        else {
             tracing::warn!(
                 cluster = wire.cluster,
                 "ignored a request for a hook: it cannot be read, or comes from an older leader"
@@ -64,7 +66,8 @@ impl Link {
 
 pub(super) async fn hook_loop(link: Arc<Link>, cluster: ClusterId) {
     let Some(site) = link.hook_site(&cluster) else { return };
-    let (mut requests, mut changes) = (link.hook_requests.subscribe(), link.traffic.subscribe());
+    let mut requests = link.hook_requests.subscribe();
+    let mut changes = link.traffic.subscribe();
     let mut retry_at = Instant::now();
     loop {
         let retry = || link.traffic.pending_request(site).filter(|_| Instant::now() >= retry_at);
@@ -75,12 +78,13 @@ pub(super) async fn hook_loop(link: Arc<Link>, cluster: ClusterId) {
             }
             continue;
         }
-        let changed =
+
+        let next_change =
             async { tokio::select!(it = requests.changed() => it, it = changes.changed() => it) };
         if link.traffic.pending_request(site).is_some() {
-            drop(timeout_at(retry_at, changed).await);
+            drop(timeout_at(retry_at, next_change).await);
         } else {
-            drop(changed.await);
+            drop(next_change.await);
         }
     }
 }

@@ -1,10 +1,11 @@
 //! The two database accounts, and the rule that a refused login is not retried.
 //!
-//! If a site enables it, five wrong passwords within ten minutes lock an account for ten minutes, for everybody who
-//! uses it from this address; both numbers are configurable. So an account's first login is made by one connection
-//! alone, a refused login is the last until the file changes, and at most two are in flight at any time. A locked
-//! account is retried every ten minutes: a colleague may have locked it. During a rollout, one more login on another
-//! host tells a changed password from a node that refuses the right one.
+//! If a site enables it, five wrong passwords within ten minutes lock an account for ten minutes,
+//! for everybody who uses it from this address; both numbers are configurable. So an account's
+//! first login is made by one connection alone, a refused login is the last until the file changes,
+//! and at most two are in flight at any time. A locked account is retried every ten minutes: a
+//! colleague may have locked it. During a rollout, one more login on another host tells a changed
+//! password from a node that refuses the right one.
 
 use std::{
     collections::BTreeMap,
@@ -27,8 +28,8 @@ use crate::ddb::{self, catalogue::Account};
 const FOREIGN_BITS: u32 = 0o077;
 /// Concurrent logins: well below the five that lock an account.
 const LOGINS_AT_ONCE: u32 = 2;
-/// After this many rejections with an unrecognized message, logins to the account are suspended for a while. Servers
-/// lock an account after five.
+/// After this many rejections with an unrecognized message, logins to the account are suspended for
+/// a while. Servers lock an account after five.
 const STRANGE_MAX: u32 = 3;
 /// How long logins are suspended: the server counts wrong passwords for ten minutes.
 const REST: Duration = Duration::from_secs(600);
@@ -56,7 +57,8 @@ pub enum CredentialsError {
     },
     /// Servers rejected logins with an unrecognized message; a backoff keeps the account unlocked.
     #[error(
-        "logins of `{0}` were rejected three times in a row; none is made for ten minutes, so that DolphinDB does not lock the account"
+        "logins of `{0}` were rejected three times in a row; none is made for ten minutes, so \
+         that DolphinDB does not lock the account"
     )]
     Resting(String),
 }
@@ -87,7 +89,7 @@ struct CredentialsState {
     logins: Result<BTreeMap<Account, ddb::Login>, String>,
     accounts: BTreeMap<Account, AccountState>,
     /// Functions that an account may not call, with the server's message.
-    missing: BTreeMap<(String, Account), String>,
+    missing_privileges: BTreeMap<(String, Account), String>,
     /// Incremented when the file changes: connections with an older login are not reused.
     generation: u64,
 }
@@ -98,7 +100,7 @@ impl Default for CredentialsState {
             stamp: None,
             logins: Err("it has not been read yet".to_owned()),
             accounts: BTreeMap::new(),
-            missing: BTreeMap::new(),
+            missing_privileges: BTreeMap::new(),
             generation: 0,
         }
     }
@@ -107,11 +109,11 @@ impl Default for CredentialsState {
 /// Whether DolphinDB has accepted or refused a login, and when it may be retried.
 #[derive(Default, Clone)]
 struct AccountState {
-    proven: bool,
+    is_proven: bool,
     refused: Option<String>,
     scope: RefusalScope,
-    strange: u32,
-    rests_until: Option<Instant>,
+    unrecognized_rejections: u32,
+    suspended_until: Option<Instant>,
 }
 
 /// Who refuses a login.
@@ -129,14 +131,17 @@ impl CredentialsState {
     /// The states of all accounts with the same login as this one.
     fn alike(&mut self, account: Account) -> impl Iterator<Item = &mut AccountState> {
         let logins = self.logins.as_ref().ok();
-        let same = logins
-            .into_iter()
-            .flat_map(|all| all.iter().filter(move |(_, it)| all.get(&account) == Some(it)));
-        let same = Vec::from_iter(same.map(|(it, _)| *it));
-        for account in &same {
+        let same_logins = logins.into_iter().flat_map(|logins| {
+            logins.iter().filter(move |(_, login)| logins.get(&account) == Some(login))
+        });
+        let accounts = Vec::from_iter(same_logins.map(|(it, _)| *it));
+        for account in &accounts {
             self.accounts.entry(*account).or_default();
         }
-        self.accounts.iter_mut().filter(move |(it, _)| same.contains(it)).map(|(_, state)| state)
+        self.accounts
+            .iter_mut()
+            .filter(move |(it, _)| accounts.contains(it))
+            .map(|(_, state)| state)
     }
 }
 
@@ -154,7 +159,7 @@ pub(super) struct SecondLogin {
 pub struct Credentials {
     file: PathBuf,
     state: Mutex<CredentialsState>,
-    gate: Arc<Semaphore>,
+    login_permits: Arc<Semaphore>,
 }
 
 impl fmt::Debug for Credentials {
@@ -174,8 +179,8 @@ pub(super) struct LoginAttempt<'a> {
 impl Credentials {
     /// Does not read the file yet.
     pub fn new(file: PathBuf) -> Self {
-        let gate = Arc::new(Semaphore::new(LOGINS_AT_ONCE as usize));
-        Self { file, state: Mutex::default(), gate }
+        let login_permits = Arc::new(Semaphore::new(LOGINS_AT_ONCE as usize));
+        Self { file, state: Mutex::default(), login_permits }
     }
 
     fn state(&self) -> MutexGuard<'_, CredentialsState> {
@@ -184,18 +189,20 @@ impl Credentials {
 
     /// Reloads the file if it has changed, and then clears all refusals.
     pub fn refresh(&self) {
-        let found = std::fs::metadata(&self.file).ok();
-        let is_settled = found
+        let metadata = std::fs::metadata(&self.file).ok();
+        let is_settled = metadata
             .as_ref()
             .is_none_or(|m| crate::host::config_files::is_timestamp_stable(m.ctime()));
         let stamp =
-            found.map(|m| (m.dev(), m.ino(), m.mtime(), m.mtime_nsec() ^ i64::from(m.mode())));
+            metadata.map(|m| (m.dev(), m.ino(), m.mtime(), m.mtime_nsec() ^ i64::from(m.mode())));
+
         let mut state = self.state();
         let is_same = state.stamp == Some(stamp);
         let logins = if is_same && is_settled { return } else { read_logins(&self.file) };
         if is_same && logins == state.logins {
             return;
         }
+
         let generation = state.generation + 1;
         *state = CredentialsState {
             stamp: Some(stamp),
@@ -229,9 +236,9 @@ impl Credentials {
     ) -> Result<LoginAttempt<'_>, CredentialsError> {
         // Checked before and after the wait: another login may have been refused meanwhile.
         self.usable_login(account)?;
-        let alone = !self.state().accounts.get(&account).is_some_and(|s| s.proven);
-        let permits = if alone { LOGINS_AT_ONCE } else { 1 };
-        let permit = self.gate.acquire_many(permits).await;
+        let is_exclusive = !self.state().accounts.get(&account).is_some_and(|s| s.is_proven);
+        let permits = if is_exclusive { LOGINS_AT_ONCE } else { 1 };
+        let permit = self.login_permits.acquire_many(permits).await;
         let permit =
             permit.map_err(|_| CredentialsError::File("the host agent is ending".to_owned()))?;
         let login = self.usable_login(account)?;
@@ -245,16 +252,18 @@ impl Credentials {
         let login = logins.get(&account).cloned();
         let login =
             login.ok_or_else(|| CredentialsError::File(format!("no account `{account}`")))?;
-        let standing = state.accounts.get(&account).cloned().unwrap_or_default();
-        let rests = standing.rests_until.is_some_and(|until| Instant::now() < until);
+
+        let account_state = state.accounts.get(&account).cloned().unwrap_or_default();
+        let is_suspended =
+            account_state.suspended_until.is_some_and(|until| Instant::now() < until);
         let user = login.user.clone();
-        match standing.refused {
+        match account_state.refused {
             Some(text) if !is_lockout(&text) => {
                 let text = text.trim_end_matches('.').to_owned();
                 Err(CredentialsError::Refused { user, text, file: self.file.clone() })
             }
-            Some(text) if rests => Err(CredentialsError::Locked { user, text }),
-            None if rests => Err(CredentialsError::Resting(user)),
+            Some(text) if is_suspended => Err(CredentialsError::Locked { user, text }),
+            None if is_suspended => Err(CredentialsError::Resting(user)),
             Some(_) | None => Ok(login),
         }
     }
@@ -270,33 +279,34 @@ impl Credentials {
         if state.generation != generation {
             return;
         }
-        let standing = state.accounts.entry(account).or_default();
+
+        let account_state = state.accounts.entry(account).or_default();
         match outcome {
             Ok(()) => {
-                *standing = AccountState { proven: true, ..AccountState::default() };
-                let refused = state.alike(account).filter(|it| it.refused.is_some());
-                refused.for_each(|it| *it = AccountState::default());
+                *account_state = AccountState { is_proven: true, ..AccountState::default() };
+                let refused_accounts = state.alike(account).filter(|it| it.refused.is_some());
+                refused_accounts.for_each(|it| *it = AccountState::default());
             }
             Err(ddb::Error::Refused { text, endpoint, .. }) => {
-                let rests_until = is_lockout(text).then(|| Instant::now() + REST);
-                let scope = match &standing.scope {
+                let suspended_until = is_lockout(text).then(|| Instant::now() + REST);
+                let scope = match &account_state.scope {
                     _ if is_lockout(text) => RefusalScope::Everywhere,
                     // A login that was in flight earns no further attempt.
-                    known if standing.refused.is_some() => known.clone(),
+                    current if account_state.refused.is_some() => current.clone(),
                     RefusalScope::Limited
                     | RefusalScope::Unconfirmed(_)
                     | RefusalScope::Everywhere => RefusalScope::Unconfirmed(endpoint.host.clone()),
                 };
                 let refused = Some(text.clone());
                 let refusal =
-                    AccountState { refused, scope, rests_until, ..AccountState::default() };
+                    AccountState { refused, scope, suspended_until, ..AccountState::default() };
                 state.alike(account).for_each(|it| it.clone_from(&refusal));
             }
             Err(ddb::Error::Server { tag: None, text, .. }) if !is_transient(text) => {
-                standing.strange += 1;
-                if standing.strange >= STRANGE_MAX {
-                    standing.strange = 0;
-                    standing.rests_until = Some(Instant::now() + REST);
+                account_state.unrecognized_rejections += 1;
+                if account_state.unrecognized_rejections >= STRANGE_MAX {
+                    account_state.unrecognized_rejections = 0;
+                    account_state.suspended_until = Some(Instant::now() + REST);
                 }
             }
             // The server said nothing about the password.
@@ -316,7 +326,7 @@ impl Credentials {
     pub(super) fn begin_second_login(&self) -> Option<SecondLogin> {
         let mut state = self.state();
         let (account, refused_by) =
-            state.accounts.iter().find_map(|(account, it)| match &it.scope {
+            state.accounts.iter().find_map(|(account, entry)| match &entry.scope {
                 RefusalScope::Unconfirmed(host) => Some((*account, host.clone())),
                 RefusalScope::Limited | RefusalScope::Everywhere => None,
             })?;
@@ -334,8 +344,8 @@ impl Credentials {
         };
         let mut state = self.state();
         if state.generation == attempt.generation {
-            let refused = state.alike(attempt.account).filter(|it| it.refused.is_some());
-            refused.for_each(|it| it.scope.clone_from(&scope));
+            let refused_accounts = state.alike(attempt.account).filter(|it| it.refused.is_some());
+            refused_accounts.for_each(|it| it.scope.clone_from(&scope));
         }
     }
 
@@ -343,10 +353,10 @@ impl Credentials {
     pub(crate) fn general_failure(&self) -> Option<String> {
         let state = self.state();
         let mut accounts = state.accounts.iter();
-        let refused =
+        let refused_account =
             accounts.find(|(_, it)| it.scope == RefusalScope::Everywhere).map(|(it, _)| *it);
         drop(state);
-        self.load_error().or_else(|| Some(self.usable_login(refused?).err()?.to_string()))
+        self.load_error().or_else(|| Some(self.usable_login(refused_account?).err()?.to_string()))
     }
 
     pub(crate) fn has_refusal(&self) -> bool {
@@ -364,14 +374,17 @@ impl Credentials {
         if account == Account::Guest {
             return;
         }
+
         let mut state = self.state();
         let key = (function.to_owned(), account);
         match error {
             Some(error) if error.is_permission_denied() => {
-                state.missing.insert(key, error.server_text().unwrap_or_default().to_owned());
+                state
+                    .missing_privileges
+                    .insert(key, error.server_text().unwrap_or_default().to_owned());
             }
             None => {
-                state.missing.remove(&key);
+                state.missing_privileges.remove(&key);
             }
             Some(_) => {}
         }
@@ -390,24 +403,27 @@ impl Credentials {
                 detail,
             });
         }
-        for (account, standing) in &state.accounts {
+
+        for (account, account_state) in &state.accounts {
             let logins = state.logins.as_ref().ok();
             let user = logins.and_then(|l| l.get(account)).map_or("", |login| login.user.as_str());
-            if let Some(text) = &standing.refused {
+            if let Some(text) = &account_state.refused {
                 let text = text.trim_end_matches('.');
-                let next = if is_lockout(text) {
+                let retry_hint = if is_lockout(text) {
                     "It is retried every ten minutes, and when the file changes".to_owned()
                 } else {
                     format!("It is retried when `{subject}` has changed")
                 };
                 let detail = format!(
-                    "DolphinDB refused the account `{account}` (user `{user}`): {text}. {next}"
+                    "DolphinDB refused the account `{account}` (user `{user}`): {text}. \
+                     {retry_hint}"
                 );
                 let code = Code::CredentialsRefused;
                 problems.push(Problem { code, subject: subject.clone(), detail });
             }
         }
-        for ((function, account), text) in &state.missing {
+
+        for ((function, account), text) in &state.missing_privileges {
             let user = match (&state.logins, account) {
                 (Ok(logins), Account::Probe | Account::Operate) => {
                     logins.get(account).map_or("", |login| login.user.as_str())
@@ -418,7 +434,8 @@ impl Credentials {
                 code: Code::RightMissing,
                 subject: function.clone(),
                 detail: format!(
-                    "the account `{account}` (user `{user}`) may not call `{function}`: {text}. Grant it, or use another account in `{subject}`"
+                    "the account `{account}` (user `{user}`) may not call `{function}`: {text}. \
+                     Grant it, or use another account in `{subject}`"
                 ),
             });
         }
@@ -443,24 +460,26 @@ pub(super) fn is_transient(text: &str) -> bool {
 
 /// Reads the file. The error text never holds a line of it.
 fn read_logins(file: &Path) -> Result<BTreeMap<Account, ddb::Login>, String> {
-    let shown = file.display();
+    let path = file.display();
     let metadata =
-        std::fs::metadata(file).map_err(|error| format!("`{shown}` cannot be read: {error}"))?;
+        std::fs::metadata(file).map_err(|error| format!("`{path}` cannot be read: {error}"))?;
     let mode = metadata.permissions().mode() & 0o777;
     if mode & FOREIGN_BITS != 0 {
         return Err(format!(
-            "`{shown}` has mode {mode:04o}: others could read the passwords; use `chmod 600 {shown}`"
+            "`{path}` has mode {mode:04o}: others could read the passwords; use `chmod 600 {path}`"
         ));
     }
+
     let text = documents::read_text_file(file)
-        .map_err(|error| format!("`{shown}` cannot be read: {error}"))?;
+        .map_err(|error| format!("`{path}` cannot be read: {error}"))?;
     let parsed: AccountsFile = toml::from_str(&text).map_err(|error| {
         let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or("");
         let line = before.matches('\n').count() + 1;
         // The error's own message may quote the line.
         let cause = explain_bad_line(text.lines().nth(line - 1).unwrap_or_default());
-        format!("`{shown}` line {line}: {cause}")
+        format!("`{path}` line {line}: {cause}")
     })?;
+
     Ok(BTreeMap::from([
         (Account::Probe, ddb::Login::new(parsed.probe.user, parsed.probe.password)),
         (Account::Operate, ddb::Login::new(parsed.operate.user, parsed.operate.password)),
@@ -587,7 +606,7 @@ mod tests {
         assert!(matches!(error, CredentialsError::Locked { .. }), "{error}");
         assert!(credentials.problems()[0].detail.contains("every ten minutes"));
         let rested = Some(Instant::now());
-        credentials.state().accounts.get_mut(&Account::Probe).unwrap().rests_until = rested;
+        credentials.state().accounts.get_mut(&Account::Probe).unwrap().suspended_until = rested;
         assert!(credentials.begin_login(Account::Probe).await.is_ok());
     }
 

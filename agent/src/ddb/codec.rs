@@ -9,11 +9,13 @@ use crate::ddb::{
     values::{Data, DataType, Dictionary, NULL, NULL_REAL, Table, Value, Vector, widen},
 };
 
-/// The maximum bytes per read, so that memory grows with the data that has arrived, not with the announced size.
+/// The maximum bytes per read, so that memory grows with the data that has arrived, not with the
+/// announced size.
 const STRIDE: usize = 64 * 1024;
 /// The memory that a `String` takes besides its text.
 const TEXT_COST: usize = size_of::<String>();
-/// The budget charged per element of a VOID vector. It is high, because no data has to arrive for it.
+/// The budget charged per element of a VOID vector. It is high, because no data has to arrive for
+/// it.
 const VOID_COST: usize = 256;
 /// The length of a formatted UUID.
 const UUID_LENGTH: usize = 36;
@@ -37,41 +39,54 @@ impl From<io::Error> for DecodeError {
     }
 }
 
-/// Decodes one object of a reply from a buffer, as tests do with hostile input. The error describes what is wrong.
-pub async fn decode(mut bytes: &[u8], little: bool, limits: &ReplyLimits) -> Result<Value, String> {
-    Decoder::new(&mut bytes, little, limits).read_object(0).await.map_err(|fault| match fault {
-        DecodeError::Io(error) => error.to_string(),
-        DecodeError::Bad(what) => what,
+/// Decodes one object of a reply from a buffer, as tests do with hostile input. The error describes
+/// what is wrong.
+pub async fn decode(
+    mut bytes: &[u8],
+    is_little_endian: bool,
+    limits: &ReplyLimits,
+) -> Result<Value, String> {
+    Decoder::new(&mut bytes, is_little_endian, limits).read_object(0).await.map_err(|fault| {
+        match fault {
+            DecodeError::Io(error) => error.to_string(),
+            DecodeError::Bad(message) => message,
+        }
     })
 }
 
-fn malformed<T>(what: impl Into<String>) -> Result<T, DecodeError> {
-    Err(DecodeError::Bad(what.into()))
+fn malformed<T>(message: impl Into<String>) -> Result<T, DecodeError> {
+    Err(DecodeError::Bad(message.into()))
 }
 
 /// Reads one reply's objects.
 pub(super) struct Decoder<'a, R> {
     reader: &'a mut R,
-    little: bool,
+    is_little_endian: bool,
     limits: &'a ReplyLimits,
     /// Bytes of memory left for this reply.
     budget: usize,
     /// Symbol bases of the table that is being read.
-    bases: HashMap<i32, Arc<Vec<String>>>,
+    symbol_bases: HashMap<i32, Arc<Vec<String>>>,
 }
 
 pub(super) type Boxed<'f, T> = Pin<Box<dyn Future<Output = Result<T, DecodeError>> + Send + 'f>>;
 
 impl<'a, R: AsyncBufRead + Unpin + Send> Decoder<'a, R> {
-    pub(super) fn new(reader: &'a mut R, little: bool, limits: &'a ReplyLimits) -> Self {
-        Self { reader, little, limits, budget: limits.reply_bytes, bases: HashMap::new() }
+    pub(super) fn new(reader: &'a mut R, is_little_endian: bool, limits: &'a ReplyLimits) -> Self {
+        Self {
+            reader,
+            is_little_endian,
+            limits,
+            budget: limits.reply_bytes,
+            symbol_bases: HashMap::new(),
+        }
     }
 
     /// Takes memory from the budget.
     fn charge(&mut self, bytes: usize) -> Result<(), DecodeError> {
         match self.budget.checked_sub(bytes) {
-            Some(left) => {
-                self.budget = left;
+            Some(remaining) => {
+                self.budget = remaining;
                 Ok(())
             }
             None => malformed(format!("it is larger than {} bytes", self.limits.reply_bytes)),
@@ -87,6 +102,7 @@ impl<'a, R: AsyncBufRead + Unpin + Send> Decoder<'a, R> {
                     self.limits.depth
                 ));
             }
+
             let (code, form) = self.read_type_header().await?;
             match form {
                 0 => Ok(Value::Scalar(self.read_scalar(code).await?)),
@@ -106,7 +122,7 @@ impl<'a, R: AsyncBufRead + Unpin + Send> Decoder<'a, R> {
     async fn read_le_bytes<const N: usize>(&mut self) -> Result<[u8; N], DecodeError> {
         let mut bytes = [0; N];
         self.reader.read_exact(&mut bytes).await?;
-        if !self.little {
+        if !self.is_little_endian {
             bytes.reverse();
         }
         Ok(bytes)
@@ -123,9 +139,9 @@ impl<'a, R: AsyncBufRead + Unpin + Send> Decoder<'a, R> {
     }
 
     /// Reads a count that must not be negative.
-    async fn read_count(&mut self, what: &str) -> Result<usize, DecodeError> {
+    async fn read_count(&mut self, unit: &str) -> Result<usize, DecodeError> {
         let count = self.read_i32().await?;
-        usize::try_from(count).or_else(|_| malformed(format!("{count} {what}")))
+        usize::try_from(count).or_else(|_| malformed(format!("{count} {unit}")))
     }
 
     fn parse_data_type(code: u8) -> Result<DataType, DecodeError> {
@@ -175,8 +191,8 @@ impl<'a, R: AsyncBufRead + Unpin + Send> Decoder<'a, R> {
         self.read_vector_body(code, rows, columns, depth).await
     }
 
-    /// Reads the elements of a vector whose size has been read. `columns` is no width: for tuples and array vectors it
-    /// counts nested elements.
+    /// Reads the elements of a vector whose size has been read. `columns` is no width: for tuples
+    /// and array vectors it counts nested elements.
     async fn read_vector_body(
         &mut self,
         code: u8,
@@ -197,6 +213,7 @@ impl<'a, R: AsyncBufRead + Unpin + Send> Decoder<'a, R> {
             self.skip_array_vector(kind, rows, columns).await?;
             return Ok(Vector { kind, data: Data::Unread(rows) });
         }
+
         let kind = Self::parse_data_type(code)?;
         self.skip_scale(kind).await?;
         let data = self.read_elements(kind, rows, depth).await?;
@@ -290,21 +307,22 @@ impl<'a, R: AsyncBufRead + Unpin + Send> Decoder<'a, R> {
     ) -> Result<Vec<T>, DecodeError> {
         let mut values = Vec::new();
         let mut buffer = vec![0; STRIDE.min(count.saturating_mul(N))];
-        let mut left = count;
-        while left > 0 {
-            let take = left.min(STRIDE / N);
-            self.charge(take * size_of::<T>())?;
-            let Some(bytes) = buffer.get_mut(..take * N) else {
+        let mut remaining = count;
+        while remaining > 0 {
+            let batch_len = remaining.min(STRIDE / N);
+            self.charge(batch_len * size_of::<T>())?;
+            let Some(bytes) = buffer.get_mut(..batch_len * N) else {
                 return malformed("an empty buffer");
             };
             self.reader.read_exact(bytes).await?;
+
             let chunks = bytes.as_chunks_mut::<N>().0;
-            if !self.little {
+            if !self.is_little_endian {
                 chunks.iter_mut().for_each(|chunk| chunk.reverse());
             }
-            values.reserve(take);
+            values.reserve(batch_len);
             values.extend(chunks.iter().map(|chunk| convert(*chunk)));
-            left -= take;
+            remaining -= batch_len;
         }
         Ok(values)
     }
@@ -318,19 +336,21 @@ impl<'a, R: AsyncBufRead + Unpin + Send> Decoder<'a, R> {
         let mut bytes = Vec::new();
         self.charge(TEXT_COST)?;
         loop {
-            let arrived = self.reader.fill_buf().await?;
-            if arrived.is_empty() {
+            let buffer = self.reader.fill_buf().await?;
+            if buffer.is_empty() {
                 return Err(DecodeError::Io(io::ErrorKind::UnexpectedEof.into()));
             }
-            let end = arrived.iter().position(|&byte| byte == 0);
-            let part = arrived.get(..end.unwrap_or(arrived.len())).unwrap_or_default();
-            let taken = part.len();
-            if self.budget < taken {
+
+            let end = buffer.iter().position(|&byte| byte == 0);
+            let part = buffer.get(..end.unwrap_or(buffer.len())).unwrap_or_default();
+            let length = part.len();
+            if self.budget < length {
                 return malformed(format!("it is larger than {} bytes", self.limits.reply_bytes));
             }
-            self.budget -= taken;
+
+            self.budget -= length;
             bytes.extend_from_slice(part);
-            self.reader.consume(taken + usize::from(end.is_some()));
+            self.reader.consume(length + usize::from(end.is_some()));
             if end.is_some() {
                 // Names and paths may be in any encoding; invalid UTF-8 must not fail the reply.
                 return Ok(String::from_utf8(bytes).unwrap_or_else(|error| {
@@ -352,21 +372,23 @@ impl<'a, R: AsyncBufRead + Unpin + Send> Decoder<'a, R> {
     async fn read_symbols(&mut self, rows: usize) -> Result<Vector, DecodeError> {
         let id = self.read_i32().await?;
         let size = self.read_count("symbols").await?;
-        let known = self.bases.get(&id).filter(|_| size == 0).cloned();
-        let base = match known {
+        let cached = self.symbol_bases.get(&id).filter(|_| size == 0).cloned();
+        let base = match cached {
             Some(base) => base,
             None => {
                 let base = Arc::new(self.read_strings(size).await?);
-                // A table has at most a few bases; the map cannot grow without strings or type headers arriving.
+                // A table has at most a few bases; the map cannot grow without strings or type
+                // headers arriving.
                 self.charge(64)?;
-                self.bases.insert(id, Arc::clone(&base));
+                self.symbol_bases.insert(id, Arc::clone(&base));
                 base
             }
         };
+
         let mut texts = Vec::new();
-        for at in self.read_fixed(rows, u32::from_le_bytes).await? {
-            let Some(text) = base.get(at as usize) else {
-                return malformed(format!("symbol {at} of a base of {}", base.len()));
+        for index in self.read_fixed(rows, u32::from_le_bytes).await? {
+            let Some(text) = base.get(index as usize) else {
+                return malformed(format!("symbol {index} of a base of {}", base.len()));
             };
             self.charge(TEXT_COST + text.len())?;
             texts.push(text.clone());
@@ -381,7 +403,8 @@ impl<'a, R: AsyncBufRead + Unpin + Send> Decoder<'a, R> {
         rows: usize,
         cells: usize,
     ) -> Result<(), DecodeError> {
-        let (mut rows, mut cells_left) = (rows, cells);
+        let mut rows = rows;
+        let mut cells_left = cells;
         while rows > 0 {
             if matches!(
                 kind,
@@ -393,10 +416,12 @@ impl<'a, R: AsyncBufRead + Unpin + Send> Decoder<'a, R> {
             ) {
                 return malformed(format!("an array vector of type {}", kind.code()));
             }
+
             let block = usize::from(u16::from_le_bytes(self.read_le_bytes().await?));
             if block == 0 || block > rows {
                 return malformed(format!("an array block of {block} rows"));
             }
+
             // The width of each count in bytes, and one unused byte.
             let mut head = [0; 2];
             self.reader.read_exact(&mut head).await?;
@@ -406,11 +431,12 @@ impl<'a, R: AsyncBufRead + Unpin + Send> Decoder<'a, R> {
                 4 => self.read_fixed(block, u32::from_le_bytes).await?,
                 other => return malformed(format!("array counts of {other} bytes")),
             };
+
             let total = counts.iter().fold(0_usize, |sum, &n| sum.saturating_add(n as usize));
-            let Some(left) = cells_left.checked_sub(total) else {
+            let Some(remaining) = cells_left.checked_sub(total) else {
                 return malformed(format!("more than {cells} values in an array vector"));
             };
-            (rows, cells_left) = (rows - block, left);
+            (rows, cells_left) = (rows - block, remaining);
             self.read_elements(kind, total, 0).await?;
         }
         Ok(())
@@ -424,11 +450,13 @@ impl<'a, R: AsyncBufRead + Unpin + Send> Decoder<'a, R> {
                 self.read_nested_vector(depth).await?;
             }
         }
+
         let (code, form) = self.read_type_header().await?;
         if form != 3 && form != 1 {
             return malformed(format!("form {form} inside a matrix"));
         }
-        let (rows, columns) = (self.read_count("rows").await?, self.read_count("columns").await?);
+        let rows = self.read_count("rows").await?;
+        let columns = self.read_count("columns").await?;
         let Some(cells) = rows.checked_mul(columns) else {
             return malformed(format!("{rows} rows of {columns} columns"));
         };
@@ -454,9 +482,10 @@ impl<'a, R: AsyncBufRead + Unpin + Send> Decoder<'a, R> {
         if width > self.limits.columns {
             return malformed(format!("{width} columns"));
         }
+
         self.read_string().await?;
         let names = self.read_strings(width).await?;
-        self.bases.clear();
+        self.symbol_bases.clear();
         let mut columns = Vec::new();
         for name in names {
             let column = self.read_nested_vector(depth).await?;
@@ -536,10 +565,10 @@ fn encode_table(out: &mut Vec<u8>, table: &Table) -> Result<(), &'static str> {
 fn encode_elements(out: &mut Vec<u8>, vector: &Vector) -> Result<(), &'static str> {
     match &vector.data {
         Data::Whole(numbers) => {
-            numbers.iter().try_for_each(|one| encode_integer(out, vector.kind, *one))
+            numbers.iter().try_for_each(|number| encode_integer(out, vector.kind, *number))
         }
         Data::Text(texts) if vector.kind == DataType::Text => {
-            texts.iter().try_for_each(|one| encode_string(out, one))
+            texts.iter().try_for_each(|text| encode_string(out, text))
         }
         Data::Real(_) | Data::Text(_) | Data::Any(_) | Data::Unread(_) => Err(UNSUPPORTED),
     }

@@ -85,8 +85,9 @@ impl CallOptions {
 pub(super) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
-/// One connection, used by one call at a time. It is unusable after any error other than a server error, and after a
-/// call whose future was dropped: the next response on the stream would be the wrong one.
+/// One connection, used by one call at a time. It is unusable after any error other than a server
+/// error, and after a call whose future was dropped: the next response on the stream would be the
+/// wrong one.
 pub struct Connection {
     endpoint: Endpoint,
     reader: BufReader<ReadHalf<Box<dyn Stream>>>,
@@ -113,23 +114,26 @@ impl Connection {
         tls: Option<&Tls>,
         deadline: Duration,
     ) -> Result<Self, Error> {
-        let timeout = |what| Error::Timeout { endpoint: endpoint.clone(), what, after: deadline };
-        let until = tokio::time::Instant::now() + deadline;
-        let stream = tokio::time::timeout_at(until, Self::dial(endpoint, tls))
+        let timeout =
+            |stage| Error::Timeout { endpoint: endpoint.clone(), what: stage, after: deadline };
+        let expires_at = tokio::time::Instant::now() + deadline;
+        let stream = tokio::time::timeout_at(expires_at, Self::dial(endpoint, tls))
             .await
             .map_err(|_| timeout(CallStage::Accept))??;
-        tokio::time::timeout_at(until, Self::handshake(endpoint, stream, login))
+        tokio::time::timeout_at(expires_at, Self::handshake(endpoint, stream, login))
             .await
             .map_err(|_| timeout(CallStage::Login))?
     }
 
     /// Opens the TCP or TLS stream.
     async fn dial(endpoint: &Endpoint, tls: Option<&Tls>) -> Result<Box<dyn Stream>, Error> {
-        let io = |what, source| Error::Io { endpoint: endpoint.clone(), what, source };
+        let io_error =
+            |stage, source| Error::Io { endpoint: endpoint.clone(), what: stage, source };
         let tcp = dial::connect((endpoint.host.as_str(), endpoint.port))
             .await
-            .map_err(|error| io(CallStage::Connect, error))?;
-        tcp.set_nodelay(true).map_err(|error| io(CallStage::Connect, error))?;
+            .map_err(|error| io_error(CallStage::Connect, error))?;
+        tcp.set_nodelay(true).map_err(|error| io_error(CallStage::Connect, error))?;
+
         let Some(tls) = tls else { return Ok(Box::new(tcp)) };
         let name = tls.server_name(&endpoint.host).ok_or_else(|| Error::Request {
             endpoint: endpoint.clone(),
@@ -139,7 +143,7 @@ impl Connection {
             .connector
             .connect(name, tcp)
             .await
-            .map_err(|error| io(CallStage::StartTls, error))?;
+            .map_err(|error| io_error(CallStage::StartTls, error))?;
         Ok(Box::new(stream))
     }
 
@@ -157,6 +161,7 @@ impl Connection {
             session: "0".to_owned(),
             usable: false,
         };
+
         let mut body = "connect\n".to_owned();
         if let Some(Login { user, password }) = login {
             if [user, password].iter().any(|text| text.contains(['\n', '\0'])) {
@@ -165,13 +170,15 @@ impl Connection {
             }
             body = format!("connect\nlogin\n{user}\n{password}\nfalse");
         }
+
         let limits = ReplyLimits::default();
         let request = format!("API 0 {} / {FLAG_CLIENT}_1_4_2\n{body}", body.len());
         connection.send(request.as_bytes()).await?;
+
         match (connection.read_reply(&limits, true).await, login) {
             (Ok(value), login) => {
-                let refused = value.boolean() == Some(false);
-                if let (true, Some(login)) = (refused, login) {
+                let is_refused = value.boolean() == Some(false);
+                if let (true, Some(login)) = (is_refused, login) {
                     return Err(connection.login_error(login, "the node answered `false`"));
                 }
                 connection.usable = true;
@@ -189,7 +196,8 @@ impl Connection {
 
     /// Builds the error for a refused login.
     fn login_error(&self, login: &Login, text: &str) -> Error {
-        let (user, text) = (login.user.clone(), login.redact(text));
+        let user = login.user.clone();
+        let text = login.redact(text);
         Error::Refused { endpoint: self.endpoint.clone(), user, text }
     }
 
@@ -233,7 +241,8 @@ impl Connection {
         match function.answer.check(&value) {
             Ok(()) => Ok(value),
             Err(lacks) => {
-                let (endpoint, function) = (self.endpoint.clone(), function.name);
+                let endpoint = self.endpoint.clone();
+                let function = function.name;
                 let form = Box::new(ResponseSchema::from_value(&value));
                 Err(Error::Form { endpoint, function, lacks, form, excerpt: value.excerpt() })
             }
@@ -268,47 +277,54 @@ impl Connection {
     async fn request(
         &mut self,
         body: &str,
-        tail: &[u8],
+        arguments: &[u8],
         call: &CallOptions,
     ) -> Result<Value, Error> {
         if !self.usable {
             return Err(Error::Closed { endpoint: self.endpoint.clone() });
         }
+
         let head = format!("API {} {} / {}\n{body}", self.session, body.len(), call.properties());
         let mut request = head.into_bytes();
-        request.extend_from_slice(tail);
-        // The connection counts as broken until a response is read: if this future is dropped, the response is still in
-        // flight.
+        request.extend_from_slice(arguments);
+
+        // The connection counts as broken until a response is read: if this future is dropped, the
+        // response is still in flight.
         self.usable = false;
         let exchange = async {
             self.send(&request).await?;
             self.read_reply(&call.limits, false).await
         };
-        let answer = match tokio::time::timeout(call.deadline, exchange).await {
-            Ok(answer) => answer,
+        let response = match tokio::time::timeout(call.deadline, exchange).await {
+            Ok(response) => response,
             Err(_) => Err(Error::Timeout {
                 endpoint: self.endpoint.clone(),
                 what: CallStage::Answer,
                 after: call.deadline,
             }),
         };
-        self.usable = match &answer {
+
+        self.usable = match &response {
             Ok(_) => true,
             Err(error) => error.is_server(),
         };
-        answer
+        response
     }
 
     /// Writes all bytes.
     async fn send(&mut self, bytes: &[u8]) -> Result<(), Error> {
-        let written = async {
+        let write = async {
             self.writer.write_all(bytes).await?;
             self.writer.flush().await
         };
-        written.await.map_err(|error| self.io_error(CallStage::Write, error))
+        write.await.map_err(|error| self.io_error(CallStage::Write, error))
     }
 
-    async fn read_reply(&mut self, limits: &ReplyLimits, connecting: bool) -> Result<Value, Error> {
+    async fn read_reply(
+        &mut self,
+        limits: &ReplyLimits,
+        is_handshake: bool,
+    ) -> Result<Value, Error> {
         let header = self.read_header(limits).await?;
         let mut words = header.split(' ');
         let (session, objects, endian) = (words.next(), words.next(), words.next());
@@ -317,33 +333,37 @@ impl Connection {
         else {
             return Err(self.protocol_error(format!("header `{}`", escaped_excerpt(&header))));
         };
-        let good = !session.is_empty()
+
+        let is_valid_session = !session.is_empty()
             && session.len() <= SESSION_BYTES
             && session.chars().all(|c| c.is_ascii_alphanumeric() || c == '-');
-        let little = match endian {
+        let is_little_endian = match endian {
             "1" => true,
             "0" => false,
             _ => return Err(self.protocol_error(format!("header `{}`", escaped_excerpt(&header)))),
         };
-        if !good {
+        if !is_valid_session {
             return Err(self.protocol_error("a session id of strange characters".to_owned()));
         }
-        if connecting {
+        if is_handshake {
             session.clone_into(&mut self.session);
         }
+
         let status = self.read_line(limits.error_bytes, "an error line").await?;
         if status.trim_end_matches('\r') != "OK" {
             let text = status.trim_end_matches('\r').to_owned();
             let tag = RedirectTag::parse(&text);
             return Err(Error::Server { endpoint: self.endpoint.clone(), text, tag });
         }
+
         match objects {
             "0" => Ok(Value::Nothing),
             "1" => {
-                let read = Decoder::new(&mut self.reader, little, limits).read_object(0).await;
-                read.map_err(|fault| match fault {
+                let result =
+                    Decoder::new(&mut self.reader, is_little_endian, limits).read_object(0).await;
+                result.map_err(|fault| match fault {
                     DecodeError::Io(error) => self.io_error(CallStage::Read, error),
-                    DecodeError::Bad(what) => self.protocol_error(what),
+                    DecodeError::Bad(message) => self.protocol_error(message),
                 })
             }
             other => Err(self.protocol_error(format!("`{}` objects", escaped_excerpt(other)))),
@@ -352,57 +372,60 @@ impl Connection {
 
     /// Reads the header line, skipping any printed messages.
     async fn read_header(&mut self, limits: &ReplyLimits) -> Result<String, Error> {
-        let mut left = limits.reply_bytes;
+        let mut budget = limits.reply_bytes;
         for _ in 0..MESSAGES {
             let line = self.read_line(limits.header_bytes, "a header").await?;
             if line != "MSG" {
                 return Ok(line);
             }
-            left = self.skip_message(left).await?;
+            budget = self.skip_message(budget).await?;
         }
         Err(self.protocol_error(format!("more than {MESSAGES} messages")))
     }
 
-    /// Skips a printed text up to its NUL; returns what is left of `left` bytes.
-    async fn skip_message(&mut self, mut left: usize) -> Result<usize, Error> {
+    /// Skips a printed text up to its NUL; returns what is left of `budget` bytes.
+    async fn skip_message(&mut self, mut budget: usize) -> Result<usize, Error> {
         loop {
-            let arrived = match self.reader.fill_buf().await {
+            let buffer = match self.reader.fill_buf().await {
                 Ok([]) => {
                     return Err(self.io_error(CallStage::Read, io::ErrorKind::UnexpectedEof.into()));
                 }
-                Ok(arrived) => arrived,
+                Ok(buffer) => buffer,
                 Err(error) => return Err(self.io_error(CallStage::Read, error)),
             };
-            let end = arrived.iter().position(|&byte| byte == 0);
-            let taken = end.map_or(arrived.len(), |end| end + 1);
-            self.reader.consume(taken);
-            match left.checked_sub(taken) {
+
+            let end = buffer.iter().position(|&byte| byte == 0);
+            let length = end.map_or(buffer.len(), |end| end + 1);
+            self.reader.consume(length);
+            match budget.checked_sub(length) {
                 Some(rest) if end.is_some() => return Ok(rest),
-                Some(rest) => left = rest,
+                Some(rest) => budget = rest,
                 None => return Err(self.protocol_error("messages without end".to_owned())),
             }
         }
     }
 
     /// Reads a line of at most `limit` bytes, without its newline.
-    async fn read_line(&mut self, limit: usize, what: &str) -> Result<String, Error> {
+    async fn read_line(&mut self, limit: usize, label: &str) -> Result<String, Error> {
         let mut bytes = Vec::new();
         loop {
-            let arrived = match self.reader.fill_buf().await {
+            let buffer = match self.reader.fill_buf().await {
                 Ok([]) => {
                     return Err(self.io_error(CallStage::Read, io::ErrorKind::UnexpectedEof.into()));
                 }
-                Ok(arrived) => arrived,
+                Ok(buffer) => buffer,
                 Err(error) => return Err(self.io_error(CallStage::Read, error)),
             };
-            let end = arrived.iter().position(|&byte| byte == b'\n');
-            let part = arrived.get(..end.unwrap_or(arrived.len())).unwrap_or_default();
+
+            let end = buffer.iter().position(|&byte| byte == b'\n');
+            let part = buffer.get(..end.unwrap_or(buffer.len())).unwrap_or_default();
             if bytes.len() + part.len() > limit {
-                return Err(self.protocol_error(format!("{what} of more than {limit} bytes")));
+                return Err(self.protocol_error(format!("{label} of more than {limit} bytes")));
             }
+
             bytes.extend_from_slice(part);
-            let taken = part.len() + usize::from(end.is_some());
-            self.reader.consume(taken);
+            let length = part.len() + usize::from(end.is_some());
+            self.reader.consume(length);
             if end.is_some() {
                 return Ok(String::from_utf8_lossy(&bytes).into_owned());
             }

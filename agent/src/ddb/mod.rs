@@ -2,15 +2,18 @@
 //!
 //! - [`catalogue`]: every call that Grayfin makes, and its response.
 //! - [`Connection`]: one TCP (or TLS) connection, one request in flight, a deadline on every call.
-//! - [`Value`]: a node's response. Types that no call needs are skipped, and only their type is known.
+//! - [`Value`]: a node's response. Types that no call needs are skipped, and only their type is
+//!   known.
 //! - [`Error`]: distinguishes a server error, a wrong password, a timeout and a broken stream.
 //!
-//! The official crate is unsuitable: it panics or aborts on ordinary and on hostile replies, has neither TLS nor
-//! deadlines, and after a cancelled call returns that call's reply to the next one. Here memory is allocated as data
-//! arrives and counted against a limit, and a connection is only reused after a response from the server. This client
-//! follows no failover tag and never retries automatically.
+//! The official crate is unsuitable: it panics or aborts on ordinary and on hostile replies, has
+//! neither TLS nor deadlines, and after a cancelled call returns that call's reply to the next one.
+//! Here memory is allocated as data arrives and counted against a limit, and a connection is only
+//! reused after a response from the server. This client follows no failover tag and never retries
+//! automatically.
 //!
-//! The simulated server has its own codec on purpose: a codec shared by both ends hides symmetric bugs.
+//! The simulated server has its own codec on purpose: a codec shared by both ends hides symmetric
+//! bugs.
 
 pub mod accounts;
 pub mod catalogue;
@@ -80,7 +83,8 @@ impl fmt::Display for Endpoint {
     }
 }
 
-/// The tag in angle brackets by which a node redirects clients. This client reports it, and never follows it.
+/// The tag in angle brackets by which a node redirects clients. This client reports it, and never
+/// follows it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RedirectTag {
     /// `<NotLeader>`: another controller is the leader.
@@ -96,8 +100,8 @@ impl RedirectTag {
     fn parse(text: &str) -> Option<Self> {
         let message = text.rsplit_once(" => ").map_or(text, |(_, message)| message).trim_start();
         let (word, _) = message.strip_prefix('<')?.split_once('>')?;
-        let known = word.len() <= 40 && word.chars().all(|c| c.is_ascii_alphanumeric());
-        if !known || word.is_empty() {
+        let is_tag = word.len() <= 40 && word.chars().all(|c| c.is_ascii_alphanumeric());
+        if !is_tag || word.is_empty() {
             return None;
         }
         Some(match word {
@@ -195,7 +199,8 @@ pub enum Error {
     },
     /// The response lacks a required part. The connection stays usable.
     #[error(
-        "`{endpoint}` answers `{function}` in a form that Grayfin does not know ({lacks}): see `grayfin-agent doctor`"
+        "`{endpoint}` answers `{function}` in a form that Grayfin does not know ({lacks}): see \
+         `grayfin-agent doctor`"
     )]
     Form {
         /// The node.
@@ -205,7 +210,8 @@ pub enum Error {
         lacks: String,
         /// The schema of the actual response.
         form: Box<ResponseSchema>,
-        /// The first values of the response. Not part of the message: some functions return secrets.
+        /// The first values of the response. Not part of the message: some functions return
+        /// secrets.
         excerpt: String,
     },
     /// The connection was closed by an earlier error or a cancelled call.
@@ -274,19 +280,20 @@ impl Error {
             })
     }
 
-    /// Whether the node responded and a retry will not help: the schema is unknown, or the error is not transient. A
-    /// fallback may still provide the fact.
+    /// Whether the node responded and a retry will not help: the schema is unknown, or the error is
+    /// not transient. A fallback may still provide the fact.
     pub fn is_unreadable(&self) -> bool {
-        let is_lasting = self.is_server() && self.tag().is_none() && !self.is_not_ready();
-        matches!(self, Self::Form { .. }) || is_lasting
+        let is_permanent = self.is_server() && self.tag().is_none() && !self.is_not_ready();
+        matches!(self, Self::Form { .. }) || is_permanent
     }
 
     /// Whether the node reports that it is starting or stopping.
     pub fn is_not_ready(&self) -> bool {
         let text = self.server_text().filter(|_| self.is_server()).unwrap_or_default();
         let text = text.to_ascii_lowercase();
-        let worded = text.contains("isn't initialized") || text.contains("not initialized");
-        self.tag() == Some(RedirectTag::NotReady) || worded || self.is_shutting_down()
+        let is_uninitialized =
+            text.contains("isn't initialized") || text.contains("not initialized");
+        self.tag() == Some(RedirectTag::NotReady) || is_uninitialized || self.is_shutting_down()
     }
 
     /// Whether no connection was established.
@@ -310,7 +317,8 @@ impl Error {
         self.is_server() && self.server_text().is_some_and(is_shutdown_message)
     }
 
-    /// Whether streaming is disabled on the node: it neither publishes stream tables nor reports streaming status.
+    /// Whether streaming is disabled on the node: it neither publishes stream tables nor reports
+    /// streaming status.
     pub fn is_streaming_off(&self) -> bool {
         self.is_server() && self.server_text().is_some_and(|text| text.contains("S00001"))
     }
@@ -320,7 +328,8 @@ impl Error {
         self.is_server() && self.server_text().is_some_and(|text| text.contains("S03020"))
     }
 
-    /// Whether the session may have expired: the node then treats the caller as a guest, or reports the expiry.
+    /// Whether the session may have expired: the node then treats the caller as a guest, or reports
+    /// the expiry.
     pub fn may_be_logged_out(&self) -> bool {
         let text = self.server_text().filter(|_| self.is_server()).unwrap_or_default();
         self.is_permission_denied() || text.to_ascii_lowercase().contains("session")
@@ -356,14 +365,15 @@ fn is_unknown_function_token(error: &str) -> bool {
     catalogue::functions().any(|it| it.name.eq_ignore_ascii_case(token))
 }
 
-/// Whether an error message comes from a node that is shutting down. Newer versions use the code S00005.
+/// Whether an error message comes from a node that is shutting down. Newer versions use the code
+/// S00005.
 fn is_shutdown_message(text: &str) -> bool {
     let lower = text.to_ascii_lowercase();
     lower.contains("s00005") || lower.contains("shutdown") || lower.contains("shutting down")
 }
 
-/// Whether a login error means that the credentials are wrong. Anything else (not ready, too many connections) may be
-/// transient.
+/// Whether a login error means that the credentials are wrong. Anything else (not ready, too many
+/// connections) may be transient.
 fn is_bad_credentials_message(text: &str) -> bool {
     let lower = text.to_ascii_lowercase();
     RedirectTag::parse(text).is_none()

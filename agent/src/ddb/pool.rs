@@ -1,7 +1,7 @@
 //! A pool of connections to nodes, reused between probes.
 //!
-//! A probe costs a login only on a new connection. An idle connection may have died with its node; a probe that fails
-//! on one is retried on a fresh connection, a command never is.
+//! A probe costs a login only on a new connection. An idle connection may have died with its node;
+//! a probe that fails on one is retried on a fresh connection, a command never is.
 
 use std::{
     collections::HashMap,
@@ -20,11 +20,12 @@ use crate::ddb::{
     catalogue::{Account, Function, PartialApplication, Script},
 };
 
-/// Idle connections per node and account: one for a probe and one for a concurrent guard. A node allows 512 in total.
+/// Idle connections per node and account: one for a probe and one for a concurrent guard. A node
+/// allows 512 in total.
 const IDLE_MAX: usize = 2;
 
-/// A connection that was idle for longer is not reused. Firewalls silently drop it after some minutes, and a healthy
-/// node would seem unresponsive.
+/// A connection that was idle for longer is not reused. Firewalls silently drop it after some
+/// minutes, and a healthy node would seem unresponsive.
 const IDLE_AGE_MAX: Duration = Duration::from_mins(2);
 
 /// A failed query: the call itself, or the login before it.
@@ -104,26 +105,30 @@ pub struct PooledConnection<'a> {
     generation: u64,
     connection: Option<Connection>,
     /// The connection was idle in the pool, so its node may be gone.
-    used: bool,
+    is_reused: bool,
     /// The session may have expired.
     logged_out: bool,
 }
 
 impl PooledConnection<'_> {
     fn connection(&mut self) -> Result<&mut Connection, Error> {
-        let closed = || Error::Closed { endpoint: self.key.0.clone() };
-        self.connection.as_mut().ok_or_else(closed)
+        let closed_error = || Error::Closed { endpoint: self.key.0.clone() };
+        self.connection.as_mut().ok_or_else(closed_error)
     }
 
     pub async fn call_function(
         &mut self,
         function: &Function,
         arguments: &[Value],
-        call: &CallOptions,
+        options: &CallOptions,
     ) -> Result<Value, Error> {
-        let answer = self.connection()?.call_function(function, arguments, call).await;
-        self.detect_logout(&answer);
-        if function.is_advisory { answer } else { self.record_privileges(&[function.name], answer) }
+        let response = self.connection()?.call_function(function, arguments, options).await;
+        self.detect_logout(&response);
+        if function.is_advisory {
+            response
+        } else {
+            self.record_privileges(&[function.name], response)
+        }
     }
 
     /// Calls a partial application, whose first arguments are part of its text.
@@ -131,65 +136,69 @@ impl PooledConnection<'_> {
         &mut self,
         partial: &PartialApplication,
         arguments: &[Value],
-        call: &CallOptions,
+        options: &CallOptions,
     ) -> Result<Value, Error> {
-        let answer = self.connection()?.call_partial(partial, arguments, call).await;
-        self.detect_logout(&answer);
-        self.record_privileges(partial.calls(), answer)
+        let response = self.connection()?.call_partial(partial, arguments, options).await;
+        self.detect_logout(&response);
+        self.record_privileges(partial.calls(), response)
     }
 
     pub async fn run_script(
         &mut self,
         script: &Script,
-        call: &CallOptions,
+        options: &CallOptions,
     ) -> Result<Value, Error> {
-        let answer = self.connection()?.run_script(script, call).await;
-        self.detect_logout(&answer);
-        self.record_privileges(script.calls(), answer)
+        let response = self.connection()?.run_script(script, options).await;
+        self.detect_logout(&response);
+        self.record_privileges(script.calls(), response)
     }
 
     async fn query(
         &mut self,
-        question: ReadOnlyQuery<'_>,
-        call: &CallOptions,
+        query: ReadOnlyQuery<'_>,
+        options: &CallOptions,
     ) -> Result<Value, Error> {
-        match question {
+        match query {
             ReadOnlyQuery::Function(function, arguments) => {
-                self.call_function(function, arguments, call).await
+                self.call_function(function, arguments, options).await
             }
-            ReadOnlyQuery::Script(script) => self.run_script(script, call).await,
+            ReadOnlyQuery::Script(script) => self.run_script(script, options).await,
         }
     }
 
-    /// With `strictSecurityPolicy` sessions expire. A reused connection that gets a permission or session error is not
-    /// returned to the pool, so the next one logs in again.
-    fn detect_logout(&mut self, answer: &Result<Value, Error>) {
-        let is_lacking = answer.as_ref().is_err_and(Error::may_be_logged_out);
-        self.logged_out |= is_lacking && self.used && self.key.1 != Account::Guest;
+    /// With `strictSecurityPolicy` sessions expire. A reused connection that gets a permission or
+    /// session error is not returned to the pool, so the next one logs in again.
+    fn detect_logout(&mut self, response: &Result<Value, Error>) {
+        let may_be_logged_out = response.as_ref().is_err_and(Error::may_be_logged_out);
+        self.logged_out |= may_be_logged_out && self.is_reused && self.key.1 != Account::Guest;
     }
 
-    /// Records what a response implies about the account's privileges. A denial applies to the function that it names,
-    /// else to the one that was called.
+    /// Records what a response implies about the account's privileges. A denial applies to the
+    /// function that it names, else to the one that was called.
     fn record_privileges(
         &self,
-        names: &[&str],
-        answer: Result<Value, Error>,
+        functions: &[&str],
+        response: Result<Value, Error>,
     ) -> Result<Value, Error> {
         let credentials = &self.pool.credentials;
-        match &answer {
+        match &response {
             Ok(_) => {
-                names.iter().for_each(|name| credentials.record_privilege(name, self.key.1, None));
+                functions
+                    .iter()
+                    .for_each(|name| credentials.record_privilege(name, self.key.1, None));
             }
             Err(error) => {
                 let text = error.server_text().unwrap_or_default();
-                let named =
-                    names.iter().find(|name| text.contains(**name)).or_else(|| names.first());
-                if let Some(name) = named {
+                let denied_function = functions
+                    .iter()
+                    .find(|name| text.contains(**name))
+                    .or_else(|| functions.first());
+                if let Some(name) = denied_function {
                     credentials.record_privilege(name, self.key.1, Some(error));
                 }
             }
         }
-        answer
+        response
     }
 
     /// Closes the connection, which frees the session's resources on the server.
@@ -199,7 +208,7 @@ impl PooledConnection<'_> {
 
     /// Whether a failure may only mean that the connection died while idle.
     const fn is_stale(&self, error: &Error) -> bool {
-        self.used && matches!(error, Error::Io { .. } | Error::Closed { .. })
+        self.is_reused && matches!(error, Error::Io { .. } | Error::Closed { .. })
     }
 }
 
@@ -207,10 +216,11 @@ impl Drop for PooledConnection<'_> {
     fn drop(&mut self) {
         let Some(connection) = self.connection.take() else { return };
         let mut idle_connections = self.pool.lock_idle();
-        let is_good = connection.is_usable() && !self.logged_out;
-        if !is_good || idle_connections.generation != self.generation {
+        let is_reusable = connection.is_usable() && !self.logged_out;
+        if !is_reusable || idle_connections.generation != self.generation {
             return;
         }
+
         let idle = idle_connections.idle.entry(self.key.clone()).or_default();
         if idle.len() < IDLE_MAX {
             idle.push((Instant::now(), connection));
@@ -248,6 +258,7 @@ impl Pool {
             }
             idle_connections.take(&key)
         };
+
         match idle {
             Some(connection) => Ok(self.lease(key, generation, connection, true)),
             None => self.open(spec, account, deadline).await,
@@ -263,15 +274,16 @@ impl Pool {
     ) -> Result<PooledConnection<'_>, QueryError> {
         let key = (endpoint(spec), account);
         let tls = self.tls_for(spec);
+
         let (connection, generation) = if account == Account::Guest {
-            let opened = Connection::open(&key.0, None, tls, deadline).await?;
-            (opened, self.credentials.generation())
+            let connection = Connection::open(&key.0, None, tls, deadline).await?;
+            (connection, self.credentials.generation())
         } else {
             let attempt = self.credentials.begin_login(account).await?;
-            let opened = Connection::open(&key.0, Some(&attempt.login), tls, deadline).await;
-            let outcome = opened.as_ref().map(|_| ());
+            let connection = Connection::open(&key.0, Some(&attempt.login), tls, deadline).await;
+            let outcome = connection.as_ref().map(|_| ());
             self.credentials.record_login(account, attempt.generation, outcome);
-            (opened?, attempt.generation)
+            (connection?, attempt.generation)
         };
         Ok(self.lease(key, generation, connection, false))
     }
@@ -283,6 +295,7 @@ impl Pool {
     /// Tries a refused login on the first of these nodes that is on another host, and answers.
     pub(crate) async fn confirm_refusal(&self, nodes: &[NodeSpec], deadline: Duration) {
         let Some(attempt) = self.credentials.begin_second_login() else { return };
+
         let mut is_refused = None;
         for spec in nodes.iter().filter(|it| it.address != attempt.refused_by) {
             let (endpoint, tls) = (endpoint(spec), self.tls_for(spec));
@@ -301,6 +314,7 @@ impl Pool {
                 Err(_) => is_refused = Some(false),
             }
         }
+
         self.credentials.record_second_login(attempt, is_refused);
     }
 
@@ -309,10 +323,10 @@ impl Pool {
         key: PoolKey,
         generation: u64,
         connection: Connection,
-        used: bool,
+        is_reused: bool,
     ) -> PooledConnection<'_> {
         let connection = Some(connection);
-        PooledConnection { pool: self, key, generation, connection, used, logged_out: false }
+        PooledConnection { pool: self, key, generation, connection, is_reused, logged_out: false }
     }
 
     /// Calls a read-only function with the account that the catalogue lists for it.
@@ -321,21 +335,23 @@ impl Pool {
         spec: &NodeSpec,
         function: &Function,
         arguments: &[Value],
-        call: &CallOptions,
+        options: &CallOptions,
     ) -> Result<Value, QueryError> {
-        self.query_as(spec, function.account_on(spec.role), function, arguments, call).await
+        self.query_as(spec, function.account_on(spec.role), function, arguments, options).await
     }
 
-    /// Like `query`, for a function that guests may call too: after any failed login it is called as a guest. A
-    /// follower controller may accept no logins at all.
+    /// Like `query`, for a function that guests may call too: after any failed login it is called
+    /// as a guest. A follower controller may accept no logins at all.
     pub async fn query_with_guest_fallback(
         &self,
         spec: &NodeSpec,
         function: &Function,
         arguments: &[Value],
-        call: &CallOptions,
+        options: &CallOptions,
     ) -> Result<Value, QueryError> {
-        self.query_as_anybody(spec, function, arguments, call).await.map(|(_, response)| response)
+        self.query_as_anybody(spec, function, arguments, options)
+            .await
+            .map(|(_, response)| response)
     }
 
     /// The same, with the account that got the response: a guest may be told less.
@@ -344,15 +360,17 @@ impl Pool {
         spec: &NodeSpec,
         function: &Function,
         arguments: &[Value],
-        call: &CallOptions,
+        options: &CallOptions,
     ) -> Result<(Account, Value), QueryError> {
         let account = function.account_on(spec.role);
         let query = ReadOnlyQuery::Function(function, arguments);
-        match self.login_and_execute(spec, account, query, call).await {
+        match self.login_and_execute(spec, account, query, options).await {
             Ok(response) => Ok((account, response?)),
             Err(error) if account == Account::Guest => Err(error),
             Err(error) if error.call_error().is_some_and(Error::is_unreachable) => Err(error),
-            Err(_) => Ok((Account::Guest, self.execute(spec, Account::Guest, query, call).await?)),
+            Err(_) => {
+                Ok((Account::Guest, self.execute(spec, Account::Guest, query, options).await?))
+            }
         }
     }
 
@@ -363,9 +381,9 @@ impl Pool {
         account: Account,
         function: &Function,
         arguments: &[Value],
-        call: &CallOptions,
+        options: &CallOptions,
     ) -> Result<Value, QueryError> {
-        self.execute(spec, account, ReadOnlyQuery::Function(function, arguments), call).await
+        self.execute(spec, account, ReadOnlyQuery::Function(function, arguments), options).await
     }
 
     /// Runs a read-only script with the account that the catalogue lists for it.
@@ -373,46 +391,46 @@ impl Pool {
         &self,
         spec: &NodeSpec,
         script: &Script,
-        call: &CallOptions,
+        options: &CallOptions,
     ) -> Result<Value, QueryError> {
-        self.execute(spec, script.account, ReadOnlyQuery::Script(script), call).await
+        self.execute(spec, script.account, ReadOnlyQuery::Script(script), options).await
     }
 
     async fn execute(
         &self,
         spec: &NodeSpec,
         account: Account,
-        question: ReadOnlyQuery<'_>,
-        call: &CallOptions,
+        query: ReadOnlyQuery<'_>,
+        options: &CallOptions,
     ) -> Result<Value, QueryError> {
-        Ok(self.login_and_execute(spec, account, question, call).await??)
+        Ok(self.login_and_execute(spec, account, query, options).await??)
     }
 
-    /// Executes a query, and retries once on a new connection if the pooled one is stale. The outer error is from
-    /// connecting or logging in, the inner one from the query.
+    /// Executes a query, and retries once on a new connection if the pooled one is stale. The outer
+    /// error is from connecting or logging in, the inner one from the query.
     async fn login_and_execute(
         &self,
         spec: &NodeSpec,
         account: Account,
-        question: ReadOnlyQuery<'_>,
-        call: &CallOptions,
+        query: ReadOnlyQuery<'_>,
+        options: &CallOptions,
     ) -> Result<Result<Value, Error>, QueryError> {
-        let mut lease = self.checkout(spec, account, call.deadline).await?;
-        match lease.query(question, call).await {
-            Err(error) if lease.is_stale(&error) => {
-                drop(lease);
+        let mut connection = self.checkout(spec, account, options.deadline).await?;
+        match connection.query(query, options).await {
+            Err(error) if connection.is_stale(&error) => {
+                drop(connection);
                 self.evict(spec);
-                let mut lease = self.open(spec, account, call.deadline).await?;
-                Ok(lease.query(question, call).await)
+                let mut connection = self.open(spec, account, options.deadline).await?;
+                Ok(connection.query(query, options).await)
             }
-            answer => Ok(answer),
+            response => Ok(response),
         }
     }
 
     /// Drops the idle connections of a node: it was restarted or is gone.
     pub fn evict(&self, spec: &NodeSpec) {
         let endpoint = endpoint(spec);
-        self.lock_idle().idle.retain(|(place, _), _| *place != endpoint);
+        self.lock_idle().idle.retain(|(idle_endpoint, _), _| *idle_endpoint != endpoint);
     }
 }
 

@@ -97,9 +97,8 @@ async fn a_table_is_sent_as_the_official_client_sends_it() {
         ("id".to_owned(), Vector::int(vec![1])),
     ];
     codec::encode_value(&mut out, &Value::Table(Table { rows: 1, columns })).unwrap();
-    let expected = "00 06 01 00 00 00 02 00 00 00 00 74 69 6d 65 00 69 64 00 \
-        0c 01 01 00 00 00 01 00 00 00 00 4e a3 ed a1 01 00 00 04 01 01 00 00 00 01 00 00 00 \
-        01 00 00 00";
+    let expected = "00 06 01 00 00 00 02 00 00 00 00 74 69 6d 65 00 69 64 00 0c 01 01 00 00 00 01 \
+                    00 00 00 00 4e a3 ed a1 01 00 00 04 01 01 00 00 00 01 00 00 00 01 00 00 00";
     let time = 1_795_000_000_000_i64.to_le_bytes();
     let mut expected = bytes(expected);
     expected[29..37].copy_from_slice(&time);
@@ -196,18 +195,18 @@ async fn vectors_and_tables_are_read() {
     let texts = object("12 01 02 00 00 00 01 00 00 00 61 00 00").await.unwrap();
     assert_eq!(texts.vector().unwrap().to_strings(), ["a", ""]);
     let symbols = "91 01 03 00 00 00 01 00 00 00 00 00 00 00 03 00 00 00 00 61 00 62 00 01 00 00 \
-        00 02 00 00 00 01 00 00 00";
+                   00 02 00 00 00 01 00 00 00";
     let symbols = object(symbols).await.unwrap();
     assert_eq!(symbols.vector().unwrap().to_strings(), ["a", "b", "a"]);
     let any = "19 01 02 00 00 00 01 00 00 00 04 00 00 00 00 00 12 00 00";
     let any = object(any).await.unwrap();
     assert_eq!(any.vector().unwrap().integer(0), Some(0));
-    let dictionary = "19 05 12 01 01 00 00 00 01 00 00 00 61 00 19 01 01 00 00 00 01 00 00 00 04 \
-        00 01 00 00 00";
+    let dictionary =
+        "19 05 12 01 01 00 00 00 01 00 00 00 61 00 19 01 01 00 00 00 01 00 00 00 04 00 01 00 00 00";
     let dictionary = object(dictionary).await.unwrap();
     assert_eq!(dictionary.dictionary().unwrap().get_text("a").as_deref(), Some("1"));
     let table = "00 06 01 00 00 00 02 00 00 00 00 6e 6f 64 65 00 76 61 6c 75 65 00 12 01 01 00 00 \
-        00 01 00 00 00 6e 31 00 12 01 01 00 00 00 01 00 00 00 76 00";
+                 00 01 00 00 00 6e 31 00 12 01 01 00 00 00 01 00 00 00 76 00";
     let table = object(table).await.unwrap();
     let table = table.table().unwrap();
     assert_eq!(table.column("node").unwrap().str(0), Some("n1"));
@@ -216,8 +215,8 @@ async fn vectors_and_tables_are_read() {
     assert_eq!(object(empty).await.unwrap().table().unwrap().rows, 0);
     let set = object("04 04 04 01 01 00 00 00 01 00 00 00 07 00 00 00").await.unwrap();
     assert_eq!(set.vector().unwrap().integer(0), Some(7));
-    let matrix = "04 03 02 12 01 01 00 00 00 01 00 00 00 6e 00 04 03 02 00 00 00 01 00 00 00 01 00 \
-        00 00 02 00 00 00";
+    let matrix = "04 03 02 12 01 01 00 00 00 01 00 00 00 6e 00 04 03 02 00 00 00 01 00 00 00 01 \
+                  00 00 00 02 00 00 00";
     assert_eq!(object(matrix).await.unwrap(), Value::Matrix);
     // Two rows: [1, 2] and [3].
     let arrays =
@@ -229,11 +228,10 @@ async fn vectors_and_tables_are_read() {
 #[tokio::test]
 async fn a_column_that_no_call_reads_hides_none_behind_it() {
     // DECIMAL32, an array vector of INT with 2 and 3 in one row, BLOB, and an INT.
-    let table = "00 06 01 00 00 00 04 00 00 00 00 64 00 61 00 62 00 6e 00 \
-        25 01 01 00 00 00 01 00 00 00 02 00 00 00 2c 01 00 00 \
-        44 01 01 00 00 00 02 00 00 00 01 00 01 00 02 02 00 00 00 03 00 00 00 \
-        20 01 01 00 00 00 01 00 00 00 02 00 00 00 ff ff \
-        04 01 01 00 00 00 01 00 00 00 07 00 00 00";
+    let table = "00 06 01 00 00 00 04 00 00 00 00 64 00 61 00 62 00 6e 00 25 01 01 00 00 00 01 00 \
+                 00 00 02 00 00 00 2c 01 00 00 44 01 01 00 00 00 02 00 00 00 01 00 01 00 02 02 00 \
+                 00 00 03 00 00 00 20 01 01 00 00 00 01 00 00 00 02 00 00 00 ff ff 04 01 01 00 00 \
+                 00 01 00 00 00 07 00 00 00";
     let table = object(table).await.unwrap();
     let table = table.table().unwrap();
     for name in ["d", "a", "b"] {
@@ -259,9 +257,9 @@ async fn void_and_tuple_columns_keep_the_stream_in_step() {
 
 #[tokio::test]
 async fn a_second_column_uses_the_base_of_the_first() {
-    let symbols = "00 06 01 00 00 00 02 00 00 00 00 61 00 62 00 \
-        91 01 01 00 00 00 01 00 00 00 07 00 00 00 02 00 00 00 00 78 00 01 00 00 00 \
-        91 01 01 00 00 00 01 00 00 00 07 00 00 00 00 00 00 00 01 00 00 00";
+    let symbols = "00 06 01 00 00 00 02 00 00 00 00 61 00 62 00 91 01 01 00 00 00 01 00 00 00 07 \
+                   00 00 00 02 00 00 00 00 78 00 01 00 00 00 91 01 01 00 00 00 01 00 00 00 07 00 \
+                   00 00 00 00 00 00 01 00 00 00";
     let table = object(symbols).await.unwrap();
     assert_eq!(table.table().unwrap().column("b").unwrap().str(0), Some("x"));
 }

@@ -22,8 +22,8 @@ impl fmt::Debug for Tls {
 }
 
 impl Tls {
-    /// Trusts exactly the CAs in a PEM text. `name` is the name in the nodes' certificates, if that is not their
-    /// address. The error is a human-readable message.
+    /// Trusts exactly the CAs in a PEM text. `name` is the name in the nodes' certificates, if that
+    /// is not their address. The error is a human-readable message.
     pub fn new(ca_pem: &[u8], name: Option<&str>) -> Result<Self, String> {
         let mut roots = rustls::RootCertStore::empty();
         for certificate in CertificateDer::pem_slice_iter(ca_pem) {
@@ -34,12 +34,14 @@ impl Tls {
         if roots.is_empty() {
             return Err("there is no certificate in it".to_owned());
         }
+
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let config = rustls::ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .map_err(|error| error.to_string())?
             .with_root_certificates(roots)
             .with_no_client_auth();
+
         let name = name
             .map(|name| ServerName::try_from(name.to_owned()))
             .transpose()

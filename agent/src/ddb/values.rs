@@ -108,93 +108,97 @@ impl Vector {
     }
 
     /// Whether an element is NULL, an empty string, or out of range.
-    pub fn is_null(&self, at: usize) -> bool {
+    pub fn is_null(&self, index: usize) -> bool {
         match &self.data {
-            Data::Whole(numbers) => numbers.get(at).is_none_or(|number| *number == NULL),
-            Data::Real(numbers) => numbers.get(at).is_none_or(|number| *number == NULL_REAL),
-            Data::Text(texts) => texts.get(at).is_none_or(String::is_empty),
-            Data::Any(values) => values.get(at).is_none_or(Value::is_null),
+            Data::Whole(numbers) => numbers.get(index).is_none_or(|number| *number == NULL),
+            Data::Real(numbers) => numbers.get(index).is_none_or(|number| *number == NULL_REAL),
+            Data::Text(texts) => texts.get(index).is_none_or(String::is_empty),
+            Data::Any(values) => values.get(index).is_none_or(Value::is_null),
             // It may have a value.
-            Data::Unread(count) => at >= *count,
+            Data::Unread(count) => index >= *count,
         }
     }
 
     /// Borrows a string element; `None` for other types.
-    pub fn str(&self, at: usize) -> Option<&str> {
+    pub fn str(&self, index: usize) -> Option<&str> {
         match &self.data {
-            Data::Text(texts) => texts.get(at).map(String::as_str),
-            Data::Any(values) => values.get(at)?.scalar()?.str(0),
+            Data::Text(texts) => texts.get(index).map(String::as_str),
+            Data::Any(values) => values.get(index)?.scalar()?.str(0),
             Data::Whole(_) | Data::Real(_) | Data::Unread(_) => None,
         }
     }
 
     /// Returns an integer element; `None` for other types.
-    fn strict_integer(&self, at: usize) -> Option<i64> {
+    fn strict_integer(&self, index: usize) -> Option<i64> {
         match &self.data {
-            Data::Whole(numbers) => numbers.get(at).copied().filter(|number| *number != NULL),
-            Data::Any(values) => values.get(at)?.scalar()?.strict_integer(0),
+            Data::Whole(numbers) => numbers.get(index).copied().filter(|number| *number != NULL),
+            Data::Any(values) => values.get(index)?.scalar()?.strict_integer(0),
             Data::Real(_) | Data::Text(_) | Data::Unread(_) => None,
         }
     }
 
     /// Returns a floating-point element; `None` for other types.
-    fn strict_float(&self, at: usize) -> Option<f64> {
+    fn strict_float(&self, index: usize) -> Option<f64> {
         match &self.data {
-            Data::Real(numbers) => numbers.get(at).copied().filter(|number| *number != NULL_REAL),
-            Data::Any(values) => values.get(at)?.scalar()?.strict_float(0),
+            Data::Real(numbers) => {
+                numbers.get(index).copied().filter(|number| *number != NULL_REAL)
+            }
+            Data::Any(values) => values.get(index)?.scalar()?.strict_float(0),
             Data::Whole(_) | Data::Text(_) | Data::Unread(_) => None,
         }
     }
 
     /// Returns a string, UUID or integer element as text. `None` for NULL and other types.
-    pub fn text_at(&self, at: usize) -> Option<Cow<'_, str>> {
-        let text = self.str(at).map(Cow::Borrowed);
-        text.or_else(|| Some(Cow::Owned(self.strict_integer(at)?.to_string())))
+    pub fn text_at(&self, index: usize) -> Option<Cow<'_, str>> {
+        let text = self.str(index).map(Cow::Borrowed);
+        text.or_else(|| Some(Cow::Owned(self.strict_integer(index)?.to_string())))
     }
 
     /// Returns an element as an integer. BOOL counts as 0 and 1; a string is parsed.
-    pub fn integer(&self, at: usize) -> Option<i64> {
-        self.strict_integer(at).or_else(|| self.str(at)?.trim().parse().ok())
+    pub fn integer(&self, index: usize) -> Option<i64> {
+        self.strict_integer(index).or_else(|| self.str(index)?.trim().parse().ok())
     }
 
     /// Returns an element as a number.
-    pub fn number(&self, at: usize) -> Option<f64> {
+    pub fn number(&self, index: usize) -> Option<f64> {
         #[expect(clippy::cast_precision_loss, reason = "figures for people and estimates")]
-        let whole = || self.strict_integer(at).map(|number| number as f64);
-        self.strict_float(at).or_else(whole).or_else(|| self.str(at)?.trim().parse().ok())
+        let from_integer = || self.strict_integer(index).map(|number| number as f64);
+        self.strict_float(index)
+            .or_else(from_integer)
+            .or_else(|| self.str(index)?.trim().parse().ok())
     }
 
     /// Returns an element as a boolean; a non-zero number is true.
-    pub fn boolean(&self, at: usize) -> Option<bool> {
-        match self.str(at) {
+    pub fn boolean(&self, index: usize) -> Option<bool> {
+        match self.str(index) {
             Some("1" | "true") => Some(true),
             Some("0" | "false") => Some(false),
             Some(_) => None,
-            None => self.strict_integer(at).map(|number| number != 0),
+            None => self.strict_integer(index).map(|number| number != 0),
         }
     }
 
     /// Returns every element as text; nulls are empty.
     pub fn to_strings(&self) -> Vec<String> {
-        (0..self.len()).map(|at| self.text_at(at).unwrap_or_default().into_owned()).collect()
+        (0..self.len()).map(|index| self.text_at(index).unwrap_or_default().into_owned()).collect()
     }
 
     fn excerpt(&self) -> String {
         format!("[{}]", join_truncated((0..self.len()).map(|at| self.excerpt_at(at))))
     }
 
-    fn excerpt_at(&self, at: usize) -> String {
-        let plain = || {
-            self.text_at(at)
+    fn excerpt_at(&self, index: usize) -> String {
+        let scalar_text = || {
+            self.text_at(index)
                 .map(Cow::into_owned)
-                .or_else(|| Some(self.strict_float(at)?.to_string()))
+                .or_else(|| Some(self.strict_float(index)?.to_string()))
         };
-        self.value(at).map(Value::excerpt).or_else(plain).unwrap_or_default()
+        self.value(index).map(Value::excerpt).or_else(scalar_text).unwrap_or_default()
     }
 
     /// Returns the element of an ANY vector as it is.
-    pub fn value(&self, at: usize) -> Option<&Value> {
-        if let Data::Any(values) = &self.data { values.get(at) } else { None }
+    pub fn value(&self, index: usize) -> Option<&Value> {
+        if let Data::Any(values) = &self.data { values.get(index) } else { None }
     }
 }
 
@@ -212,17 +216,17 @@ impl Table {
 impl Dictionary {
     /// Returns the index of a key and its value.
     pub fn index_of(&self, key: &str) -> Option<usize> {
-        (0..self.keys.len()).find(|&at| self.keys.str(at) == Some(key))
+        (0..self.keys.len()).find(|&index| self.keys.str(index) == Some(key))
     }
 
     /// Returns the value of a key as text.
     pub fn get_text(&self, key: &str) -> Option<String> {
-        self.index_of(key).and_then(|at| self.values.text_at(at)).map(Cow::into_owned)
+        self.index_of(key).and_then(|index| self.values.text_at(index)).map(Cow::into_owned)
     }
 
     /// Returns the value of a key as it is, if the values are of type ANY.
     pub fn value(&self, key: &str) -> Option<&Value> {
-        self.index_of(key).and_then(|at| self.values.value(at))
+        self.index_of(key).and_then(|index| self.values.value(index))
     }
 }
 
@@ -233,8 +237,8 @@ impl Value {
     }
 
     /// Creates a BOOL scalar.
-    pub fn bool(yes: bool) -> Self {
-        Self::Scalar(Vector { kind: DataType::Bool, data: Data::Whole(vec![i64::from(yes)]) })
+    pub fn bool(value: bool) -> Self {
+        Self::Scalar(Vector { kind: DataType::Bool, data: Data::Whole(vec![i64::from(value)]) })
     }
 
     /// Creates an INT scalar.
@@ -286,7 +290,8 @@ impl Value {
             Self::Vector(vector) => vector.excerpt(),
             Self::Dictionary(dictionary) => {
                 let Dictionary { keys, values } = &**dictionary;
-                let entry = |at| format!("{}={}", keys.excerpt_at(at), values.excerpt_at(at));
+                let entry =
+                    |index| format!("{}={}", keys.excerpt_at(index), values.excerpt_at(index));
                 format!("{{{}}}", join_truncated((0..keys.len()).map(entry)))
             }
             Self::Table(table) => {
@@ -295,9 +300,10 @@ impl Value {
                 join_truncated(table.columns.iter().map(column))
             }
         };
-        let mut letters = text.chars().map(|c| if c.is_control() || c == '`' { ' ' } else { c });
-        let head: String = letters.by_ref().take(EXCERPT_LETTERS).collect();
-        if letters.next().is_some() { head + "…" } else { head }
+
+        let mut chars = text.chars().map(|c| if c.is_control() || c == '`' { ' ' } else { c });
+        let head: String = chars.by_ref().take(EXCERPT_LETTERS).collect();
+        if chars.next().is_some() { head + "…" } else { head }
     }
 
     /// Whether this is no object, a NULL scalar, or an empty string.
@@ -308,9 +314,9 @@ impl Value {
 
 /// Joins the first items, with an ellipsis if there are more.
 fn join_truncated(mut items: impl Iterator<Item = String>) -> String {
-    let mut first: Vec<String> = items.by_ref().take(EXCERPT_ITEMS).collect();
-    first.extend(items.next().map(|_| "…".to_owned()));
-    first.join(", ")
+    let mut head: Vec<String> = items.by_ref().take(EXCERPT_ITEMS).collect();
+    head.extend(items.next().map(|_| "…".to_owned()));
+    head.join(", ")
 }
 
 /// Widens an integer. The minimum of each type is its NULL.

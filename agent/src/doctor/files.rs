@@ -27,8 +27,8 @@ use crate::{
     packages::{self, Plugin},
 };
 
-/// Where the configuration may be, relative to the given directory: the vendor's default, and locations that sites
-/// choose.
+/// Where the configuration may be, relative to the given directory: the vendor's default, and
+/// locations that sites choose.
 const CONFIG: [&str; 5] =
     ["clusterDemo/config", "server/clusterDemo/config", "config", "server/config", ""];
 const CLUSTER_FILES: [&str; 4] = ["cluster.nodes", "controller.cfg", "agent.cfg", "cluster.cfg"];
@@ -103,64 +103,69 @@ pub fn read_for_upgrade(
     folder: &Path,
     versions: Option<[&DdbVersion; 2]>,
 ) -> Result<DirInspection, Error> {
-    let unreadable = |why: io::Error| {
+    let read_error = |why: io::Error| {
         if why.kind() == io::ErrorKind::NotFound {
             return Error::Missing(folder.to_owned());
         }
         Error::Unreadable { folder: folder.to_owned(), why }
     };
-    if !std::fs::metadata(folder).map_err(unreadable)?.is_dir() {
+    if !std::fs::metadata(folder).map_err(read_error)?.is_dir() {
         return Err(Error::File(folder.to_owned()));
     }
-    std::fs::read_dir(folder).map_err(unreadable)?;
-    let config = find_config_dir(folder);
-    let places = ConfigPaths::for_config_dir(&config);
-    let mut configured = DdbConfig::load(&places);
+    std::fs::read_dir(folder).map_err(read_error)?;
+
+    let config_dir = find_config_dir(folder);
+    let paths = ConfigPaths::for_config_dir(&config_dir);
+    let mut config = DdbConfig::load(&paths);
     // On the host itself, a file copied from another host can be detected.
-    configured.reconcile_with_processes(&places, &SeenSites::new(), &is_local_address);
-    let nodes = configured.all_nodes();
+    config.reconcile_with_processes(&paths, &SeenSites::new(), &is_local_address);
+
+    let nodes = config.all_nodes();
     let mut problems: Vec<ConfigProblem> =
-        configured.problems.iter().map(ConfigProblem::from_bad_line).collect();
-    let is_own = |spec: &NodeSpec| configured.is_local(&nodes, spec);
-    let own: Vec<NodeSpec> = nodes.iter().filter(|spec| is_own(spec)).cloned().collect();
+        config.problems.iter().map(ConfigProblem::from_bad_line).collect();
+    let is_local = |spec: &NodeSpec| config.is_local(&nodes, spec);
+    let local_nodes: Vec<NodeSpec> = nodes.iter().filter(|spec| is_local(spec)).cloned().collect();
     problems.extend(
-        shared_host_problem(&own)
-            .map(|problem| ConfigProblem::from_node_problem(&places.nodes, problem)),
+        shared_host_problem(&local_nodes)
+            .map(|problem| ConfigProblem::from_node_problem(&paths.nodes, problem)),
     );
+
     let mut settings = BTreeMap::new();
-    for path in cfg_files(&config) {
-        if configured.unused.contains(&path) {
+    for path in cfg_files(&config_dir) {
+        if config.unused.contains(&path) {
             continue;
         }
-        let (values, bad) = read_settings(&path);
+        let (values, bad_lines) = read_settings(&path);
         settings.insert(file_name(&path), values);
         if !CLUSTER_FILES.contains(&&*file_name(&path)) {
-            problems.extend(bad.iter().map(ConfigProblem::from_bad_line));
+            problems.extend(bad_lines.iter().map(ConfigProblem::from_bad_line));
         }
     }
-    let (plugins, unread) = find_plugins(folder);
-    problems.extend(unread);
-    let nothing = nodes.is_empty() && settings.is_empty() && plugins.is_empty();
-    if nothing && problems.is_empty() {
+
+    let (plugins, plugin_problems) = find_plugins(folder);
+    problems.extend(plugin_problems);
+    let is_empty = nodes.is_empty() && settings.is_empty() && plugins.is_empty();
+    if is_empty && problems.is_empty() {
         return Err(Error::Nothing(folder.to_owned()));
     }
 
     let is_single = is_single_node(&nodes, &settings);
     let assessment =
-        versions.map(|it| assess::assess(&configured, &plugins, is_single, it)).transpose()?;
-    let remarks = collect_remarks(&configured, &nodes, &settings);
-    let nodes = nodes.iter().map(|spec| ConfiguredNode::from_spec(spec, is_own(spec))).collect();
-    let unused = configured.unused.iter().map(|path| file_name(path)).collect();
+        versions.map(|it| assess::assess(&config, &plugins, is_single, it)).transpose()?;
+    let remarks = collect_remarks(&config, &nodes, &settings);
+    let nodes = nodes.iter().map(|spec| ConfiguredNode::from_spec(spec, is_local(spec))).collect();
+    let unused = config.unused.iter().map(|path| file_name(path)).collect();
     Ok(DirInspection { nodes, settings, plugins, problems, unused, remarks, assessment })
 }
 
 /// The directory with the cluster's files; else the first one with any `.cfg`, else the given one.
 fn find_config_dir(folder: &Path) -> PathBuf {
-    let places = || CONFIG.iter().map(|place| folder.join(place));
-    let has_cluster = |place: &PathBuf| CLUSTER_FILES.iter().any(|file| place.join(file).is_file());
-    let found = places().find(has_cluster);
-    let found = found.or_else(|| places().find(|place| !cfg_files(place).is_empty()));
-    found.unwrap_or_else(|| folder.to_owned())
+    let candidates = || CONFIG.iter().map(|subdir| folder.join(subdir));
+    let has_cluster_files =
+        |dir: &PathBuf| CLUSTER_FILES.iter().any(|file| dir.join(file).is_file());
+    let cluster_dir = candidates().find(has_cluster_files);
+    let config_dir = cluster_dir.or_else(|| candidates().find(|dir| !cfg_files(dir).is_empty()));
+    config_dir.unwrap_or_else(|| folder.to_owned())
 }
 
 fn cfg_files(folder: &Path) -> Vec<PathBuf> {
@@ -175,25 +180,26 @@ fn cfg_files(folder: &Path) -> Vec<PathBuf> {
 
 fn read_settings(path: &Path) -> (BTreeMap<String, String>, Vec<BadLine>) {
     let text = files::read_text(path, FILE_MAX).ok().flatten().unwrap_or_default();
-    let (properties, bad) = Properties::parse_lenient(&path.display().to_string(), &text);
-    let shown = properties.pairs().into_iter().map(|(key, value)| {
+    let (properties, bad_lines) = Properties::parse_lenient(&path.display().to_string(), &text);
+    let redacted_pairs = properties.pairs().into_iter().map(|(key, value)| {
         let value = if is_secret(&key) { "(hidden)".to_owned() } else { value };
         (key, value)
     });
-    (shown.collect(), bad)
+    (redacted_pairs.collect(), bad_lines)
 }
 
 fn find_plugins(folder: &Path) -> (Vec<Plugin>, Vec<ConfigProblem>) {
-    let (mut found, mut unread) = (Vec::new(), Vec::new());
-    for place in PLUGINS.iter().map(|place| folder.join(place)) {
-        let several =
-            if place == folder { Ok(Vec::new()) } else { packages::list_installed_plugins(&place) };
-        for plugins in [packages::read_plugin_descriptions(&place), several] {
-            match plugins {
-                Ok(plugins) => found.extend(plugins),
+    let mut all_plugins = Vec::new();
+    let mut problems = Vec::new();
+    for dir in PLUGINS.iter().map(|dir| folder.join(dir)) {
+        let in_subdirs =
+            if dir == folder { Ok(Vec::new()) } else { packages::list_installed_plugins(&dir) };
+        for listing in [packages::read_plugin_descriptions(&dir), in_subdirs] {
+            match listing {
+                Ok(plugins) => all_plugins.extend(plugins),
                 Err(text) => {
-                    unread.push(ConfigProblem {
-                        file: place.display().to_string(),
+                    problems.push(ConfigProblem {
+                        file: dir.display().to_string(),
                         line: None,
                         text,
                     });
@@ -201,9 +207,10 @@ fn find_plugins(folder: &Path) -> (Vec<Plugin>, Vec<ConfigProblem>) {
             }
         }
     }
-    found.sort();
-    found.dedup();
-    (found, unread)
+
+    all_plugins.sort();
+    all_plugins.dedup();
+    (all_plugins, problems)
 }
 
 fn file_name(path: &Path) -> String {
@@ -211,15 +218,16 @@ fn file_name(path: &Path) -> String {
 }
 
 impl ConfiguredNode {
-    fn from_spec(spec: &NodeSpec, own: bool) -> Self {
-        let (alias, address) = (spec.alias.to_string(), spec.address.clone());
-        Self { alias, role: spec.role, address, port: spec.port, own }
+    fn from_spec(spec: &NodeSpec, is_local: bool) -> Self {
+        let alias = spec.alias.to_string();
+        let address = spec.address.clone();
+        Self { alias, role: spec.role, address, port: spec.port, own: is_local }
     }
 }
 
 impl ConfigProblem {
-    fn from_bad_line(bad: &BadLine) -> Self {
-        Self { file: bad.file.clone(), line: bad.line, text: bad.why.clone() }
+    fn from_bad_line(bad_line: &BadLine) -> Self {
+        Self { file: bad_line.file.clone(), line: bad_line.line, text: bad_line.why.clone() }
     }
 
     fn from_node_problem(file: &Path, problem: Problem) -> Self {
@@ -234,31 +242,43 @@ impl DirInspection {
         let mut rows: Vec<[String; 5]> =
             vec![["NODE", "ROLE", "ADDRESS", "PORT", "OWN"].map(str::to_owned)];
         rows.extend(self.nodes.iter().map(|node| {
-            let own = if node.own { "yes" } else { "" };
+            let local_mark = if node.own { "yes" } else { "" };
             let role = node.role.to_string();
-            [node.alias.clone(), role, node.address.clone(), node.port.to_string(), own.to_owned()]
+            [
+                node.alias.clone(),
+                role,
+                node.address.clone(),
+                node.port.to_string(),
+                local_mark.to_owned(),
+            ]
         }));
         if rows.len() > 1 {
             doctor::print_unwrapped_table(out, &rows)?;
         }
+
         for (file, values) in &self.settings {
             writeln!(out, "\n{file}")?;
             let rows: Vec<[String; 2]> =
                 values.iter().map(|(key, value)| [format!("  {key}"), value.clone()]).collect();
             doctor::print_unwrapped_table(out, &rows)?;
         }
+
         if !self.plugins.is_empty() {
             writeln!(out, "\nplugins")?;
             let rows: Vec<[String; 2]> = self
                 .plugins
                 .iter()
-                .map(|it| {
-                    let version = it.version.clone();
-                    [format!("  {}", it.name), version.unwrap_or_else(|| "version unknown".into())]
+                .map(|plugin| {
+                    let version = plugin.version.clone();
+                    [
+                        format!("  {}", plugin.name),
+                        version.unwrap_or_else(|| "version unknown".into()),
+                    ]
                 })
                 .collect();
             doctor::print_unwrapped_table(out, &rows)?;
         }
+
         writeln!(out, "{}", translate(&self.findings().join("\n")))?;
 
         if let Some(assessment) = &self.assessment {
@@ -295,37 +315,40 @@ impl DirInspection {
 
 /// Collects hints for the operator. `nodes` are all configured nodes, `files` all settings by file.
 fn collect_remarks(
-    configured: &DdbConfig,
+    config: &DdbConfig,
     nodes: &[NodeSpec],
     files: &BTreeMap<String, BTreeMap<String, String>>,
 ) -> Vec<String> {
-    let copied = configured.copied.as_ref().map(|copied| format!("{copied}. It is not used here"));
-    let all = [&configured.controller_cfg, &configured.agent_cfg, &configured.cluster_cfg];
-    let joined = all.into_iter().flat_map(volume_separator_remarks);
+    let copied_file =
+        config.copied.as_ref().map(|copied_file| format!("{copied_file}. It is not used here"));
+    let cfg_files = [&config.controller_cfg, &config.agent_cfg, &config.cluster_cfg];
+    let separator_remarks = cfg_files.into_iter().flat_map(volume_separator_remarks);
     // Without the node list, the files do not name all nodes.
-    let is_listed = matches!(configured.nodes, Observed::Known(Some(_)));
-    let topology = topology_remark(nodes, files, is_listed);
+    let has_node_list = matches!(config.nodes, Observed::Known(Some(_)));
+    let topology = topology_remark(nodes, files, has_node_list);
 
     // Beside a single controller, the rest of the layout does not matter.
-    let risks = assess::layout(configured, nodes).risks().into_iter();
+    let risks = assess::layout(config, nodes).risks().into_iter();
     let risks = risks.filter(|_| single_controller_warning(nodes).is_none());
     let layout = risks.map(|it| [it.what, it.effect, it.remedy].join("; "));
-    copied.into_iter().chain(joined).chain(topology).chain(layout).collect()
+    copied_file.into_iter().chain(separator_remarks).chain(topology).chain(layout).collect()
 }
 
-/// Remarks on `volumes` that seem to separate directories with colons, as in `PATH`, or with other marks.
+/// Remarks on `volumes` that seem to separate directories with colons, as in `PATH`, or with other
+/// marks.
 fn volume_separator_remarks(cfg: &Properties) -> Vec<String> {
-    let is_joined = |folder: &&str| {
+    let has_wrong_separator = |folder: &&str| {
         folder.starts_with('/')
             && [":/", ";", "，", "；", "、"].iter().any(|mark| folder.contains(mark))
     };
     let folders = cfg.get_all("volumes").flat_map(|value| value.split(',').map(str::trim));
     let remark = |folder| {
         format!(
-            "`volumes` has `{folder}`: DolphinDB takes this for one directory. Only `,` stands between several"
+            "`volumes` has `{folder}`: DolphinDB takes this for one directory. Only `,` stands \
+             between several"
         )
     };
-    folders.filter(is_joined).map(remark).collect()
+    folders.filter(has_wrong_separator).map(remark).collect()
 }
 
 fn is_single_node(nodes: &[NodeSpec], files: &BTreeMap<String, BTreeMap<String, String>>) -> bool {
@@ -336,7 +359,7 @@ fn is_single_node(nodes: &[NodeSpec], files: &BTreeMap<String, BTreeMap<String, 
 fn topology_remark(
     nodes: &[NodeSpec],
     files: &BTreeMap<String, BTreeMap<String, String>>,
-    is_listed: bool,
+    has_node_list: bool,
 ) -> Option<String> {
     let count = |role| nodes.iter().filter(|node| node.role == role).count();
     if is_single_node(nodes, files) {
@@ -344,13 +367,14 @@ fn topology_remark(
             "this is a single node, not a cluster: Grayfin does not upgrade it".to_owned(),
         );
     }
-    if let Some(why) = single_controller_warning(nodes) {
-        return Some(why.to_owned());
+    if let Some(warning) = single_controller_warning(nodes) {
+        return Some(warning.to_owned());
     }
-    let works = count(NodeRole::DataNode) + count(NodeRole::ComputeNode) > 0;
-    (is_listed && works && count(NodeRole::DdbAgent) == 0).then(|| {
-        "this cluster has no DolphinDB agents, which start data and compute nodes again: each of these needs a systemd \
-         unit, named under `[installation.units]` in agent.toml"
+
+    let has_workers = count(NodeRole::DataNode) + count(NodeRole::ComputeNode) > 0;
+    (has_node_list && has_workers && count(NodeRole::DdbAgent) == 0).then(|| {
+        "this cluster has no DolphinDB agents, which start data and compute nodes again: each of \
+         these needs a systemd unit, named under `[installation.units]` in agent.toml"
             .to_owned()
     })
 }

@@ -1,8 +1,8 @@
 //! Redacts names, addresses and secrets in a report, so that it can be shared.
 //!
-//! Known names (aliases, hosts, users, tables) are replaced first. Of the rest, only Grayfin's, DolphinDB's and plain
-//! English words on the allowlist `mask_words.txt` stay: an unforeseen name is an unknown word, and is replaced as
-//! well. The same name gets the same mask everywhere.
+//! Known names (aliases, hosts, users, tables) are replaced first. Of the rest, only Grayfin's,
+//! DolphinDB's and plain English words on the allowlist `mask_words.txt` stay: an unforeseen name
+//! is an unknown word, and is replaced as well. The same name gets the same mask everywhere.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, HashSet},
@@ -40,7 +40,8 @@ const KEPT: [&str; 23] = [
     "version_cap",
     "why",
 ];
-/// Column and key names of responses. Unknown ones must stay readable: they are the purpose of a report.
+/// Column and key names of responses. Unknown ones must stay readable: they are the purpose of a
+/// report.
 const COLUMN: &str = "column";
 /// An unknown fact carries its reason as free text.
 const UNKNOWN: &str = "unknown";
@@ -58,33 +59,38 @@ enum MaskRule {
     Words,
 }
 
-/// Returns a redacted copy of the report. `users` are the account names, `machine` is the OS hostname.
+/// Returns a redacted copy of the report. `users` are the account names, `hostname` is the OS
+/// hostname.
 pub fn redact(
-    record: &DoctorReport,
+    report: &DoctorReport,
     users: &[String],
-    machine: &str,
+    hostname: &str,
 ) -> Result<DoctorReport, serde_json::Error> {
-    let mut masks = Masks::new(record.versions().into_values());
-    register_names(&mut masks, record, users, machine);
-    let mut bare = record.clone();
+    let mut masks = Masks::new(report.versions().into_values());
+    register_names(&mut masks, report, users, hostname);
+
+    let mut scrubbed = report.clone();
     // Meaningless to the recipient.
-    bare.host.boot_id.clear();
-    bare.masked = true;
+    scrubbed.host.boot_id.clear();
+    scrubbed.masked = true;
     // A handler's error may quote the site's data.
-    for status in bare.host.workload.iter_mut().flat_map(|it| &mut it.subscriptions) {
+    for status in scrubbed.host.workload.iter_mut().flat_map(|it| &mut it.subscriptions) {
         status.last_error.clear();
     }
-    let mut document = serde_json::to_value(&bare)?;
+
+    let mut document = serde_json::to_value(&scrubbed)?;
     redact_value(&mut document, MaskRule::Words, &mut masks);
     serde_json::from_value(document)
 }
 
 /// Assigns a mask to every known name.
-fn register_names(masks: &mut Masks, record: &DoctorReport, users: &[String], machine: &str) {
-    let (host, cluster) = (&record.host, &record.cluster);
-    let live = cluster.nodes.known().into_iter().flatten().map(|node| &node.spec);
-    let own = host.nodes.iter().map(|node| &node.spec);
-    let specs: BTreeSet<&NodeSpec> = host.configured.iter().chain(own).chain(live).collect();
+fn register_names(masks: &mut Masks, report: &DoctorReport, users: &[String], hostname: &str) {
+    let host = &report.host;
+    let cluster = &report.cluster;
+    let live_specs = cluster.nodes.known().into_iter().flatten().map(|node| &node.spec);
+    let local_specs = host.nodes.iter().map(|node| &node.spec);
+    let specs: BTreeSet<&NodeSpec> =
+        host.configured.iter().chain(local_specs).chain(live_specs).collect();
     for spec in &specs {
         masks.register(NameKind::Node, spec.alias.as_str());
     }
@@ -92,14 +98,16 @@ fn register_names(masks: &mut Masks, record: &DoctorReport, users: &[String], ma
         masks.register(NameKind::Address, &spec.address);
         masks.register(NameKind::Name, &spec.compute_group);
     }
+
     for name in [host.cluster.as_str(), cluster.cluster.as_str()] {
         masks.register(NameKind::Cluster, name);
     }
-    for name in [host.host.as_str(), cluster.seen_from.as_str(), machine] {
+    for name in [host.host.as_str(), cluster.seen_from.as_str(), hostname] {
         masks.register(NameKind::Host, name);
     }
     users.iter().for_each(|user| masks.register(NameKind::User, user));
     cluster.zones.iter().for_each(|zone| masks.register(NameKind::Name, &zone.name));
+
     for job in host.workload.iter().flat_map(|it| &it.jobs) {
         masks.register(NameKind::Name, &job.id);
     }
@@ -121,18 +129,19 @@ fn redact_value(value: &mut Value, rule: MaskRule, masks: &mut Masks) {
         Value::Array(items) => items.iter_mut().for_each(|item| redact_value(item, rule, masks)),
         Value::Object(fields) => {
             for (field, value) in fields {
-                let below = match field.as_str() {
+                let field_rule = match field.as_str() {
                     KNOWN => rule,
                     UNKNOWN => MaskRule::Words,
                     COLUMN => MaskRule::Names,
-                    // A failed call has one word here, a gap in the list of memory objects a sentence.
+                    // A failed call has one word here, a gap in the list of memory objects a
+                    // sentence.
                     "why" if value.as_str().is_some_and(|text| text.contains(' ')) => {
                         MaskRule::Words
                     }
                     field if KEPT.contains(&field) => MaskRule::Keep,
                     _ => MaskRule::Words,
                 };
-                redact_value(value, below, masks);
+                redact_value(value, field_rule, masks);
             }
         }
         Value::Null | Value::Bool(_) | Value::Number(_) => {}
@@ -173,10 +182,10 @@ impl NameKind {
 /// Masks by name.
 #[derive(Debug)]
 struct Masks {
-    known: HashMap<String, String>,
+    by_name: HashMap<String, String>,
     counts: BTreeMap<NameKind, usize>,
     /// Lowercase.
-    words: HashSet<String>,
+    allowlist: HashSet<String>,
     /// Versions look like addresses.
     versions: HashSet<String>,
 }
@@ -184,61 +193,64 @@ struct Masks {
 impl Masks {
     /// Starts with no known names. `versions` are not redacted.
     fn new<'a>(versions: impl Iterator<Item = &'a DdbVersion>) -> Self {
-        let mut words: HashSet<String> = WORDS.split_whitespace().map(str::to_owned).collect();
-        let ours = catalogue::functions().flat_map(|it| [it.name, it.arguments, it.without]);
-        let texts = ours.chain(setting_names()).chain(Code::ALL.iter().map(|code| code.title()));
+        let mut allowlist: HashSet<String> = WORDS.split_whitespace().map(str::to_owned).collect();
+        let catalogue_texts =
+            catalogue::functions().flat_map(|it| [it.name, it.arguments, it.without]);
+        let texts =
+            catalogue_texts.chain(setting_names()).chain(Code::ALL.iter().map(|code| code.title()));
         for text in texts {
-            words.extend(text.split(|c: char| !c.is_alphanumeric()).map(str::to_lowercase));
+            allowlist.extend(text.split(|c: char| !c.is_alphanumeric()).map(str::to_lowercase));
         }
         let versions = versions.map(ToString::to_string).collect();
-        Self { known: HashMap::new(), counts: BTreeMap::new(), words, versions }
+        Self { by_name: HashMap::new(), counts: BTreeMap::new(), allowlist, versions }
     }
 
     /// Assigns a mask to a name, if it has none yet. Plain numbers are not names.
-    fn register(&mut self, what: NameKind, name: &str) {
+    fn register(&mut self, kind: NameKind, name: &str) {
         if name.chars().any(char::is_alphabetic) || name.parse::<IpAddr>().is_ok() {
-            self.mask(what, name);
+            self.mask(kind, name);
         }
     }
 
-    fn mask(&mut self, what: NameKind, name: &str) -> String {
-        if let Some(mask) = self.known.get(name) {
+    fn mask(&mut self, kind: NameKind, name: &str) -> String {
+        if let Some(mask) = self.by_name.get(name) {
             return mask.clone();
         }
-        let count = self.counts.entry(what).or_default();
+        let count = self.counts.entry(kind).or_default();
         *count += 1;
-        let mask = format!("{}-{count}", what.prefix());
-        self.known.insert(name.to_owned(), mask.clone());
+        let mask = format!("{}-{count}", kind.prefix());
+        self.by_name.insert(name.to_owned(), mask.clone());
         mask
     }
 
     /// Replaces names and addresses, and with `strict` every word that is not on the allowlist.
     fn redact_text(&mut self, text: &str, strict: bool) -> String {
-        let mut shown = String::new();
+        let mut output = String::new();
         let mut rest = text;
         while let Some(start) = rest.find(char::is_alphanumeric) {
-            let (before, from) = rest.split_at(start);
-            shown.push_str(before);
-            let (length, word) = self.redact_next(from, strict);
-            shown.push_str(&word);
-            rest = from.split_at(length).1;
+            let (before, from_word) = rest.split_at(start);
+            output.push_str(before);
+            let (length, replacement) = self.redact_next(from_word, strict);
+            output.push_str(&replacement);
+            rest = from_word.split_at(length).1;
         }
-        shown + rest
+        output + rest
     }
 
     /// Reads the name or word at the start of a text. Returns its length and its replacement.
-    fn redact_next(&mut self, from: &str, strict: bool) -> (usize, String) {
-        let inside = |c: char| c.is_alphanumeric() || INSIDE.contains(&c);
-        let end = from.char_indices().take(NAME_MAX).find(|(_, c)| !inside(*c));
+    fn redact_next(&mut self, text: &str, strict: bool) -> (usize, String) {
+        let is_name_char = |c: char| c.is_alphanumeric() || INSIDE.contains(&c);
+        let end = text.char_indices().take(NAME_MAX).find(|(_, c)| !is_name_char(*c));
         let end = end.map_or_else(
-            || from.char_indices().nth(NAME_MAX).map_or(from.len(), |(at, _)| at),
-            |(at, _)| at,
+            || text.char_indices().nth(NAME_MAX).map_or(text.len(), |(index, _)| index),
+            |(index, _)| index,
         );
+
         // Match the longest prefix: `db1.example` before `db1`.
-        let mut name = from.split_at(end).0;
+        let mut name = text.split_at(end).0;
         loop {
             name = name.trim_end_matches(INSIDE);
-            if let Some(mask) = self.known.get(name) {
+            if let Some(mask) = self.by_name.get(name) {
                 return (name.len(), mask.clone());
             }
             if self.versions.contains(name) {
@@ -247,22 +259,26 @@ impl Masks {
             if name.parse::<IpAddr>().is_ok() {
                 return (name.len(), self.mask(NameKind::Address, name));
             }
-            let Some(shorter) = name.rfind(INSIDE) else { break };
-            name = name.split_at(shorter).0;
+            let Some(separator_index) = name.rfind(INSIDE) else { break };
+            name = name.split_at(separator_index).0;
         }
-        let stays = !strict || self.is_allowed(name);
-        (name.len(), if stays { name.to_owned() } else { self.mask(NameKind::Name, name) })
+
+        let is_kept = !strict || self.is_allowed(name);
+        (name.len(), if is_kept { name.to_owned() } else { self.mask(NameKind::Name, name) })
     }
 
     /// Whether a word is on the allowlist, a number with an optional unit, or an error code.
     fn is_allowed(&self, word: &str) -> bool {
-        let bare = word.trim_start_matches(|c: char| c.is_ascii_digit());
-        let is_code = ["GF", "S"].iter().any(|front| {
-            let digits = word.strip_prefix(front).unwrap_or_default();
+        let without_digits = word.trim_start_matches(|c: char| c.is_ascii_digit());
+        let is_code = ["GF", "S"].iter().any(|prefix| {
+            let digits = word.strip_prefix(prefix).unwrap_or_default();
             digits.len() >= 4 && digits.bytes().all(|byte| byte.is_ascii_digit())
         });
-        let single = bare.len() == 1 && bare.is_ascii();
-        bare.is_empty() || single || is_code || self.words.contains(&bare.to_lowercase())
+        let is_single_letter = without_digits.len() == 1 && without_digits.is_ascii();
+        without_digits.is_empty()
+            || is_single_letter
+            || is_code
+            || self.allowlist.contains(&without_digits.to_lowercase())
     }
 }
 

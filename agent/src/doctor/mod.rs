@@ -1,9 +1,9 @@
 //! `grayfin-agent doctor`: read-only diagnosis of DolphinDB on this host.
 //!
-//! - [`files`] inspects a server directory. It needs neither a Grayfin configuration nor a running node, so a site can
-//!   check before it installs anything.
-//! - A [`DoctorReport`] is a probe of a running cluster, with the same readers as a rollout. [`evaluate`] decides what
-//!   a rollout can rely on.
+//! - [`files`] inspects a server directory. It needs neither a Grayfin configuration nor a running
+//!   node, so a site can check before it installs anything.
+//! - A [`DoctorReport`] is a probe of a running cluster, with the same readers as a rollout.
+//!   [`evaluate`] decides what a rollout can rely on.
 //! - A report file is meant to be shared: `mask` redacts the names in it.
 
 pub mod files;
@@ -56,7 +56,7 @@ impl DoctorReport {
     /// Probes a cluster from this host.
     pub async fn diagnose(prober: &Prober) -> Self {
         // There is no coordinator connection here, and no ledger is opened.
-        let standing = AgentStatus {
+        let agent_status = AgentStatus {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             generation: Generation(0),
             ledger_id: LedgerId::new("none").expect("it is a valid id"),
@@ -66,20 +66,22 @@ impl DoctorReport {
             lent_to: None,
             wall_ms: None,
         };
-        let (host, cluster) = prober.full_probe(standing).await;
-        let live = cluster.nodes.known();
-        let nodes: Vec<NodeSpec> = live.map_or_else(
+        let (host, cluster) = prober.full_probe(agent_status).await;
+
+        let live_nodes = cluster.nodes.known();
+        let nodes: Vec<NodeSpec> = live_nodes.map_or_else(
             || host.configured.clone(),
             |nodes| nodes.iter().map(|node| node.spec.clone()).collect(),
         );
         let groups = cluster.raft_groups.known().map_or(&[][..], Vec::as_slice);
-        let tried = prober.check_api(&nodes, cluster.leader.known(), groups).await;
+        let api_results = prober.check_api(&nodes, cluster.leader.known(), groups).await;
+
         Self {
             form: FORM,
             grayfin: env!("CARGO_PKG_VERSION").to_owned(),
             made: jiff::Timestamp::now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string(),
             masked: false,
-            tried,
+            tried: api_results,
             host,
             cluster,
         }
@@ -87,10 +89,13 @@ impl DoctorReport {
 
     /// The version of every node that reported one.
     pub fn versions(&self) -> BTreeMap<&NodeAlias, &DdbVersion> {
-        let own = self.host.nodes.iter().map(|node| (&node.spec.alias, &node.version));
-        let live = self.cluster.nodes.known().into_iter().flatten();
-        let live = live.map(|node| (&node.spec.alias, &node.version));
-        own.chain(live).filter_map(|(alias, version)| Some((alias, version.known()?))).collect()
+        let local_versions = self.host.nodes.iter().map(|node| (&node.spec.alias, &node.version));
+        let live_nodes = self.cluster.nodes.known().into_iter().flatten();
+        let live_versions = live_nodes.map(|node| (&node.spec.alias, &node.version));
+        local_versions
+            .chain(live_versions)
+            .filter_map(|(alias, version)| Some((alias, version.known()?)))
+            .collect()
     }
 }
 
@@ -134,36 +139,37 @@ pub fn ensure_new(file: &Path) -> Result<(), Error> {
         return Err(Error::Exists(file.to_owned()));
     }
     let folder = file.parent().filter(|folder| !folder.as_os_str().is_empty());
-    let found = folder.map_or(Ok(()), |folder| folder.read_dir().map(drop));
-    found.map_err(|source| Error::Io { what: "write", file: file.to_owned(), source })
+    let folder_check = folder.map_or(Ok(()), |folder| folder.read_dir().map(drop));
+    folder_check.map_err(|source| Error::Io { what: "write", file: file.to_owned(), source })
 }
 
 /// Writes a redacted report to a new file that only its owner can read.
-pub fn write_report(file: &Path, record: &DoctorReport, users: &[String]) -> Result<(), Error> {
-    let machine = rustix::system::uname().nodename().to_string_lossy().into_owned();
-    let masked = redact(record, users, &machine).map_err(Error::Unmasked)?;
+pub fn write_report(file: &Path, report: &DoctorReport, users: &[String]) -> Result<(), Error> {
+    let hostname = rustix::system::uname().nodename().to_string_lossy().into_owned();
+    let masked = redact(report, users, &hostname).map_err(Error::Unmasked)?;
     let mut text = serde_json::to_vec_pretty(&masked).map_err(Error::Unmasked)?;
     text.push(b'\n');
-    let failed = |source: io::Error| {
+
+    let write_error = |source: io::Error| {
         if source.kind() == io::ErrorKind::AlreadyExists {
             return Error::Exists(file.to_owned());
         }
         Error::Io { what: "write", file: file.to_owned(), source }
     };
-    let opened = OpenOptions::new().write(true).create_new(true).mode(0o600).open(file);
-    let mut opened = opened.map_err(failed)?;
-    opened.write_all(&text).and_then(|()| opened.sync_all()).map_err(|source| {
+    let out = OpenOptions::new().write(true).create_new(true).mode(0o600).open(file);
+    let mut out = out.map_err(write_error)?;
+    out.write_all(&text).and_then(|()| out.sync_all()).map_err(|source| {
         // A partial report is useless.
         drop(std::fs::remove_file(file));
-        failed(source)
+        write_error(source)
     })
 }
 
 pub fn read_report(file: &Path) -> Result<DoctorReport, Error> {
-    let failed = |source| Error::Io { what: "read", file: file.to_owned(), source };
+    let read_error = |source| Error::Io { what: "read", file: file.to_owned(), source };
     let mut bytes = Vec::new();
-    let opened = std::fs::File::open(file).map_err(failed)?;
-    opened.take(FILE_MAX).read_to_end(&mut bytes).map_err(failed)?;
+    let reader = std::fs::File::open(file).map_err(read_error)?;
+    reader.take(FILE_MAX).read_to_end(&mut bytes).map_err(read_error)?;
     parse_report(file, &bytes)
 }
 
@@ -176,12 +182,12 @@ struct ReportVersion {
 
 /// Reads the text of a report; `file` is only named in errors.
 pub fn parse_report(file: &Path, bytes: &[u8]) -> Result<DoctorReport, Error> {
-    let other = |source| Error::Other { file: file.to_owned(), source };
-    let ReportVersion { form, grayfin } = serde_json::from_slice(bytes).map_err(other)?;
+    let parse_error = |source| Error::Other { file: file.to_owned(), source };
+    let ReportVersion { form, grayfin } = serde_json::from_slice(bytes).map_err(parse_error)?;
     if form > FORM {
         return Err(Error::Newer { file: file.to_owned(), grayfin });
     }
-    serde_json::from_slice(bytes).map_err(other)
+    serde_json::from_slice(bytes).map_err(parse_error)
 }
 
 /// Widths of the columns: together they fit 80 characters. A longer name widens its column.
@@ -207,13 +213,13 @@ pub struct Findings {
 
 impl Findings {
     /// Evaluates a report.
-    pub fn from_report(record: &DoctorReport) -> Self {
-        let rows = evaluate(record);
+    pub fn from_report(report: &DoctorReport) -> Self {
+        let rows = evaluate(report);
         Self {
             well: rows.iter().all(|row| row.rely),
-            cluster: record.host.cluster.to_string(),
-            host: record.host.host.to_string(),
-            made: record.made.clone(),
+            cluster: report.host.cluster.to_string(),
+            host: report.host.host.to_string(),
+            made: report.made.clone(),
             rows,
         }
     }
@@ -225,40 +231,43 @@ impl Findings {
 
     /// Prints a table, and the remedy for each failed row.
     pub fn print(&self, out: &mut impl Write) -> io::Result<()> {
-        let Self { cluster, host, made, .. } = self;
-        writeln!(out, "Cluster {cluster} as seen from {host}, {made}")?;
-        for (part, title) in [
+        let Self { cluster, host, made: probed_at, .. } = self;
+        writeln!(out, "Cluster {cluster} as seen from {host}, {probed_at}")?;
+        for (category, title) in [
             (RowCategory::Call, "DOLPHINDB"),
             (RowCategory::Host, "THIS HOST"),
             (RowCategory::Cluster, "THE CLUSTER"),
         ] {
-            let head = ["", title, "EXPECTED", "ANSWER"].map(str::to_owned);
-            let rows = self.rows.iter().filter(|row| row.part == part).map(|row| {
+            let header = ["", title, "EXPECTED", "ANSWER"].map(str::to_owned);
+            let rows = self.rows.iter().filter(|row| row.part == category).map(|row| {
                 let mark = if row.rely { "ok" } else { "NO" };
                 [mark.to_owned(), row.about.clone(), row.expected.clone(), row.came.clone()]
             });
-            let table: Vec<[String; 4]> = std::iter::once(head).chain(rows).collect();
+            let table: Vec<[String; 4]> = std::iter::once(header).chain(rows).collect();
             writeln!(out)?;
             print_table(out, &table, WIDTHS)?;
         }
+
         writeln!(out)?;
         if self.well {
             return writeln!(out, "A rollout can rely on all of this.");
         }
+
         writeln!(out, "A rollout cannot rely on these:")?;
         for row in self.failed_rows() {
             writeln!(out, "\n{}", row.about)?;
-            let more = [
+            let details = [
                 ("came", Some(&row.came)),
                 ("so", row.effect.as_ref()),
                 ("do", row.remedy.as_ref()),
             ];
-            for (what, text) in more {
-                for (at, line) in
+            for (label, text) in details {
+                for (index, line) in
                     text.map(|text| wrap_text(text, DETAIL)).into_iter().flatten().enumerate()
                 {
-                    let front = if at == 0 { format!("  {what:4}  ") } else { INDENT.to_owned() };
-                    writeln!(out, "{front}{line}")?;
+                    let prefix =
+                        if index == 0 { format!("  {label:4}  ") } else { INDENT.to_owned() };
+                    writeln!(out, "{prefix}{line}")?;
                 }
             }
         }
@@ -272,10 +281,10 @@ const LISTED_MAX: usize = 4;
 /// Joins names with commas; the rest of a long list is counted.
 fn join_names<'a>(names: impl Iterator<Item = &'a str>) -> String {
     let names: Vec<&str> = names.collect();
-    let shown = names.iter().take(LISTED_MAX).copied().collect::<Vec<_>>().join(", ");
+    let head = names.iter().take(LISTED_MAX).copied().collect::<Vec<_>>().join(", ");
     match names.len().checked_sub(LISTED_MAX) {
-        Some(more) if more > 0 => format!("{shown} and {more} more"),
-        Some(_) | None => shown,
+        Some(omitted_count) if omitted_count > 0 => format!("{head} and {omitted_count} more"),
+        Some(_) | None => head,
     }
 }
 
@@ -293,22 +302,24 @@ fn print_table<const N: usize>(
     rows: &[[String; N]],
     limits: [usize; N],
 ) -> io::Result<()> {
-    let folded: Vec<[Vec<String>; N]> = rows
+    let wrapped_rows: Vec<[Vec<String>; N]> = rows
         .iter()
         .map(|row| {
             let mut cells = row.iter().zip(limits).map(|(cell, limit)| wrap_text(cell, limit));
             std::array::from_fn(|_| cells.next().unwrap_or_default())
         })
         .collect();
-    let widest = |column: usize| {
-        let cells = folded.iter().filter_map(|row| row.get(column)).flatten();
+
+    let column_width = |column: usize| {
+        let cells = wrapped_rows.iter().filter_map(|row| row.get(column)).flatten();
         cells.map(|line| line.chars().count()).max().unwrap_or(0)
     };
-    let widths: [usize; N] = std::array::from_fn(widest);
-    for row in &folded {
-        for at in 0..row.iter().map(Vec::len).max().unwrap_or(0) {
+    let widths: [usize; N] = std::array::from_fn(column_width);
+
+    for row in &wrapped_rows {
+        for line_index in 0..row.iter().map(Vec::len).max().unwrap_or(0) {
             let cell = |(cell, width): (&Vec<String>, usize)| {
-                let text = cell.get(at).map_or("", String::as_str);
+                let text = cell.get(line_index).map_or("", String::as_str);
                 format!("{text:width$}")
             };
             let line = row.iter().zip(widths).map(cell).collect::<Vec<_>>().join("  ");
@@ -323,6 +334,7 @@ fn wrap_text(text: &str, limit: usize) -> Vec<String> {
     if text.chars().count() <= limit && !text.contains(char::is_control) {
         return vec![text.to_owned()];
     }
+
     let mut lines: Vec<String> = Vec::new();
     for word in text.split_whitespace() {
         match lines.last_mut() {

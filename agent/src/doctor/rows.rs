@@ -1,4 +1,5 @@
-//! Evaluates whether a rollout can rely on the findings. A live probe and a saved report give the same text.
+//! Evaluates whether a rollout can rely on the findings. A live probe and a saved report give the
+//! same text.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -56,17 +57,17 @@ pub struct Row {
 
 impl Row {
     fn passed(
-        part: RowCategory,
-        about: &str,
+        category: RowCategory,
+        subject: &str,
         expected: impl ToString,
-        came: impl ToString,
+        actual: impl ToString,
     ) -> Self {
-        let (expected, came) = (expected.to_string(), came.to_string());
+        let (expected, actual) = (expected.to_string(), actual.to_string());
         Self {
-            part,
-            about: about.to_owned(),
+            part: category,
+            about: subject.to_owned(),
             expected,
-            came,
+            came: actual,
             rely: true,
             effect: None,
             remedy: None,
@@ -80,32 +81,32 @@ impl Row {
 
     /// A row for a fact that must be known. [`evaluate`] adds the remedy.
     fn for_fact<T>(
-        part: RowCategory,
-        about: &str,
+        category: RowCategory,
+        subject: &str,
         expected: &str,
         fact: &Observed<T>,
-        words: impl FnOnce(&T) -> String,
+        describe: impl FnOnce(&T) -> String,
     ) -> Self {
         match fact {
-            Observed::Known(value) => Self::passed(part, about, expected, words(value)),
+            Observed::Known(value) => Self::passed(category, subject, expected, describe(value)),
             Observed::Unknown(why) => Self {
                 rely: false,
                 effect: Some("Grayfin stops no host while this is unknown".to_owned()),
-                ..Self::passed(part, about, expected, why)
+                ..Self::passed(category, subject, expected, why)
             },
         }
     }
 }
 
 /// An operator can fix an unknown fact, unless a node answers in an unknown shape.
-fn unknown_fact_remedy(record: &DoctorReport) -> &'static str {
+fn unknown_fact_remedy(report: &DoctorReport) -> &'static str {
     let has_unknown_shape = |result: &ApiCheckResult| {
         let ApiCheckOutcome::Answered(schema) = &result.outcome else { return false };
         catalogue::find(&result.function, &result.arguments).is_some_and(|function| {
             !function.is_advisory && function.answer.check_schema(schema).is_err()
         })
     };
-    if record.tried.iter().any(has_unknown_shape) {
+    if report.tried.iter().any(has_unknown_shape) {
         SEND
     } else {
         "fix what it names, and run this again"
@@ -113,24 +114,25 @@ fn unknown_fact_remedy(record: &DoctorReport) -> &'static str {
 }
 
 /// Evaluates all findings of a report.
-pub fn evaluate(record: &DoctorReport) -> Vec<Row> {
-    let mut rows = call_rows(record);
-    rows.extend(host_rows(record));
-    rows.extend(cluster_rows(&record.cluster));
-    let remedy = unknown_fact_remedy(record);
+pub fn evaluate(report: &DoctorReport) -> Vec<Row> {
+    let mut rows = call_rows(report);
+    rows.extend(host_rows(report));
+    rows.extend(cluster_rows(&report.cluster));
+    let remedy = unknown_fact_remedy(report);
     for row in rows.iter_mut().filter(|row| !row.rely) {
         row.remedy.get_or_insert_with(|| remedy.to_owned());
     }
     rows
 }
 
-fn host_rows(record: &DoctorReport) -> Vec<Row> {
-    let host = &record.host;
+fn host_rows(report: &DoctorReport) -> Vec<Row> {
+    let host = &report.host;
     let mut rows = vec![config_row(host)];
     rows.extend(process_rows(host));
     rows.extend(host.nodes.iter().filter_map(not_ready_row));
     rows.extend(host.nodes.iter().filter_map(start_marker_row));
     rows.extend(start_method_rows(host));
+
     rows.push(Row::for_fact(
         RowCategory::Host,
         "executable",
@@ -141,6 +143,7 @@ fn host_rows(record: &DoctorReport) -> Vec<Row> {
     rows.push(licence_row(host));
     rows.push(disk_space_row(host));
     rows.push(backup_row(host));
+
     let memory = |objects: &Vec<_>| describe_memory(objects);
     rows.push(Row::for_fact(
         RowCategory::Host,
@@ -149,9 +152,10 @@ fn host_rows(record: &DoctorReport) -> Vec<Row> {
         &host.memory,
         memory,
     ));
+
     let plugins = |plugins: &Vec<(String, String)>| match plugins.as_slice() {
         [] => "none".to_owned(),
-        some => doctor::join_names(some.iter().map(|(name, _)| name.as_str())),
+        installed => doctor::join_names(installed.iter().map(|(name, _)| name.as_str())),
     };
     rows.push(Row::for_fact(
         RowCategory::Host,
@@ -162,19 +166,22 @@ fn host_rows(record: &DoctorReport) -> Vec<Row> {
     ));
     rows.push(packages_row(host));
     rows.extend(host.workload.iter().flat_map(workload_rows));
-    let refused = |it: &ApiCheckResult| {
-        matches!(it.outcome, ApiCheckOutcome::Failed { why: ApiCheckFailure::Right, .. })
+
+    let is_denied = |result: &ApiCheckResult| {
+        matches!(result.outcome, ApiCheckOutcome::Failed { why: ApiCheckFailure::Right, .. })
     };
-    let refused: BTreeSet<&str> =
-        record.tried.iter().filter(|it| refused(it)).map(|it| it.function.as_str()).collect();
+    let denied_functions: BTreeSet<&str> =
+        report.tried.iter().filter(|it| is_denied(it)).map(|it| it.function.as_str()).collect();
     // The row for the denied function already reports this.
-    let told = |it: &Problem| it.code == Code::RightMissing && refused.contains(&*it.subject);
-    rows.extend(host.problems.iter().filter(|it| !told(it)).map(|problem| {
+    let is_reported =
+        |it: &Problem| it.code == Code::RightMissing && denied_functions.contains(&*it.subject);
+    rows.extend(host.problems.iter().filter(|it| !is_reported(it)).map(|problem| {
         let row =
             Row::passed(RowCategory::Host, &problem.subject, "nothing to fix", &problem.detail);
         let remedy = format!("fix it; `grayfin help {}` says how", problem.code);
         row.with_failure(problem.code.title(), remedy)
     }));
+
     let note = |note: &Problem| {
         Row::passed(RowCategory::Host, &note.subject, "worth knowing", &note.detail)
     };
@@ -183,15 +190,16 @@ fn host_rows(record: &DoctorReport) -> Vec<Row> {
 }
 
 fn workload_rows(workload: &grayfin_types::host::WorkloadFacts) -> [Row; 2] {
-    let row = |about, expected, count: usize, unread: &BTreeSet<NodeAlias>| {
-        let nodes = doctor::join_names(unread.iter().map(NodeAlias::as_str));
-        let summary = if unread.is_empty() {
+    let row = |subject, expected, count: usize, unread_nodes: &BTreeSet<NodeAlias>| {
+        let nodes = doctor::join_names(unread_nodes.iter().map(NodeAlias::as_str));
+        let summary = if unread_nodes.is_empty() {
             count.to_string()
         } else {
             format!("not readable on {nodes}, so not judged there")
         };
-        Row::passed(RowCategory::Host, about, expected, summary)
+        Row::passed(RowCategory::Host, subject, expected, summary)
     };
+
     [
         row(
             "stream subscriptions",
@@ -205,14 +213,15 @@ fn workload_rows(workload: &grayfin_types::host::WorkloadFacts) -> [Row; 2] {
 
 /// The nodes in this host's configuration files.
 fn config_row(host: &HostFacts) -> Row {
-    let (all, own) = (host.configured.len(), host.nodes.len());
-    let came = |_: &String| format!("{all} nodes, {own} of them here");
+    let total_count = host.configured.len();
+    let local_count = host.nodes.len();
+    let describe = |_: &String| format!("{total_count} nodes, {local_count} of them here");
     Row::for_fact(
         RowCategory::Host,
         "configuration",
         "the nodes of the cluster",
         &host.nodes_digest,
-        came,
+        describe,
     )
 }
 
@@ -220,14 +229,21 @@ fn config_row(host: &HostFacts) -> Row {
 fn process_rows(host: &HostFacts) -> Vec<Row> {
     let expected = "a process for each node";
     let mut rows = Vec::new();
-    let running = |node: &&NodeFacts| matches!(node.process, ProcessState::Running(_));
-    let runs = host.nodes.iter().filter(running).count();
-    if runs > 0 {
-        rows.push(Row::passed(RowCategory::Host, "processes", expected, format!("{runs} run")));
+    let is_running = |node: &&NodeFacts| matches!(node.process, ProcessState::Running(_));
+    let running_count = host.nodes.iter().filter(is_running).count();
+    if running_count > 0 {
+        rows.push(Row::passed(
+            RowCategory::Host,
+            "processes",
+            expected,
+            format!("{running_count} run"),
+        ));
     }
+
     for node in &host.nodes {
-        let row =
-            |came: &str| Row::passed(RowCategory::Host, node.spec.alias.as_str(), expected, came);
+        let row = |actual: &str| {
+            Row::passed(RowCategory::Host, node.spec.alias.as_str(), expected, actual)
+        };
         match &node.process {
             ProcessState::Running(_) => {}
             ProcessState::Absent => rows.push(
@@ -251,12 +267,12 @@ fn not_ready_row(node: &NodeFacts) -> Option<Row> {
     if !matches!(node.process, ProcessState::Running(_)) || node.ready == Observed::Known(true) {
         return None;
     }
-    let came = match &node.ready {
+    let actual = match &node.ready {
         Observed::Known(_) => "it says that it is not ready",
         Observed::Unknown(why) => why.as_str(),
     };
     let row =
-        Row::passed(RowCategory::Host, node.spec.alias.as_str(), "a node that is ready", came);
+        Row::passed(RowCategory::Host, node.spec.alias.as_str(), "a node that is ready", actual);
     Some(row.with_failure(
         "no host goes down while a node is not ready",
         "wait for it, and check again",
@@ -265,13 +281,15 @@ fn not_ready_row(node: &NodeFacts) -> Option<Row> {
 
 /// Checks for the log line that a DolphinDB controller writes when it has started.
 fn start_marker_row(node: &NodeFacts) -> Option<Row> {
-    let about = format!("log of {}", node.spec.alias);
-    let row =
-        |came: &str| Row::passed(RowCategory::Host, &about, "the line of a complete start", came);
+    let subject = format!("log of {}", node.spec.alias);
+    let row = |actual: &str| {
+        Row::passed(RowCategory::Host, &subject, "the line of a complete start", actual)
+    };
     let effect = "no rollout continues until the log says that this controller has started up";
     if node.spec.role != NodeRole::Controller || !matches!(node.process, ProcessState::Running(_)) {
         return None;
     }
+
     Some(match &node.start_marker {
         None => row("left out at its logLevel, not needed"),
         Some(Observed::Known(true)) => row("found"),
@@ -283,40 +301,49 @@ fn start_marker_row(node: &NodeFacts) -> Option<Row> {
 
 /// How controllers and DolphinDB's agents would be restarted.
 fn start_method_rows(host: &HostFacts) -> Vec<Row> {
-    let by_themselves =
+    let is_started_directly =
         |node: &&NodeFacts| matches!(node.spec.role, NodeRole::Controller | NodeRole::DdbAgent);
     let row = |node: &NodeFacts| {
-        let about = format!("start of {}", node.spec.alias);
-        let came = match node.unit.as_str() {
+        let subject = format!("start of {}", node.spec.alias);
+        let actual = match node.unit.as_str() {
             "" => "by the command in agent.toml",
             unit => unit,
         };
-        Row::passed(RowCategory::Host, &about, "a unit or a command", came)
+        Row::passed(RowCategory::Host, &subject, "a unit or a command", actual)
     };
+
     // A problem that prevents the restart has its own row.
-    let could_not = |node: &&NodeFacts| {
+    let has_restart_problem = |node: &&NodeFacts| {
         let alias = node.spec.alias.as_str();
         host.problems.iter().any(|it| it.code == Code::MayNotRestart && it.subject == alias)
     };
-    host.nodes.iter().filter(by_themselves).filter(|node| !could_not(node)).map(row).collect()
+    host.nodes
+        .iter()
+        .filter(is_started_directly)
+        .filter(|node| !has_restart_problem(node))
+        .map(row)
+        .collect()
 }
 
 /// The licence that the next start reads.
 fn licence_row(host: &HostFacts) -> Row {
-    let (about, expected) = ("licence", "one that is valid tomorrow");
+    let subject = "licence";
+    let expected = "one that is valid tomorrow";
     let licence = match &host.licence {
         Observed::Known(licence) => licence,
         Observed::Unknown(_) => {
-            return Row::for_fact(RowCategory::Host, about, expected, &host.licence, |_| {
+            return Row::for_fact(RowCategory::Host, subject, expected, &host.licence, |_| {
                 String::new()
             });
         }
     };
-    let row = Row::for_fact(RowCategory::Host, about, expected, &licence.days_left, |days| {
+
+    let row = Row::for_fact(RowCategory::Host, subject, expected, &licence.days_left, |days| {
         let cap = licence.version_cap.known().and_then(Option::as_ref);
         let cap = cap.map(|cap| format!(", for versions up to {cap}")).unwrap_or_default();
         format!("{days} days left{cap}")
     });
+
     if licence.days_left.known().is_some_and(|days| *days <= 0) {
         return row.with_failure(
             "a stopped node would not start again",
@@ -328,10 +355,11 @@ fn licence_row(host: &HostFacts) -> Row {
 
 /// Free disk space for what Grayfin writes, and on the database's own volumes.
 fn disk_space_row(host: &HostFacts) -> Row {
-    let free =
+    let describe_volume =
         |volume: &VolumeFacts| format!("{} {}", volume.purpose, format_bytes(volume.free_bytes));
-    let free: Vec<String> = host.volumes.iter().map(free).collect();
-    let row = Row::passed(RowCategory::Host, "directories", "their free space", free.join(", "));
+    let free_space: Vec<String> = host.volumes.iter().map(describe_volume).collect();
+    let row =
+        Row::passed(RowCategory::Host, "directories", "their free space", free_space.join(", "));
     if host.volumes.is_empty() {
         return row.with_failure(
             "nothing can be backed up",
@@ -343,13 +371,13 @@ fn disk_space_row(host: &HostFacts) -> Row {
 
 /// What a backup would contain. Optional parts are only listed, never copied.
 fn backup_row(host: &HostFacts) -> Row {
-    let copied = host.backup.iter().filter(|part| part.class != BackupClass::Optional);
-    let parts: Vec<&BackupPart> = copied.collect();
+    let copied_parts = host.backup.iter().filter(|part| part.class != BackupClass::Optional);
+    let parts: Vec<&BackupPart> = copied_parts.collect();
     let sizes = parts.iter().filter_map(|part| part.bytes.known().copied().flatten());
-    let came = format!("{} parts, {}", parts.len(), format_bytes(sizes.sum()));
-    let row = Row::passed(RowCategory::Host, "backup", "directories that can be read", came);
-    let unread = parts.iter().find_map(|part| Some((part, part.bytes.why_unknown()?)));
-    match unread {
+    let actual = format!("{} parts, {}", parts.len(), format_bytes(sizes.sum()));
+    let row = Row::passed(RowCategory::Host, "backup", "directories that can be read", actual);
+    let unreadable_part = parts.iter().find_map(|part| Some((part, part.bytes.why_unknown()?)));
+    match unreadable_part {
         None => row,
         Some((part, why)) => Row { came: format!("{}: {why}", part.path), ..row }.with_failure(
             "a backup would be incomplete, and no host goes down",
@@ -360,34 +388,38 @@ fn backup_row(host: &HostFacts) -> Row {
 
 /// Counts in-memory objects, and those that nothing recreates after a restart.
 fn describe_memory(objects: &[grayfin_types::host::MemoryObject]) -> String {
-    let lost = objects.iter().filter(|object| !object.provided_for).count();
-    match (objects.len(), lost) {
+    let lost_count = objects.iter().filter(|object| !object.provided_for).count();
+    match (objects.len(), lost_count) {
         (0, _) => "nothing".to_owned(),
-        (all, 0) => format!("{all} objects, all expected back after a start"),
-        (all, lost) => {
-            format!("{all} objects; {lost} need --expect-back, --accept-loss or a startup script")
+        (total, 0) => format!("{total} objects, all expected back after a start"),
+        (total, lost_count) => {
+            format!(
+                "{total} objects; {lost_count} need --expect-back, --accept-loss or a startup \
+                 script"
+            )
         }
     }
 }
 
 /// Packages are needed for a rollout, not for a probe.
 fn packages_row(host: &HostFacts) -> Row {
-    let came = match host.packages.as_slice() {
+    let actual = match host.packages.as_slice() {
         [] => "none yet".to_owned(),
-        some => doctor::join_names(some.iter().map(|package| package.file.as_str())),
+        packages => doctor::join_names(packages.iter().map(|package| package.file.as_str())),
     };
-    Row::passed(RowCategory::Host, "packages", "the vendor's zips, if any", came)
+    Row::passed(RowCategory::Host, "packages", "the vendor's zips, if any", actual)
 }
 
 fn cluster_rows(cluster: &ClusterFacts) -> Vec<Row> {
-    let fact =
-        |about: &str, expected: &str, value: &Observed<u64>, words: &dyn Fn(u64) -> String| {
-            Row::for_fact(RowCategory::Cluster, about, expected, value, |value| words(*value))
+    let fact_row =
+        |subject: &str, expected: &str, value: &Observed<u64>, describe: &dyn Fn(u64) -> String| {
+            Row::for_fact(RowCategory::Cluster, subject, expected, value, |value| describe(*value))
         };
-    let number = |about: &str, value: &Observed<u32>| {
-        Row::for_fact(RowCategory::Cluster, about, "a number", value, ToString::to_string)
+    let number_row = |subject: &str, value: &Observed<u32>| {
+        Row::for_fact(RowCategory::Cluster, subject, "a number", value, ToString::to_string)
     };
-    let off = |value: u64, words: String| if value == 0 { "off".to_owned() } else { words };
+    let off_if_zero = |value: u64, text: String| if value == 0 { "off".to_owned() } else { text };
+
     let votes = cluster.leader_votes.len();
     let mut rows = vec![Row::for_fact(
         RowCategory::Cluster,
@@ -397,18 +429,25 @@ fn cluster_rows(cluster: &ClusterFacts) -> Vec<Row> {
         |leader| format!("{leader}, asked {votes}"),
     )];
     rows.extend(node_rows(&cluster.nodes));
-    rows.push(number("replicas of a chunk", &cluster.replication_factor));
-    rows.push(number("dfsReplicaReliabilityLevel", &cluster.reliability_level));
-    let wait = |ms: u64| off(ms, format_duration(ms));
-    rows.push(fact("dfsRecoveryWaitTime", "a time, or off", &cluster.recovery_wait_ms, &wait));
-    let interval = |seconds: u64| off(seconds, format!("{seconds} s"));
+
+    rows.push(number_row("replicas of a chunk", &cluster.replication_factor));
+    rows.push(number_row("dfsReplicaReliabilityLevel", &cluster.reliability_level));
+    let describe_wait = |ms: u64| off_if_zero(ms, format_duration(ms));
+    rows.push(fact_row(
+        "dfsRecoveryWaitTime",
+        "a time, or off",
+        &cluster.recovery_wait_ms,
+        &describe_wait,
+    ));
+    let describe_interval = |seconds: u64| off_if_zero(seconds, format!("{seconds} s"));
     let value = &cluster.restart_interval_s;
-    rows.push(fact("datanodeRestartInterval", "a time, or off", value, &interval));
-    let tick = |value: u64| value.to_string();
-    rows.push(fact("raftElectionTick", "a number", &cluster.election_tick, &tick));
-    let open = |tasks: u64| format!("{tasks} open");
-    let about = GET_RECOVERY_TASK_STATUS.name;
-    rows.push(fact(about, "tasks by their state", &cluster.recovery_tasks, &open));
+    rows.push(fact_row("datanodeRestartInterval", "a time, or off", value, &describe_interval));
+    let describe_tick = |value: u64| value.to_string();
+    rows.push(fact_row("raftElectionTick", "a number", &cluster.election_tick, &describe_tick));
+
+    let describe_tasks = |tasks: u64| format!("{tasks} open");
+    let subject = GET_RECOVERY_TASK_STATUS.name;
+    rows.push(fact_row(subject, "tasks by their state", &cluster.recovery_tasks, &describe_tasks));
     rows.push(Row::for_fact(
         RowCategory::Cluster,
         GET_CLUSTER_CHUNKS_STATUS.name,
@@ -427,20 +466,22 @@ fn cluster_rows(cluster: &ClusterFacts) -> Vec<Row> {
 }
 
 fn node_rows(nodes: &Observed<Vec<ClusterNode>>) -> Vec<Row> {
-    let (about, expected) = ("nodes", "all alive, each with its version");
-    let well = |node: &ClusterNode| {
+    let subject = "nodes";
+    let expected = "all alive, each with its version";
+    let is_healthy = |node: &ClusterNode| {
         node.up && node.answers == Observed::Known(true) && node.version.known().is_some()
     };
-    let mut rows = vec![Row::for_fact(RowCategory::Cluster, about, expected, nodes, |all| {
+    let mut rows = vec![Row::for_fact(RowCategory::Cluster, subject, expected, nodes, |all| {
         let versions: BTreeSet<String> =
             all.iter().filter_map(|node| node.version.known().map(ToString::to_string)).collect();
-        let alive = all.iter().filter(|node| well(node)).count();
+        let alive = all.iter().filter(|node| is_healthy(node)).count();
         format!(
             "{alive} of {} alive, {}",
             all.len(),
             doctor::join_names(versions.iter().map(String::as_str))
         )
     })];
+
     let specs: Vec<_> = nodes.known().into_iter().flatten().map(|node| node.spec.clone()).collect();
     rows.extend(single_controller_warning(&specs).map(|_| {
         Row::passed(RowCategory::Cluster, "controllers", "three or more", "one").with_failure(
@@ -448,16 +489,17 @@ fn node_rows(nodes: &Observed<Vec<ClusterNode>>) -> Vec<Row> {
             "upgrade this cluster by hand, or give it high availability",
         )
     }));
-    let ill = nodes.known().into_iter().flatten().filter(|node| !well(node));
-    rows.extend(ill.map(|node| {
+
+    let unhealthy_nodes = nodes.known().into_iter().flatten().filter(|node| !is_healthy(node));
+    rows.extend(unhealthy_nodes.map(|node| {
         let why = node.answers.why_unknown().or_else(|| node.version.why_unknown());
-        let came = match (node.up, why) {
+        let actual = match (node.up, why) {
             (_, Some(why)) => why.to_owned(),
             (false, None) => "the leading controller counts it as down".to_owned(),
             (true, None) => "it says that it is not ready".to_owned(),
         };
         let row =
-            Row::passed(RowCategory::Cluster, node.spec.alias.as_str(), "alive and ready", came);
+            Row::passed(RowCategory::Cluster, node.spec.alias.as_str(), "alive and ready", actual);
         row.with_failure(
             "no host goes down while another node is down",
             "start it, and check again",
@@ -466,10 +508,14 @@ fn node_rows(nodes: &Observed<Vec<ClusterNode>>) -> Vec<Row> {
     rows
 }
 
-fn describe_chunks(found: &ChunkFacts) -> String {
-    let more = if found.truncated { "more than " } else { "" };
-    let took = format_duration(found.scan_ms);
-    format!("{} chunks, {more}{} not settled, in {took}", found.total, found.unsettled.len())
+fn describe_chunks(chunks: &ChunkFacts) -> String {
+    let qualifier = if chunks.truncated { "more than " } else { "" };
+    let scan_time = format_duration(chunks.scan_ms);
+    format!(
+        "{} chunks, {qualifier}{} not settled, in {scan_time}",
+        chunks.total,
+        chunks.unsettled.len()
+    )
 }
 
 /// How many nodes are listed by name; more are counted.
@@ -493,39 +539,41 @@ enum RowVerdict {
 }
 
 /// One row for each function and outcome.
-fn call_rows(record: &DoctorReport) -> Vec<Row> {
-    let versions = record.versions();
+fn call_rows(report: &DoctorReport) -> Vec<Row> {
+    let versions = report.versions();
     let mut rows = Vec::new();
-    let mut logins: BTreeMap<Account, &String> = BTreeMap::new();
+    let mut failed_logins: BTreeMap<Account, &String> = BTreeMap::new();
     for function in catalogue::functions() {
         let mut groups: Vec<(RowVerdict, Vec<&NodeAlias>)> = Vec::new();
-        for tried in record.tried.iter().filter(|tried| is_result_for(tried, function)) {
+        for result in report.tried.iter().filter(|result| is_result_for(result, function)) {
             // One row reports the failed login for all functions.
-            if let ApiCheckOutcome::Failed { why: ApiCheckFailure::Login, text } = &tried.outcome {
-                logins.insert(function.account, text);
+            if let ApiCheckOutcome::Failed { why: ApiCheckFailure::Login, text } = &result.outcome {
+                failed_logins.insert(function.account, text);
                 continue;
             }
             let verdict =
-                evaluate_call(function, &tried.outcome, versions.get(&tried.node).copied());
-            match groups.iter_mut().find(|(known, _)| *known == verdict) {
-                Some((_, nodes)) => nodes.push(&tried.node),
-                None => groups.push((verdict, vec![&tried.node])),
+                evaluate_call(function, &result.outcome, versions.get(&result.node).copied());
+            match groups.iter_mut().find(|(group_verdict, _)| *group_verdict == verdict) {
+                Some((_, nodes)) => nodes.push(&result.node),
+                None => groups.push((verdict, vec![&result.node])),
             }
         }
+
         // Orca's filters are not tried: a rollout continues whatever they return.
         let is_optional = function.may_miss && function.has_fallback;
         if groups.is_empty() && !function.needs.is_empty() && !is_optional {
-            let came = format!("not asked: that needs {}", function.needs);
+            let actual = format!("not asked: that needs {}", function.needs);
             rows.push(Row::passed(
                 RowCategory::Call,
                 &function_label(function),
                 function.answer,
-                came,
+                actual,
             ));
         }
         rows.extend(groups.into_iter().map(|(verdict, nodes)| call_row(function, verdict, &nodes)));
     }
-    rows.extend(logins.into_iter().map(|(account, text)| {
+
+    rows.extend(failed_logins.into_iter().map(|(account, text)| {
         let row = Row::passed(
             RowCategory::Call,
             &format!("account {account}"),
@@ -534,10 +582,11 @@ fn call_rows(record: &DoctorReport) -> Vec<Row> {
         );
         row.with_failure("nothing can be asked with it, and no host goes down", CREDENTIALS)
     }));
-    rows.extend(record.tried.iter().filter(|tried| !is_in_catalogue(tried)).map(|tried| {
+
+    rows.extend(report.tried.iter().filter(|result| !is_in_catalogue(result)).map(|result| {
         let row = Row::passed(
             RowCategory::Call,
-            &tried.function,
+            &result.function,
             "a function that this build calls",
             "another",
         );
@@ -549,30 +598,31 @@ fn call_rows(record: &DoctorReport) -> Vec<Row> {
     rows
 }
 
-fn is_result_for(tried: &ApiCheckResult, function: &Function) -> bool {
-    tried.function == function.name && tried.arguments == function.arguments
+fn is_result_for(result: &ApiCheckResult, function: &Function) -> bool {
+    result.function == function.name && result.arguments == function.arguments
 }
 
-fn is_in_catalogue(tried: &ApiCheckResult) -> bool {
-    catalogue::find(&tried.function, &tried.arguments).is_some()
+fn is_in_catalogue(result: &ApiCheckResult) -> bool {
+    catalogue::find(&result.function, &result.arguments).is_some()
 }
 
 fn call_row(function: &Function, verdict: RowVerdict, nodes: &[&NodeAlias]) -> Row {
-    let on = match nodes {
-        [one] => one.to_string(),
+    let node_names = match nodes {
+        [node] => node.to_string(),
         few if few.len() <= NAMED_MAX => {
             few.iter().map(|alias| alias.as_str()).collect::<Vec<_>>().join(", ")
         }
         many => format!("{} nodes", many.len()),
     };
-    let row = |came: String| {
-        Row::passed(RowCategory::Call, &function_label(function), function.answer, came)
+
+    let row = |actual: String| {
+        Row::passed(RowCategory::Call, &function_label(function), function.answer, actual)
     };
     match verdict {
-        RowVerdict::Good("") => row(format!("as expected from {on}")),
-        RowVerdict::Good(words) => row(format!("{words} ({on})")),
-        RowVerdict::Bad { came, remedy } => {
-            row(format!("{on}: {came}")).with_failure(function.without, remedy)
+        RowVerdict::Good("") => row(format!("as expected from {node_names}")),
+        RowVerdict::Good(remark) => row(format!("{remark} ({node_names})")),
+        RowVerdict::Bad { came: actual, remedy } => {
+            row(format!("{node_names}: {actual}")).with_failure(function.without, remedy)
         }
     }
 }
@@ -581,7 +631,7 @@ fn call_row(function: &Function, verdict: RowVerdict, nodes: &[&NodeAlias]) -> R
 fn function_label(function: &Function) -> String {
     match function.arguments {
         "jobIdPattern" => format!("{function}(%)"),
-        more @ ("key" | "fileName") => format!("{function}({more})"),
+        argument @ ("key" | "fileName") => format!("{function}({argument})"),
         _ => function.name.to_owned(),
     }
 }
@@ -591,18 +641,20 @@ fn evaluate_call(
     outcome: &ApiCheckOutcome,
     version: Option<&DdbVersion>,
 ) -> RowVerdict {
-    let bad = |came: String, remedy: &str| RowVerdict::Bad { came, remedy: remedy.to_owned() };
+    let failure =
+        |actual: String, remedy: &str| RowVerdict::Bad { came: actual, remedy: remedy.to_owned() };
     let (why, text) = match outcome {
-        ApiCheckOutcome::Answered(form) => {
-            return match function.answer.check_schema(form) {
+        ApiCheckOutcome::Answered(schema) => {
+            return match function.answer.check_schema(schema) {
                 Ok(()) => RowVerdict::Good(""),
                 Err(_) if function.is_advisory => RowVerdict::Good(function.without),
                 Err(_) if function.has_fallback => RowVerdict::Good(FALLBACK),
-                Err(lacks) => bad(format!("{lacks}, but {form}"), SEND),
+                Err(mismatch) => failure(format!("{mismatch}, but {schema}"), SEND),
             };
         }
         ApiCheckOutcome::Failed { why, text } => (*why, text.clone()),
     };
+
     match why {
         _ if function.is_advisory => RowVerdict::Good(function.without),
         ApiCheckFailure::Absent if version.is_some_and(|version| !function.exists_in(version)) => {
@@ -614,20 +666,21 @@ fn evaluate_call(
         ApiCheckFailure::Absent | ApiCheckFailure::Error if function.has_fallback => {
             RowVerdict::Good(FALLBACK)
         }
-        ApiCheckFailure::Absent => bad("this version does not have it".to_owned(), SEND),
+        ApiCheckFailure::Absent => failure("this version does not have it".to_owned(), SEND),
         ApiCheckFailure::StreamingOff => RowVerdict::Good("streaming is off"),
         ApiCheckFailure::Right => {
             let account = function.account;
             let remedy = format!(
-                "let the user of the account `{account}` call it, or name another one in `credentials_file`"
+                "let the user of the account `{account}` call it, or name another one in \
+                 `credentials_file`"
             );
             RowVerdict::Bad { came: text, remedy }
         }
-        ApiCheckFailure::Login => bad(text, CREDENTIALS),
-        ApiCheckFailure::Silent => bad(
+        ApiCheckFailure::Login => failure(text, CREDENTIALS),
+        ApiCheckFailure::Silent => failure(
             text,
             "see whether the node runs and can be reached from this host, and check again",
         ),
-        ApiCheckFailure::Error => bad(text, SEND),
+        ApiCheckFailure::Error => failure(text, SEND),
     }
 }

@@ -17,8 +17,9 @@ use crate::files::{
     parallel_for_each,
 };
 
-/// Up to this many entries are fsynced individually and concurrently, so that the file system's journal batches them.
-/// Beyond it one sync of the whole file system is faster, though it also flushes other processes' data.
+/// Up to this many entries are fsynced individually and concurrently, so that the file system's
+/// journal batches them. Beyond it one sync of the whole file system is faster, though it also
+/// flushes other processes' data.
 pub(super) const ONE_BY_ONE_MAX: usize = 512;
 
 /// The number of concurrent fsyncs.
@@ -46,11 +47,12 @@ pub fn sync_paths(
             disk.sync_volume(volume).map_err(Error::with_context("make durable", volume))
         });
     }
+
     sync_each_path(disk, files, folders)
 }
 
-/// Fsyncs each path individually, however many there are: slower, but it flushes no other process's data. For use while
-/// nodes are serving.
+/// Fsyncs each path individually, however many there are: slower, but it flushes no other process's
+/// data. For use while nodes are serving.
 pub(super) fn sync_each_path(
     disk: &dyn Disk,
     files: &[PathBuf],
@@ -60,6 +62,7 @@ pub(super) fn sync_each_path(
         let file = disk.open_read(path).map_err(Error::with_context("open", path))?;
         disk.sync_file(&file, path).map_err(Error::with_context("make durable", path))
     })?;
+
     let folders: Vec<&PathBuf> = folders.iter().collect();
     parallel_for_each(&folders, FLUSHED_AT_ONCE, |_, path| {
         disk.sync_dir(path).map_err(Error::with_context("make durable", path))
@@ -113,46 +116,49 @@ impl<'a> Copier<'a> {
     ) -> Result<String, Error> {
         let source = self.disk.open_read(from).map_err(Error::with_context("open", from))?;
         let target = self.disk.create_file(to, 0o600).map_err(Error::with_context("create", to))?;
-        let found = source.metadata().map_err(Error::with_context("inspect", from))?;
-        let done =
-            self.transfer(&mut WorkerBuffer::default(), (&source, from), (&target, to), &found)?;
+        let metadata = source.metadata().map_err(Error::with_context("inspect", from))?;
+        let digests =
+            self.transfer(&mut WorkerBuffer::default(), (&source, from), (&target, to), &metadata)?;
         self.apply_attributes(&target, to, attributes)?;
         self.disk.sync_file(&target, to).map_err(Error::with_context("make durable", to))?;
-        Ok(done.finish().0)
+        Ok(digests.finish().0)
     }
 
-    /// Reads a walked file and returns whether it matches its copy. Fails if the file was replaced since the walk. Size
-    /// and mtime are trusted only if they differ.
+    /// Reads a walked file and returns whether it matches its copy. Fails if the file was replaced
+    /// since the walk. Size and mtime are trusted only if they differ.
     pub(super) fn matches_copy(
         &self,
         buffer: &mut WorkerBuffer,
         path: &Path,
-        found: &Metadata,
+        walk_metadata: &Metadata,
         copy: &CopiedFile,
     ) -> Result<bool, Error> {
-        if found.len() != copy.size || mtime_nanos(found) != copy.attributes.mtime_ns {
+        if walk_metadata.len() != copy.size
+            || mtime_nanos(walk_metadata) != copy.attributes.mtime_ns
+        {
             return Ok(false);
         }
-        let (file, _, attributes) = self.open_unchanged(buffer, path, found)?;
+        let (file, _, attributes) = self.open_unchanged(buffer, path, walk_metadata)?;
         if attributes != copy.attributes {
             return Ok(false);
         }
-        let (quick, size) =
+
+        let (blake3, size) =
             blake3_open_file(self.disk, (&file, path), &mut buffer.buffer, self.control)?;
-        Ok(size == copy.size && quick == copy.quick)
+        Ok(size == copy.size && blake3 == copy.quick)
     }
 
     fn open_unchanged(
         &self,
         buffer: &mut WorkerBuffer,
         path: &Path,
-        found: &Metadata,
+        walk_metadata: &Metadata,
     ) -> Result<(File, Metadata, Attributes), Error> {
         let folder =
             buffer.source_dir(path).map_err(map_source_error("open the directory of", path))?;
         let file = self.disk.open_read_in(folder, path).map_err(map_source_error("open", path))?;
         let metadata = file.metadata().map_err(Error::with_context("inspect", path))?;
-        if FileStamp::from_metadata(&metadata) != FileStamp::from_metadata(found) {
+        if FileStamp::from_metadata(&metadata) != FileStamp::from_metadata(walk_metadata) {
             return Err(source_changed_error(path, "it was replaced or written"));
         }
         let attributes = Attributes::from_file(&file, &metadata)
@@ -160,29 +166,31 @@ impl<'a> Copier<'a> {
         Ok((file, metadata, attributes))
     }
 
-    /// Copies a walked file to a name that must not exist, without fsync. Fails if the file was replaced since the
-    /// walk, or is written during the copy.
+    /// Copies a walked file to a name that must not exist, without fsync. Fails if the file was
+    /// replaced since the walk, or is written during the copy.
     pub(super) fn copy_walked(
         &self,
         buffer: &mut WorkerBuffer,
         from: &Path,
         to: &Path,
-        found: &Metadata,
+        walk_metadata: &Metadata,
     ) -> Result<CopiedFile, Error> {
-        let (source, metadata, attributes) = self.open_unchanged(buffer, from, found)?;
+        let (source, metadata, attributes) = self.open_unchanged(buffer, from, walk_metadata)?;
         let folder =
             buffer.target_dir(to).map_err(Error::with_context("open the directory of", to))?;
         let target = self
             .disk
             .create_file_in(folder, to, 0o600)
             .map_err(Error::with_context("create", to))?;
-        let done = self.transfer(buffer, (&source, from), (&target, to), &metadata)?;
-        let after = source.metadata().map_err(Error::with_context("inspect", from))?;
-        if FileStamp::from_metadata(&after) != FileStamp::from_metadata(&metadata) {
+
+        let digests = self.transfer(buffer, (&source, from), (&target, to), &metadata)?;
+        let metadata_after = source.metadata().map_err(Error::with_context("inspect", from))?;
+        if FileStamp::from_metadata(&metadata_after) != FileStamp::from_metadata(&metadata) {
             return Err(source_changed_error(from, "it was written"));
         }
+
         self.apply_attributes(&target, to, &attributes)?;
-        let (sha256, quick) = done.finish();
+        let (sha256, quick) = digests.finish();
         Ok(CopiedFile { size: metadata.len(), sha256, quick, attributes })
     }
 
@@ -197,57 +205,63 @@ impl<'a> Copier<'a> {
             .map_err(Error::with_context("set owner, mode and time of", path))
     }
 
-    /// Copies a file up to the size in `found`, preserving holes. The digests cover holes as zeros.
+    /// Copies a file up to the size in `metadata`, preserving holes. The digests cover holes as
+    /// zeros.
     fn transfer(
         &self,
         buffer: &mut WorkerBuffer,
         (source, from): (&File, &Path),
         (target, to): (&File, &Path),
-        found: &Metadata,
+        metadata: &Metadata,
     ) -> Result<Digests, Error> {
-        let size = found.len();
-        let shared = buffer.shares
+        let size = metadata.len();
+        let is_reflinked = buffer.can_reflink
             && size >= SHARED_MIN
             && self.disk.reflink(source, target, to).map_err(Error::with_context("write", to))?;
-        buffer.shares &= shared || size < SHARED_MIN;
-        let has_holes = found.blocks().saturating_mul(STAT_BLOCK) < size;
+        buffer.can_reflink &= is_reflinked || size < SHARED_MIN;
+
+        let has_holes = metadata.blocks().saturating_mul(STAT_BLOCK) < size;
         let mut digests = Digests::default();
         let mut position = 0;
         while position < size {
-            let (data, hole) =
+            let (data_start, data_end) =
                 if has_holes { next_data_extent(source, position, size) } else { (position, size) };
-            if data > position {
-                self.skip_hole(&mut digests, &mut buffer.buffer, data - position)?;
+            if data_start > position {
+                self.skip_hole(&mut digests, &mut buffer.buffer, data_start - position)?;
             }
-            let mut at = data;
+
+            let mut offset = data_start;
             if has_holes {
-                seek(source, at).map_err(Error::with_context("read", from))?;
-                seek(target, at).map_err(Error::with_context("write", to))?;
+                seek(source, offset).map_err(Error::with_context("read", from))?;
+                seek(target, offset).map_err(Error::with_context("write", to))?;
             }
-            while at < hole {
-                let want = usize::try_from(hole - at).unwrap_or(usize::MAX);
-                let want = want.min(buffer.buffer.len());
-                let room = buffer.buffer.get_mut(..want).unwrap_or_default();
+
+            while offset < data_end {
+                let remaining = usize::try_from(data_end - offset).unwrap_or(usize::MAX);
+                let read_len = remaining.min(buffer.buffer.len());
+                let read_buffer = buffer.buffer.get_mut(..read_len).unwrap_or_default();
                 let count = self
                     .disk
-                    .read(source, from, room)
+                    .read(source, from, read_buffer)
                     .map_err(Error::with_context("read", from))?;
                 if count == 0 {
                     return Err(source_changed_error(from, "it became shorter"));
                 }
+
                 let bytes = buffer.buffer.get(..count).unwrap_or_default();
                 digests.update(bytes);
-                if !shared {
+                if !is_reflinked {
                     self.disk
                         .write_all(target, to, bytes)
                         .map_err(Error::with_context("write", to))?;
                 }
-                at += count as u64;
+                offset += count as u64;
                 self.control.advance(count as u64)?;
             }
-            position = hole.max(data);
+            position = data_end.max(data_start);
         }
-        if has_holes && !shared {
+
+        if has_holes && !is_reflinked {
             self.disk.set_len(target, to, size).map_err(Error::with_context("write", to))?;
         }
         Ok(digests)
@@ -261,17 +275,18 @@ impl<'a> Copier<'a> {
     ) -> Result<(), Error> {
         buffer.fill(0);
         while length > 0 {
-            let part = length.min(buffer.len() as u64);
-            digests.update(buffer.get(..usize::try_from(part).unwrap_or(0)).unwrap_or_default());
-            length -= part;
+            let chunk_len = length.min(buffer.len() as u64);
+            digests
+                .update(buffer.get(..usize::try_from(chunk_len).unwrap_or(0)).unwrap_or_default());
+            length -= chunk_len;
             self.control.check_cancelled()?;
         }
         Ok(())
     }
 }
 
-pub(super) fn source_changed_error(path: &Path, what: &str) -> Error {
-    Error::SourceChanged { path: path.to_path_buf(), what: what.to_owned() }
+pub(super) fn source_changed_error(path: &Path, change: &str) -> Error {
+    Error::SourceChanged { path: path.to_path_buf(), what: change.to_owned() }
 }
 
 /// Maps an I/O error on a walked source file. `NotFound` means that it was removed meanwhile.
@@ -284,17 +299,17 @@ fn map_source_error(action: &'static str, path: &Path) -> impl FnOnce(io::Error)
     }
 }
 
-fn seek(file: &File, to: u64) -> io::Result<()> {
-    rustix::fs::seek(file, SeekFrom::Start(to))?;
+fn seek(file: &File, offset: u64) -> io::Result<()> {
+    rustix::fs::seek(file, SeekFrom::Start(offset))?;
     Ok(())
 }
 
 /// The start and end of the next data extent. Without `SEEK_DATA` support everything is data.
 fn next_data_extent(file: &File, position: u64, size: u64) -> (u64, u64) {
     match rustix::fs::seek(file, SeekFrom::Data(position)) {
-        Ok(data) => {
-            let hole = rustix::fs::seek(file, SeekFrom::Hole(data)).unwrap_or(size);
-            (data.min(size), hole.clamp(data.min(size), size))
+        Ok(data_start) => {
+            let data_end = rustix::fs::seek(file, SeekFrom::Hole(data_start)).unwrap_or(size);
+            (data_start.min(size), data_end.clamp(data_start.min(size), size))
         }
         // Nothing but a hole up to the end.
         Err(Errno::NXIO) => (size, size),

@@ -1,10 +1,11 @@
 //! Opens directories and files safely against symlink attacks.
 //!
-//! The host agent runs as root and works in directories that the database's account owns. Between the check of a path
-//! and its use, that account can replace any directory in the path with a symlink. So every change starts from an open
-//! directory, and a symlink in the path is followed only if its owner gains nothing: it belongs to root or to us, or it
-//! points to a directory of its own owner. What is read may be shown to non-root users, so a symlink to a file must
-//! point to one that its owner may read.
+//! The host agent runs as root and works in directories that the database's account owns. Between
+//! the check of a path and its use, that account can replace any directory in the path with a
+//! symlink. So every change starts from an open directory, and a symlink in the path is followed
+//! only if its owner gains nothing: it belongs to root or to us, or it points to a directory of its
+//! own owner. What is read may be shown to non-root users, so a symlink to a file must point to one
+//! that its owner may read.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -70,14 +71,14 @@ pub(super) fn open_parent(path: &Path) -> io::Result<(OwnedFd, &OsStr)> {
 pub(super) fn open(path: &Path) -> io::Result<OwnedFd> {
     assert_can_block();
     let flags = OFlags::PATH.union(OFlags::DIRECTORY).union(OFlags::CLOEXEC);
-    let plain = ResolveFlags::NO_SYMLINKS;
-    match rustix::fs::openat2(CWD, path, flags, Mode::empty(), plain) {
+    let no_symlinks = ResolveFlags::NO_SYMLINKS;
+    match rustix::fs::openat2(CWD, path, flags, Mode::empty(), no_symlinks) {
         Ok(folder) => Ok(folder),
         Err(Errno::NOENT) => Err(Errno::NOENT.into()),
         // The path contains a symlink, or the kernel lacks `openat2` (added in 5.6).
         Err(_) => {
-            let here = resolve_path(path, OpenPurpose::Change)?;
-            Ok(rustix::fs::openat(&here, ".", flags, Mode::empty())?)
+            let handle = resolve_path(path, OpenPurpose::Change)?;
+            Ok(rustix::fs::openat(&handle, ".", flags, Mode::empty())?)
         }
     }
 }
@@ -91,14 +92,14 @@ pub(crate) fn open_file(path: &Path) -> io::Result<File> {
         Ok(file) => Ok(file.into()),
         Err(Errno::NOENT) => Err(Errno::NOENT.into()),
         Err(_) => {
-            let named = resolve_path(path, OpenPurpose::Reading)?;
+            let handle = resolve_path(path, OpenPurpose::Reading)?;
             // Opening some devices has side effects.
-            if FileType::from_raw_mode(rustix::fs::fstat(&named)?.st_mode) != FileType::RegularFile
+            if FileType::from_raw_mode(rustix::fs::fstat(&handle)?.st_mode) != FileType::RegularFile
             {
                 return Err(io::Error::other("it is not a file"));
             }
-            let named = format!("/proc/self/fd/{}", named.as_raw_fd());
-            Ok(rustix::fs::openat(CWD, named, flags, Mode::empty())?.into())
+            let fd_path = format!("/proc/self/fd/{}", handle.as_raw_fd());
+            Ok(rustix::fs::openat(CWD, fd_path, flags, Mode::empty())?.into())
         }
     }
 }
@@ -113,73 +114,81 @@ enum OpenPurpose {
 /// Another user's symlink whose target is still being resolved.
 struct FollowedLink {
     /// The number of path components after the link.
-    behind: usize,
-    maker: u32,
+    components_after: usize,
+    owner: u32,
     /// The link's owner could traverse every directory from there on.
-    may_pass: bool,
+    can_traverse: bool,
 }
 
 impl FollowedLink {
-    fn is_safe(&self, end: &Stat, wanted: OpenPurpose) -> bool {
-        let may_read = wanted == OpenPurpose::Reading && self.may_pass && end.st_mode & 0o004 != 0;
-        end.st_uid == self.maker || may_read
+    fn is_safe(&self, target: &Stat, purpose: OpenPurpose) -> bool {
+        let may_read =
+            purpose == OpenPurpose::Reading && self.can_traverse && target.st_mode & 0o004 != 0;
+        target.st_uid == self.owner || may_read
     }
 }
 
-fn resolve_path(path: &Path, wanted: OpenPurpose) -> io::Result<OwnedFd> {
-    let start = |path: &Path| {
-        let from = if path.is_absolute() { "/" } else { "." };
-        rustix::fs::openat(CWD, from, OFlags::PATH.union(OFlags::CLOEXEC), Mode::empty())
+fn resolve_path(path: &Path, purpose: OpenPurpose) -> io::Result<OwnedFd> {
+    let open_base = |path: &Path| {
+        let base = if path.is_absolute() { "/" } else { "." };
+        rustix::fs::openat(CWD, base, OFlags::PATH.union(OFlags::CLOEXEC), Mode::empty())
     };
-    let own = rustix::process::geteuid().as_raw();
-    let mut here = start(path)?;
-    let mut left: VecDeque<OsString> = path_components(path).collect();
-    let (mut followed, mut links) = (Vec::<FollowedLink>::new(), 0);
-    while let Some(name) = left.pop_front() {
-        if !followed.is_empty() {
-            let folder = rustix::fs::fstat(&here)?;
-            for link in &mut followed {
-                link.may_pass &= folder.st_mode & 0o001 != 0 || folder.st_uid == link.maker;
+    let euid = rustix::process::geteuid().as_raw();
+    let mut current = open_base(path)?;
+    let mut remaining: VecDeque<OsString> = path_components(path).collect();
+    let mut pending_links = Vec::<FollowedLink>::new();
+    let mut link_count = 0;
+
+    while let Some(name) = remaining.pop_front() {
+        if !pending_links.is_empty() {
+            let folder = rustix::fs::fstat(&current)?;
+            for link in &mut pending_links {
+                link.can_traverse &= folder.st_mode & 0o001 != 0 || folder.st_uid == link.owner;
             }
         }
-        let next = rustix::fs::openat(&here, &name, NAME, Mode::empty())?;
-        let found = rustix::fs::fstat(&next)?;
-        if FileType::from_raw_mode(found.st_mode) == FileType::Symlink {
-            links += 1;
-            if links > LINKS_MAX {
+
+        let next = rustix::fs::openat(&current, &name, NAME, Mode::empty())?;
+        let stat = rustix::fs::fstat(&next)?;
+        if FileType::from_raw_mode(stat.st_mode) == FileType::Symlink {
+            link_count += 1;
+            if link_count > LINKS_MAX {
                 return Err(Errno::LOOP.into());
             }
-            if found.st_uid != 0 && found.st_uid != own {
-                let (behind, maker) = (left.len(), found.st_uid);
-                followed.push(FollowedLink { behind, maker, may_pass: true });
+            if stat.st_uid != 0 && stat.st_uid != euid {
+                let components_after = remaining.len();
+                let owner = stat.st_uid;
+                pending_links.push(FollowedLink { components_after, owner, can_traverse: true });
             }
+
             let target = rustix::fs::readlinkat(&next, "", Vec::new())?.into_bytes();
             let target = PathBuf::from(OsString::from_vec(target));
             if target.is_absolute() {
-                here = start(&target)?;
+                current = open_base(&target)?;
             }
-            let behind = std::mem::take(&mut left);
-            left = path_components(&target).chain(behind).collect();
+            let tail = std::mem::take(&mut remaining);
+            remaining = path_components(&target).chain(tail).collect();
         } else {
-            here = next;
+            current = next;
         }
-        while let Some(link) = followed.pop_if(|link| link.behind == left.len()) {
-            let end = rustix::fs::fstat(&here)?;
-            if !link.is_safe(&end, wanted) {
-                return Err(unsafe_link_error(path, link.maker, end.st_uid));
+
+        while let Some(link) = pending_links.pop_if(|link| link.components_after == remaining.len())
+        {
+            let target_stat = rustix::fs::fstat(&current)?;
+            if !link.is_safe(&target_stat, purpose) {
+                return Err(unsafe_link_error(path, link.owner, target_stat.st_uid));
             }
         }
     }
-    Ok(here)
+    Ok(current)
 }
 
-fn unsafe_link_error(path: &Path, maker: u32, owner: u32) -> io::Error {
-    let why = format!(
-        "a link on the way to {} belongs to user {maker} and leads to something of user {owner}: \
-         it is not followed; if it is right, give it to root with `chown -h root`",
+fn unsafe_link_error(path: &Path, link_owner: u32, target_owner: u32) -> io::Error {
+    let message = format!(
+        "a link on the way to {} belongs to user {link_owner} and leads to something of user \
+         {target_owner}: it is not followed; if it is right, give it to root with `chown -h root`",
         path.display()
     );
-    io::Error::new(io::ErrorKind::PermissionDenied, why)
+    io::Error::new(io::ErrorKind::PermissionDenied, message)
 }
 
 fn path_components(path: &Path) -> impl Iterator<Item = OsString> {
@@ -196,6 +205,7 @@ pub fn encode_path(path: &Path) -> String {
     if let Some(text) = path.to_str().filter(|text| text.bytes().all(is_plain)) {
         return text.to_owned();
     }
+
     let mut out = String::new();
     for chunk in path.as_os_str().as_bytes().utf8_chunks() {
         for c in chunk.valid().chars() {
@@ -216,15 +226,16 @@ pub fn decode_path(text: &str) -> Option<PathBuf> {
     if !text.as_bytes().contains(&b'%') && !text.as_bytes().contains(&0) {
         return Some(PathBuf::from(text));
     }
+
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.bytes();
-    while let Some(b) = rest.next() {
-        if b == b'%' {
+    while let Some(byte) = rest.next() {
+        if byte == b'%' {
             let high = char::from(rest.next()?).to_digit(16)?;
             let low = char::from(rest.next()?).to_digit(16)?;
             bytes.push(u8::try_from(high * 16 + low).ok()?);
         } else {
-            bytes.push(b);
+            bytes.push(byte);
         }
     }
     (!bytes.contains(&0)).then(|| PathBuf::from(OsString::from_vec(bytes)))
@@ -242,8 +253,8 @@ fn escape(out: &mut String, byte: u8) {
     }
 }
 
-/// The maximum number of entries in one tree: 10 million would need gigabytes of memory, and metadata trees have
-/// thousands.
+/// The maximum number of entries in one tree: 10 million would need gigabytes of memory, and
+/// metadata trees have thousands.
 const ENTRIES_MAX: usize = 5_000_000;
 /// Deeper than any directory of DolphinDB's; stops a loop of bind mounts.
 const LEVELS_MAX: usize = 64;
@@ -294,13 +305,13 @@ impl TreeEntry {
     /// Returns the path relative to the root; `None` if the text is corrupt or escapes the root.
     pub fn relative_path(&self) -> Option<PathBuf> {
         let path = decode_path(&self.path)?;
-        let inside = path.components().all(|c| matches!(c, Component::Normal(_)));
-        inside.then_some(path)
+        let is_inside = path.components().all(|c| matches!(c, Component::Normal(_)));
+        is_inside.then_some(path)
     }
 }
 
-/// Metadata that shows whether a file has changed. The kernel updates ctime with every write, and nobody can set it
-/// back.
+/// Metadata that shows whether a file has changed. The kernel updates ctime with every write, and
+/// nobody can set it back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "PackedStamp", into = "PackedStamp")]
 pub struct FileStamp {
@@ -365,8 +376,8 @@ impl WalkEntry {
     }
 }
 
-/// Lists `root` and everything under it, parents before children, sorted by name. A path for which `skip` returns true
-/// is omitted with its subtree.
+/// Lists `root` and everything under it, parents before children, sorted by name. A path for which
+/// `skip` returns true is omitted with its subtree.
 pub fn walk(root: &Path, skip: &dyn Fn(&Path) -> bool) -> Result<Vec<WalkEntry>, Error> {
     walk_with(root, skip, &|_| false)
 }
@@ -382,59 +393,64 @@ pub(super) fn walk_live(
 fn walk_with(
     root: &Path,
     skip: &dyn Fn(&Path) -> bool,
-    passes: &dyn Fn(&io::Error) -> bool,
+    is_ignorable: &dyn Fn(&io::Error) -> bool,
 ) -> Result<Vec<WalkEntry>, Error> {
     let metadata = root.lstat().map_err(Error::with_context("inspect", root))?;
     let is_dir = metadata.is_dir();
-    let mut all = vec![WalkEntry { relative: PathBuf::new(), metadata }];
+    let mut tree = vec![WalkEntry { relative: PathBuf::new(), metadata }];
     let mut folders = if is_dir { vec![PathBuf::new()] } else { Vec::new() };
+
     while let Some(folder) = folders.pop() {
         if folder.components().count() >= LEVELS_MAX {
             let path = root.join(folder);
             return Err(Error::TooMuch { path, limit: LEVELS_MAX, what: "levels" });
         }
-        let full = root.join(&folder);
-        let mut names = Vec::new();
-        let entries = match fs::read_dir(&full) {
-            Err(e) if passes(&e) => continue,
-            entries => entries.map_err(Error::with_context("list", &full))?,
+
+        let folder_path = root.join(&folder);
+        let mut children = Vec::new();
+        let entries = match fs::read_dir(&folder_path) {
+            Err(e) if is_ignorable(&e) => continue,
+            entries => entries.map_err(Error::with_context("list", &folder_path))?,
         };
         for entry in entries {
-            let entry = entry.map_err(Error::with_context("list", &full))?;
-            names.push((entry.file_name(), entry));
+            let entry = entry.map_err(Error::with_context("list", &folder_path))?;
+            children.push((entry.file_name(), entry));
         }
-        names.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
-        let mut below = Vec::new();
-        for (name, entry) in names {
+        children.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
+
+        let mut subfolders = Vec::new();
+        for (name, entry) in children {
             let relative = folder.join(name);
             if skip(&relative) {
                 continue;
             }
             // Relative to the open directory, so the path is not resolved again for each entry.
             let metadata = match entry.metadata() {
-                Err(e) if passes(&e) => continue,
+                Err(e) if is_ignorable(&e) => continue,
                 metadata => {
                     metadata.map_err(Error::with_context("inspect", root.join(&relative)))?
                 }
             };
+
             if metadata.is_dir() {
-                below.push(relative.clone());
+                subfolders.push(relative.clone());
             }
-            all.push(WalkEntry { relative, metadata });
-            if all.len() > ENTRIES_MAX {
+            tree.push(WalkEntry { relative, metadata });
+            if tree.len() > ENTRIES_MAX {
                 let path = root.to_path_buf();
                 return Err(Error::TooMuch { path, limit: ENTRIES_MAX, what: "entries" });
             }
         }
-        folders.extend(below.into_iter().rev());
+        folders.extend(subfolders.into_iter().rev());
     }
-    Ok(all)
+    Ok(tree)
 }
 
 /// The largest value of one extended attribute (the kernel's own limit).
 const XATTR_BYTES_MAX: usize = 1 << 16;
 
-/// Most files have none or one, a security module's label. A buffer of the full size costs more than the call.
+/// Most files have none or one, a security module's label. A buffer of the full size costs more
+/// than the call.
 const XATTR_BYTES: usize = 256;
 
 /// File capabilities: privileges that an executable has beyond those of its user.
@@ -490,20 +506,21 @@ impl Attributes {
         }
     }
 
-    /// Sets the attributes on an entry of an open directory, without following a symlink. Attributes that the file
-    /// system does not support stay only in the manifest.
+    /// Sets the attributes on an entry of an open directory, without following a symlink.
+    /// Attributes that the file system does not support stay only in the manifest.
     pub(super) fn apply(
         &self,
         folder: &OwnedFd,
         name: &OsStr,
         owners: OwnerPolicy,
     ) -> io::Result<()> {
-        let found = rustix::fs::statat(folder, name, AtFlags::SYMLINK_NOFOLLOW)?;
-        if FileType::from_raw_mode(found.st_mode) != FileType::Symlink {
+        let stat = rustix::fs::statat(folder, name, AtFlags::SYMLINK_NOFOLLOW)?;
+        if FileType::from_raw_mode(stat.st_mode) != FileType::Symlink {
             let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
             let file = rustix::fs::openat(folder, name, flags, Mode::empty())?;
             return self.apply_to_fd(file.as_fd(), owners);
         }
+
         let (owner, group) = self.owner();
         let flags = AtFlags::SYMLINK_NOFOLLOW;
         check_chown(owners, rustix::fs::chownat(folder, name, owner, group, flags))?;
@@ -514,10 +531,10 @@ impl Attributes {
     pub(super) fn apply_to_fd(&self, file: BorrowedFd<'_>, owners: OwnerPolicy) -> io::Result<()> {
         let (owner, group) = self.owner();
         // Chown first: it clears privileges, and labels with them.
-        let is_given = check_chown(owners, rustix::fs::fchown(file, owner, group))?;
-        self.apply_xattrs(file, is_given)?;
+        let is_chowned = check_chown(owners, rustix::fs::fchown(file, owner, group))?;
+        self.apply_xattrs(file, is_chowned)?;
         // If the file is still ours, others would run it with our privileges.
-        let mode = if is_given { self.mode } else { self.mode & !0o6000 };
+        let mode = if is_chowned { self.mode } else { self.mode & !0o6000 };
         rustix::fs::fchmod(file, Mode::from_raw_mode(mode))?;
         Ok(rustix::fs::futimens(file, &self.times())?)
     }
@@ -534,8 +551,8 @@ impl Attributes {
         Timestamps { last_access: time, last_modification: time }
     }
 
-    fn apply_xattrs(&self, file: BorrowedFd<'_>, is_given: bool) -> io::Result<()> {
-        for (name, value) in self.xattrs.iter().filter(|it| is_given || it.0 != CAPABILITIES) {
+    fn apply_xattrs(&self, file: BorrowedFd<'_>, is_chowned: bool) -> io::Result<()> {
+        for (name, value) in self.xattrs.iter().filter(|it| is_chowned || it.0 != CAPABILITIES) {
             let value =
                 HEXLOWER.decode(value.as_bytes()).map_err(|_| io::ErrorKind::InvalidData)?;
             match rustix::fs::fsetxattr(file, name.as_str(), &value, XattrFlags::empty()) {
@@ -564,10 +581,10 @@ pub fn mtime_nanos(metadata: &Metadata) -> i64 {
     metadata.mtime().saturating_mul(1_000_000_000).saturating_add(metadata.mtime_nsec())
 }
 
-/// Returns whether `chown` succeeded, or an error if the policy requires it. An NFSv4 server that does not know the
-/// account returns `EINVAL`, not `EPERM`.
-fn check_chown(owners: OwnerPolicy, chowned: Result<(), Errno>) -> Result<bool, Errno> {
-    match chowned {
+/// Returns whether `chown` succeeded, or an error if the policy requires it. An NFSv4 server that
+/// does not know the account returns `EINVAL`, not `EPERM`.
+fn check_chown(owners: OwnerPolicy, result: Result<(), Errno>) -> Result<bool, Errno> {
+    match result {
         Err(Errno::PERM | Errno::INVAL) if owners == OwnerPolicy::WhereAllowed => Ok(false),
         other => other.map(|()| true),
     }
@@ -585,17 +602,18 @@ fn read_xattrs(
         Err(Errno::OPNOTSUPP) => Vec::new(),
         Err(e) => return Err(e.into()),
     };
-    let mut all = BTreeMap::new();
+
+    let mut xattrs = BTreeMap::new();
     for name in names.split(|b| *b == 0).filter(|name| !name.is_empty()) {
         let Ok(text) = std::str::from_utf8(name) else { continue };
         match read_xattr_bytes(&|value| read(OsStr::from_bytes(name), value)) {
-            Ok(value) => drop(all.insert(text.to_owned(), HEXLOWER.encode(&value))),
+            Ok(value) => drop(xattrs.insert(text.to_owned(), HEXLOWER.encode(&value))),
             // Removed meanwhile, or readable only by the security module.
             Err(Errno::NODATA | Errno::PERM | Errno::ACCESS) => {}
             Err(e) => return Err(e.into()),
         }
     }
-    Ok(all)
+    Ok(xattrs)
 }
 
 /// Reads into a small buffer, and retries with the largest one on `ERANGE`.
@@ -614,8 +632,9 @@ fn read_xattr_bytes(read: XattrListFn<'_>) -> Result<Vec<u8>, Errno> {
 
 // Path queries.
 //
-// A query returns what was there a moment ago. In a directory that others can modify it may have changed since, so
-// nothing is opened or changed on a query alone: `Disk` checks again what it has opened.
+// A query returns what was there a moment ago. In a directory that others can modify it may have
+// changed since, so nothing is opened or changed on a query alone: `Disk` checks again what it has
+// opened.
 
 /// Queries on a path. Each blocks for as long as its volume hangs.
 pub trait PathExt {
@@ -642,11 +661,11 @@ impl PathExt for Path {
     }
 
     fn is_directory(&self) -> bool {
-        self.stat().is_ok_and(|found| found.is_dir())
+        self.stat().is_ok_and(|metadata| metadata.is_dir())
     }
 
     fn is_regular_file(&self) -> bool {
-        self.stat().is_ok_and(|found| found.is_file())
+        self.stat().is_ok_and(|metadata| metadata.is_file())
     }
 
     fn lstat(&self) -> io::Result<Metadata> {

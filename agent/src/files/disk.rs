@@ -27,33 +27,34 @@ use crate::files::{
 /// Sums the requirements per volume and returns the volumes that are too small.
 pub fn find_shortages(
     disk: &dyn Disk,
-    needs: &[SpaceRequirement],
+    requirements: &[SpaceRequirement],
     floor_bytes: u64,
 ) -> Result<Vec<Shortage>, Error> {
-    let mut places = Vec::new();
-    for need in needs {
-        let root = nearest_existing_dir(&need.path);
+    let mut resolved = Vec::new();
+    for requirement in requirements {
+        let root = nearest_existing_dir(&requirement.path);
         let space =
             disk.space(&root).map_err(Error::with_context("ask for the free space of", &root))?;
-        places.push((root, space, need));
+        resolved.push((root, space, requirement));
     }
-    Ok(compute_shortages(&places, floor_bytes))
+    Ok(compute_shortages(&resolved, floor_bytes))
 }
 
-/// A directory with a quota appears as a smaller volume on the same device. What is written there also uses space on
-/// the larger volume.
+/// A directory with a quota appears as a smaller volume on the same device. What is written there
+/// also uses space on the larger volume.
 pub(super) fn compute_shortages(
-    places: &[ResolvedRequirement<'_>],
+    requirements: &[ResolvedRequirement<'_>],
     floor_bytes: u64,
 ) -> Vec<Shortage> {
     let mut volumes = BTreeMap::new();
-    for (root, space, _) in places {
-        let is_inside =
-            |it: &DiskSpace| it.device == space.device && it.total_bytes <= space.total_bytes;
-        let inside = places.iter().filter(|(_, it, _)| is_inside(it));
+    for (root, space, _) in requirements {
+        let is_inside = |other: &DiskSpace| {
+            other.device == space.device && other.total_bytes <= space.total_bytes
+        };
+        let on_volume = requirements.iter().filter(|(_, other, _)| is_inside(other));
         volumes.entry((space.device, space.total_bytes)).or_insert_with(|| Shortage {
             path: root.clone(),
-            needs: inside.map(|(_, _, need)| (need.purpose.clone(), need.bytes)).collect(),
+            needs: on_volume.map(|(_, _, need)| (need.purpose.clone(), need.bytes)).collect(),
             floor_bytes,
             free_bytes: space.free_bytes,
         });
@@ -61,8 +62,8 @@ pub(super) fn compute_shortages(
     volumes.into_values().filter(|volume| volume.missing_bytes() > 0).collect()
 }
 
-/// A disk. No operation follows a symlink in the last component of its path. Earlier components are followed only if
-/// the link gives its owner no access that they lack.
+/// A disk. No operation follows a symlink in the last component of its path. Earlier components are
+/// followed only if the link gives its owner no access that they lack.
 pub trait Disk: fmt::Debug + Send + Sync {
     /// Opens a file for reading.
     fn open_read(&self, path: &Path) -> io::Result<File> {
@@ -78,8 +79,8 @@ pub trait Disk: fmt::Debug + Send + Sync {
     }
     /// Creates a new file in an open directory; `path` is the full path.
     fn create_file_in(&self, folder: &DirHandle, path: &Path, mode: u32) -> io::Result<File>;
-    /// Makes a new file share the blocks of another, copy-on-write. Returns false if the file system does not support
-    /// it.
+    /// Makes a new file share the blocks of another, copy-on-write. Returns false if the file
+    /// system does not support it.
     fn reflink(&self, from: &File, to: &File, path: &Path) -> io::Result<bool>;
     /// Writes all bytes at the file's position.
     fn write_all(&self, file: &File, path: &Path, bytes: &[u8]) -> io::Result<()>;
@@ -130,8 +131,8 @@ pub trait Disk: fmt::Debug + Send + Sync {
 pub struct RealDisk;
 
 impl RealDisk {
-    /// Reopens a file that this user created, to resume work on it. `None` if it is missing, or if another user could
-    /// modify it: its content cannot be trusted then.
+    /// Reopens a file that this user created, to resume work on it. `None` if it is missing, or if
+    /// another user could modify it: its content cannot be trusted then.
     pub fn reopen(&self, path: &Path) -> io::Result<Option<File>> {
         let flags = OFlags::RDWR | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
         let (folder, name) = dir::open_parent(path)?;
@@ -139,11 +140,12 @@ impl RealDisk {
             Err(Errno::NOENT | Errno::LOOP | Errno::ISDIR | Errno::NXIO) => return Ok(None),
             other => other?,
         };
-        let found = rustix::fs::fstat(&file)?;
-        let own = found.st_uid == rustix::process::geteuid().as_raw();
-        let alone = found.st_nlink == 1 && found.st_mode & 0o022 == 0;
-        let plain = FileType::from_raw_mode(found.st_mode) == FileType::RegularFile;
-        Ok((own && alone && plain).then(|| file.into()))
+
+        let stat = rustix::fs::fstat(&file)?;
+        let is_ours = stat.st_uid == rustix::process::geteuid().as_raw();
+        let is_exclusive = stat.st_nlink == 1 && stat.st_mode & 0o022 == 0;
+        let is_regular = FileType::from_raw_mode(stat.st_mode) == FileType::RegularFile;
+        Ok((is_ours && is_exclusive && is_regular).then(|| file.into()))
     }
 }
 
@@ -165,7 +167,8 @@ impl Disk for RealDisk {
 
     fn create_file_in(&self, folder: &DirHandle, path: &Path, mode: u32) -> io::Result<File> {
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
-        let (name, mode) = (dir::file_name(path)?, Mode::from_raw_mode(mode));
+        let name = dir::file_name(path)?;
+        let mode = Mode::from_raw_mode(mode);
         Ok(rustix::fs::openat(&folder.0, name, flags, mode)?.into())
     }
 
@@ -208,13 +211,15 @@ impl Disk for RealDisk {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        let ((old, from), (new, to)) = (dir::open_parent(from)?, dir::open_parent(to)?);
-        rename_noreplace(&old, from, &new, to)
+        let (from_dir, from) = dir::open_parent(from)?;
+        let (to_dir, to) = dir::open_parent(to)?;
+        rename_noreplace(&from_dir, from, &to_dir, to)
     }
 
     fn rename_over(&self, from: &Path, to: &Path) -> io::Result<()> {
-        let ((old, from), (new, to)) = (dir::open_parent(from)?, dir::open_parent(to)?);
-        Ok(rustix::fs::renameat(old, from, new, to)?)
+        let (from_dir, from) = dir::open_parent(from)?;
+        let (to_dir, to) = dir::open_parent(to)?;
+        Ok(rustix::fs::renameat(from_dir, from, to_dir, to)?)
     }
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {
@@ -280,21 +285,25 @@ pub fn replace_durably(
     bytes: &[u8],
     mode: u32,
 ) -> Result<File, Error> {
-    let (parent, fresh) = (parent(path), temp_path(path));
-    remove_if_exists(disk, &fresh)?;
+    let parent = parent(path);
+    let temp = temp_path(path);
+    remove_if_exists(disk, &temp)?;
     let file =
-        disk.create_file(&fresh, mode).map_err(Error::with_context("create the file", &fresh))?;
-    // The caller may have a umask that hides new files from others, as root has on hardened servers.
-    let written = file
+        disk.create_file(&temp, mode).map_err(Error::with_context("create the file", &temp))?;
+
+    // The caller may have a umask that hides new files from others, as root has on hardened
+    // servers.
+    let result = file
         .set_permissions(Permissions::from_mode(mode))
-        .and_then(|()| disk.write_all(&file, &fresh, bytes))
-        .and_then(|()| disk.sync_file(&file, &fresh))
-        .and_then(|()| disk.rename_over(&fresh, path));
-    if let Err(source) = written {
+        .and_then(|()| disk.write_all(&file, &temp, bytes))
+        .and_then(|()| disk.sync_file(&file, &temp))
+        .and_then(|()| disk.rename_over(&temp, path));
+    if let Err(source) = result {
         // The partial file is useless, and a failure to remove it is not worth reporting.
-        drop(disk.remove_file(&fresh));
+        drop(disk.remove_file(&temp));
         return Err(Error::with_context("write", path)(source));
     }
+
     disk.sync_dir(parent).map_err(Error::with_context("make durable", parent))?;
     Ok(file)
 }
@@ -315,15 +324,16 @@ pub fn rename_durably(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), Err
 
 /// Fsyncs a completed rename: the process that renamed may have exited before its own fsync.
 pub fn sync_rename(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), Error> {
-    let (old, new) = (parent(from), parent(to));
-    disk.sync_dir(new).map_err(Error::with_context("make durable", new))?;
-    if old != new && old.is_dir() {
-        disk.sync_dir(old).map_err(Error::with_context("make durable", old))?;
+    let (from_dir, to_dir) = (parent(from), parent(to));
+    disk.sync_dir(to_dir).map_err(Error::with_context("make durable", to_dir))?;
+    if from_dir != to_dir && from_dir.is_dir() {
+        disk.sync_dir(from_dir).map_err(Error::with_context("make durable", from_dir))?;
     }
     Ok(())
 }
 
-/// Creates a directory durably. An existing one is made durable too: its creator may have exited before the fsync.
+/// Creates a directory durably. An existing one is made durable too: its creator may have exited
+/// before the fsync.
 pub fn create_dir_durably(disk: &dyn Disk, path: &Path, mode: u32) -> Result<(), Error> {
     match disk.create_dir(path, mode) {
         Err(e) if e.kind() == io::ErrorKind::AlreadyExists && path.is_dir() => {}
@@ -335,9 +345,9 @@ pub fn create_dir_durably(disk: &dyn Disk, path: &Path, mode: u32) -> Result<(),
 
 /// Creates a directory and its missing parents durably.
 pub fn create_dirs_durably(disk: &dyn Disk, path: &Path, mode: u32) -> Result<(), Error> {
-    let missing = path.ancestors().take_while(|folder| !folder.is_dir()).count();
+    let missing_count = path.ancestors().take_while(|folder| !folder.is_dir()).count();
     // Include the deepest existing ancestor.
-    let mut folders: Vec<&Path> = path.ancestors().take(missing + 1).collect();
+    let mut folders: Vec<&Path> = path.ancestors().take(missing_count + 1).collect();
     folders.reverse();
     for folder in folders.into_iter().filter(|folder| folder.parent().is_some()) {
         let mode = if folder == path { mode } else { 0o755 };
@@ -346,19 +356,21 @@ pub fn create_dirs_durably(disk: &dyn Disk, path: &Path, mode: u32) -> Result<()
     Ok(())
 }
 
-/// Removes a tree without following links. A missing tree, or entries removed concurrently, are no error.
+/// Removes a tree without following links. A missing tree, or entries removed concurrently, are no
+/// error.
 pub fn remove_tree(disk: &dyn Disk, path: &Path) -> Result<(), Error> {
-    let all = match walk_live(path, &|_| false) {
+    let entries = match walk_live(path, &|_| false) {
         Err(Error::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => return Ok(()),
-        all => all?,
+        result => result?,
     };
-    for found in all.into_iter().rev() {
-        let full = found.path_under(path);
-        if found.metadata.is_dir() {
-            ignore_not_found(disk.remove_dir(&full))
-                .map_err(Error::with_context("remove the directory", full))?;
+
+    for entry in entries.into_iter().rev() {
+        let entry_path = entry.path_under(path);
+        if entry.metadata.is_dir() {
+            ignore_not_found(disk.remove_dir(&entry_path))
+                .map_err(Error::with_context("remove the directory", entry_path))?;
         } else {
-            remove_if_exists(disk, &full)?;
+            remove_if_exists(disk, &entry_path)?;
         }
     }
     Ok(())
@@ -368,8 +380,8 @@ fn remove_if_exists(disk: &dyn Disk, path: &Path) -> Result<(), Error> {
     ignore_not_found(disk.remove_file(path)).map_err(Error::with_context("remove", path))
 }
 
-fn ignore_not_found(removed: io::Result<()>) -> io::Result<()> {
-    match removed {
+fn ignore_not_found(result: io::Result<()>) -> io::Result<()> {
+    match result {
         Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
         other => other,
     }
@@ -377,9 +389,9 @@ fn ignore_not_found(removed: io::Result<()>) -> io::Result<()> {
 
 // Directories and symlinks that belong to another user from the start.
 //
-// If created in place and chowned afterwards, they would briefly belong to root, in a directory that others can modify.
-// Those users could keep root's link and move it, or get something else of root's chowned. So each is created in a
-// private directory and renamed from there.
+// If created in place and chowned afterwards, they would briefly belong to root, in a directory
+// that others can modify. Those users could keep root's link and move it, or get something else of
+// root's chowned. So each is created in a private directory and renamed from there.
 
 /// The staging directory, which only this user can enter.
 const PRIVATE: &str = ".grayfin-new";
@@ -394,9 +406,9 @@ pub enum NewEntry<'a> {
 }
 
 fn create_staged(
-    new: NewEntry<'_>,
+    entry: NewEntry<'_>,
     path: &Path,
-    to: &Attributes,
+    attributes: &Attributes,
     owners: OwnerPolicy,
 ) -> io::Result<()> {
     let (folder, name) = dir::open_parent(path)?;
@@ -408,57 +420,68 @@ fn create_staged(
         }
         other => other?,
     }
-    let made = open_private_dir(&folder, owners).and_then(|private| {
-        let made = create_entry_in(&private, name, new, to, owners)
-            .and_then(|()| rename_noreplace(&private, name, &folder, name));
-        made.inspect_err(|_| {
-            let flags =
-                if matches!(new, NewEntry::Folder) { AtFlags::REMOVEDIR } else { AtFlags::empty() };
-            rustix::fs::unlinkat(&private, name, flags).ok();
+
+    let creation = open_private_dir(&folder, owners).and_then(|staging_dir| {
+        let result = create_entry_in(&staging_dir, name, entry, attributes, owners)
+            .and_then(|()| rename_noreplace(&staging_dir, name, &folder, name));
+        result.inspect_err(|_| {
+            let flags = if matches!(entry, NewEntry::Folder) {
+                AtFlags::REMOVEDIR
+            } else {
+                AtFlags::empty()
+            };
+            rustix::fs::unlinkat(&staging_dir, name, flags).ok();
         })
     });
-    let removed = rustix::fs::unlinkat(&folder, PRIVATE, AtFlags::REMOVEDIR);
-    made?;
-    Ok(removed?)
+
+    let cleanup = rustix::fs::unlinkat(&folder, PRIVATE, AtFlags::REMOVEDIR);
+    creation?;
+    Ok(cleanup?)
 }
 
 fn open_private_dir(folder: &OwnedFd, owners: OwnerPolicy) -> io::Result<OwnedFd> {
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    let private = rustix::fs::openat(folder, PRIVATE, flags, Mode::empty())?;
-    let found = rustix::fs::fstat(&private)?;
+    let staging_dir = rustix::fs::openat(folder, PRIVATE, flags, Mode::empty())?;
+    let stat = rustix::fs::fstat(&staging_dir)?;
     // On a network volume our files may belong to `nobody`.
     let is_ours =
-        found.st_uid == rustix::process::geteuid().as_raw() || owners == OwnerPolicy::WhereAllowed;
-    if is_ours && found.st_mode & 0o077 == 0 {
-        return Ok(private);
+        stat.st_uid == rustix::process::geteuid().as_raw() || owners == OwnerPolicy::WhereAllowed;
+    if is_ours && stat.st_mode & 0o077 == 0 {
+        return Ok(staging_dir);
     }
-    let why = format!("somebody has put another directory in the place of `{PRIVATE}`");
-    Err(io::Error::new(io::ErrorKind::PermissionDenied, why))
+    let message = format!("somebody has put another directory in the place of `{PRIVATE}`");
+    Err(io::Error::new(io::ErrorKind::PermissionDenied, message))
 }
 
 fn create_entry_in(
-    private: &OwnedFd,
+    staging_dir: &OwnedFd,
     name: &OsStr,
-    new: NewEntry<'_>,
-    to: &Attributes,
+    entry: NewEntry<'_>,
+    attributes: &Attributes,
     owners: OwnerPolicy,
 ) -> io::Result<()> {
-    match new {
-        NewEntry::Folder => rustix::fs::mkdirat(private, name, Mode::RWXU)?,
-        NewEntry::Link(target) => rustix::fs::symlinkat(target, private, name)?,
+    match entry {
+        NewEntry::Folder => rustix::fs::mkdirat(staging_dir, name, Mode::RWXU)?,
+        NewEntry::Link(target) => rustix::fs::symlinkat(target, staging_dir, name)?,
     }
-    to.apply(private, name, owners)
+    attributes.apply(staging_dir, name, owners)
 }
 
 /// Renames; fails if the new name exists.
-fn rename_noreplace(old: &OwnedFd, from: &OsStr, new: &OwnedFd, to: &OsStr) -> io::Result<()> {
-    match rustix::fs::renameat_with(old, from, new, to, RenameFlags::NOREPLACE) {
-        // The kernel or file system lacks the call. Only we write these names, so checking first is nearly as good.
+fn rename_noreplace(
+    from_dir: &OwnedFd,
+    from: &OsStr,
+    to_dir: &OwnedFd,
+    to: &OsStr,
+) -> io::Result<()> {
+    match rustix::fs::renameat_with(from_dir, from, to_dir, to, RenameFlags::NOREPLACE) {
+        // The kernel or file system lacks the call. Only we write these names, so checking first is
+        // nearly as good.
         Err(Errno::NOSYS | Errno::INVAL) => {
-            if rustix::fs::statat(new, to, AtFlags::SYMLINK_NOFOLLOW).is_ok() {
+            if rustix::fs::statat(to_dir, to, AtFlags::SYMLINK_NOFOLLOW).is_ok() {
                 return Err(io::ErrorKind::AlreadyExists.into());
             }
-            Ok(rustix::fs::renameat(old, from, new, to)?)
+            Ok(rustix::fs::renameat(from_dir, from, to_dir, to)?)
         }
         other => Ok(other?),
     }

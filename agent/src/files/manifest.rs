@@ -1,8 +1,8 @@
 //! Manifests: the contents of a tree, in a file with its own integrity check.
 //!
-//! One JSON document per line: a header, the entries, and finally their count with the SHA-256 of everything before. A
-//! manifest is written last, so a tree with a valid one is complete. A manifest whose last line is missing or does not
-//! match is damaged and never used.
+//! One JSON document per line: a header, the entries, and finally their count with the SHA-256 of
+//! everything before. A manifest is written last, so a tree with a valid one is complete. A
+//! manifest whose last line is missing or does not match is damaged and never used.
 
 mod digest;
 
@@ -76,21 +76,23 @@ pub fn write_manifest<H: Serialize, E: Serialize>(
     header: &H,
     entries: &[E],
 ) -> Result<String, Error> {
-    let fail = |e: serde_json::Error| Error::with_context("write", path)(e.into());
-    let mut bytes = serde_json::to_vec(&FirstLine { form: FORM, header }).map_err(fail)?;
+    let write_error = |e: serde_json::Error| Error::with_context("write", path)(e.into());
+    let mut bytes = serde_json::to_vec(&FirstLine { form: FORM, header }).map_err(write_error)?;
     bytes.push(b'\n');
     for entry in entries {
-        serde_json::to_writer(&mut bytes, entry).map_err(fail)?;
+        serde_json::to_writer(&mut bytes, entry).map_err(write_error)?;
         bytes.push(b'\n');
     }
+
     let mut hasher = Hasher::default();
     hasher.update(&bytes);
-    let end =
+    let trailer =
         LastLine { end: Checksum { entries: entries.len(), sha256: hasher.clone().finish() } };
-    let mut last = serde_json::to_vec(&end).map_err(fail)?;
-    last.push(b'\n');
-    hasher.update(&last);
-    bytes.append(&mut last);
+    let mut trailer_bytes = serde_json::to_vec(&trailer).map_err(write_error)?;
+    trailer_bytes.push(b'\n');
+    hasher.update(&trailer_bytes);
+    bytes.append(&mut trailer_bytes);
+
     write_durably(disk, path, &bytes, 0o600)?;
     Ok(hasher.finish())
 }
@@ -102,16 +104,19 @@ pub fn read_manifest<H: DeserializeOwned, E: DeserializeOwned>(
 ) -> Result<(H, Vec<E>, String), ManifestError> {
     let file = disk.open_read(path).map_err(Error::with_context("open", path))?;
     let mut lines = Lines::new(file, path);
-    let Some(first) = lines.next_line()? else { return Err(lines.damaged_error("it is empty")) };
-    let first: FirstLine<serde_json::Value> = lines.parse(&first)?;
-    if first.form != FORM {
-        return Err(lines.damaged_error(&format!("its form {} is not known here", first.form)));
+    let Some(first_line) = lines.next_line()? else {
+        return Err(lines.damaged_error("it is empty"));
+    };
+    let first_line: FirstLine<serde_json::Value> = lines.parse(&first_line)?;
+    if first_line.form != FORM {
+        return Err(lines.damaged_error(&format!("its form {} is not known here", first_line.form)));
     }
-    let header =
-        serde_json::from_value(first.header).map_err(|e| lines.damaged_error(&e.to_string()))?;
+    let header = serde_json::from_value(first_line.header)
+        .map_err(|e| lines.damaged_error(&e.to_string()))?;
+
     let mut entries = Vec::new();
     loop {
-        let so_far = lines.hasher.clone();
+        let body_hasher = lines.hasher.clone();
         let Some(line) = lines.next_line()? else {
             return Err(lines.damaged_error("its end is missing"));
         };
@@ -119,8 +124,9 @@ pub fn read_manifest<H: DeserializeOwned, E: DeserializeOwned>(
             entries.push(lines.parse(&line)?);
             continue;
         }
+
         let LastLine { end } = lines.parse(&line)?;
-        if end.entries != entries.len() || end.sha256 != so_far.finish() {
+        if end.entries != entries.len() || end.sha256 != body_hasher.finish() {
             return Err(lines.damaged_error("its content is not what its last line says"));
         }
         if lines.next_line()?.is_some() {
@@ -134,13 +140,13 @@ pub fn read_manifest<H: DeserializeOwned, E: DeserializeOwned>(
 struct Lines<'a> {
     reader: BufReader<File>,
     path: &'a Path,
-    number: usize,
+    line_number: usize,
     hasher: Hasher,
 }
 
 impl<'a> Lines<'a> {
     fn new(file: File, path: &'a Path) -> Self {
-        Self { reader: BufReader::new(file), path, number: 0, hasher: Hasher::default() }
+        Self { reader: BufReader::new(file), path, line_number: 0, hasher: Hasher::default() }
     }
 
     fn next_line(&mut self) -> Result<Option<Vec<u8>>, ManifestError> {
@@ -149,7 +155,7 @@ impl<'a> Lines<'a> {
             .take(LINE_BYTES_MAX)
             .read_until(b'\n', &mut line)
             .map_err(Error::with_context("read", self.path))?;
-        self.number += 1;
+        self.line_number += 1;
         if count == 0 {
             return Ok(None);
         }
@@ -168,7 +174,7 @@ impl<'a> Lines<'a> {
         let path = self.path.to_path_buf();
         ManifestError::Damaged {
             path,
-            line: self.number,
+            line: self.line_number,
             why: grayfin_types::text::truncate_foreign(why).into_owned(),
         }
     }
@@ -242,36 +248,39 @@ impl<'a> CompareOptions<'a> {
         }
     }
 
-    /// Compares a tree with its entries. An unreadable entry is a difference; only a stop request is an error.
+    /// Compares a tree with its entries. An unreadable entry is a difference; only a stop request
+    /// is an error.
     pub fn run(&self, root: &Path, entries: &[TreeEntry]) -> Result<ComparisonResult, Error> {
         let result = Mutex::new(ComparisonResult::default());
         // A tmpfs has no backing device, and dropping its cache is slow.
         let from_disk = self.from_disk && !is_tmpfs(root);
-        let mut ordered: Vec<&TreeEntry> = entries.iter().collect();
-        ordered.sort_by_key(|entry| Reverse(entry.kind.bytes() / BIG));
+        let mut largest_first: Vec<&TreeEntry> = entries.iter().collect();
+        largest_first.sort_by_key(|entry| Reverse(entry.kind.bytes() / BIG));
+
         parallel_for_each_init(
-            &ordered,
+            &largest_first,
             self.workers,
             WorkerBuffer::default,
             |buffer, _, entry| {
                 self.control.check_cancelled()?;
                 let (difference, bytes) = self.compare_entry(buffer, root, entry, from_disk)?;
-                let mut all = result.lock();
+                let mut totals = result.lock();
                 if matches!(entry.kind, FileKind::File { .. }) {
-                    all.files += 1;
-                    all.bytes += bytes;
+                    totals.files += 1;
+                    totals.bytes += bytes;
                 }
-                all.differences.extend(difference);
+                totals.differences.extend(difference);
                 Ok(())
             },
         )?;
-        let mut compared = result.into_inner();
+
+        let mut comparison = result.into_inner();
         if let Some(skip) = self.extra {
-            compared.differences.extend(find_extra_entries(root, entries, skip));
+            comparison.differences.extend(find_extra_entries(root, entries, skip));
         }
-        compared.differences.sort_by(|a, b| a.path.cmp(&b.path));
-        compared.differences.truncate(DIFFERENCES_MAX);
-        Ok(compared)
+        comparison.differences.sort_by(|a, b| a.path.cmp(&b.path));
+        comparison.differences.truncate(DIFFERENCES_MAX);
+        Ok(comparison)
     }
 
     fn compare_entry(
@@ -286,8 +295,8 @@ impl<'a> CompareOptions<'a> {
             return Ok((Some(Difference { path, what: "is no path inside".into() }), 0));
         };
         let path = crate::files::join_relative(root, &relative);
-        let (what, bytes) = self.compare_path(buffer, &path, entry, from_disk)?;
-        Ok((what.map(|what| Difference { path, what }), bytes))
+        let (mismatch, bytes) = self.compare_path(buffer, &path, entry, from_disk)?;
+        Ok((mismatch.map(|what| Difference { path, what }), bytes))
     }
 
     fn compare_path(
@@ -305,14 +314,15 @@ impl<'a> CompareOptions<'a> {
             }
             Err(e) => return Ok((Some(format!("cannot be inspected: {e}")), 0)),
         };
+
         let file_type = metadata.file_type();
         let mut bytes = 0;
-        let wrong = match &entry.kind {
+        let mismatch = match &entry.kind {
             FileKind::Folder => (!file_type.is_dir()).then(|| "is not a directory".to_owned()),
             FileKind::Special => None,
             FileKind::Link { target } => match fs::read_link(path) {
-                Ok(found) if &encode_path(&found) == target => None,
-                Ok(found) => Some(format!("points to `{}`", encode_path(&found))),
+                Ok(actual) if &encode_path(&actual) == target => None,
+                Ok(actual) => Some(format!("points to `{}`", encode_path(&actual))),
                 Err(_) => Some("is not a link".to_owned()),
             },
             FileKind::File { .. } if !file_type.is_file() => {
@@ -323,15 +333,15 @@ impl<'a> CompareOptions<'a> {
             }
             FileKind::File { sha256, .. } => {
                 let file = open_for_verify(self.disk, buffer, path, from_disk);
-                let quick = self.quick.and_then(|quick| quick.get(sha256));
-                let read = if quick.is_some() { blake3_open_file } else { sha256_open_file };
-                let hashed = file.and_then(|file| {
-                    read(self.disk, (&file, path), &mut buffer.buffer, self.control)
+                let blake3 = self.quick.and_then(|blake3| blake3.get(sha256));
+                let hash = if blake3.is_some() { blake3_open_file } else { sha256_open_file };
+                let hash_result = file.and_then(|file| {
+                    hash(self.disk, (&file, path), &mut buffer.buffer, self.control)
                 });
-                match hashed {
+                match hash_result {
                     Ok((digest, length)) => {
                         bytes = length;
-                        (&digest != quick.unwrap_or(sha256))
+                        (&digest != blake3.unwrap_or(sha256))
                             .then(|| "has another content (SHA-256 differs)".to_owned())
                     }
                     Err(Error::Stopped) => return Err(Error::Stopped),
@@ -339,14 +349,15 @@ impl<'a> CompareOptions<'a> {
                 }
             }
         };
-        if wrong.is_some() || !self.attributes || entry.kind == FileKind::Special {
-            return Ok((wrong, bytes));
+        if mismatch.is_some() || !self.attributes || entry.kind == FileKind::Special {
+            return Ok((mismatch, bytes));
         }
-        let found = match Attributes::read(path, &metadata) {
-            Ok(found) => found,
+
+        let actual = match Attributes::read(path, &metadata) {
+            Ok(attributes) => attributes,
             Err(e) => return Ok((Some(format!("attributes cannot be read: {e}")), bytes)),
         };
-        Ok((entry.attributes.difference(&found), bytes))
+        Ok((entry.attributes.difference(&actual), bytes))
     }
 }
 
@@ -381,7 +392,7 @@ fn open_for_verify(
 /// Whether the path is on a tmpfs.
 pub(super) fn is_tmpfs(path: &Path) -> bool {
     const TMPFS: i64 = 0x0102_1994;
-    rustix::fs::statfs(path).is_ok_and(|found| found.f_type == TMPFS)
+    rustix::fs::statfs(path).is_ok_and(|stat| stat.f_type == TMPFS)
 }
 
 /// Entries in the tree that the manifest lacks.
@@ -390,13 +401,13 @@ fn find_extra_entries(
     entries: &[TreeEntry],
     skip: &(dyn Fn(&Path) -> bool + Sync),
 ) -> Vec<Difference> {
-    let known: BTreeSet<&str> = entries.iter().map(|e| e.path.as_str()).collect();
+    let manifest_paths: BTreeSet<&str> = entries.iter().map(|entry| entry.path.as_str()).collect();
     match walk(root, &|path| skip(path)) {
-        Ok(found) => found
+        Ok(actual_entries) => actual_entries
             .into_iter()
-            .filter(|f| !known.contains(f.encoded_path().as_str()))
-            .map(|f| Difference {
-                path: root.join(&f.relative),
+            .filter(|entry| !manifest_paths.contains(entry.encoded_path().as_str()))
+            .map(|entry| Difference {
+                path: root.join(&entry.relative),
                 what: "was not there before".to_owned(),
             })
             .collect(),

@@ -1,5 +1,5 @@
-//! Mirrors trees durably and verifies them by content. An existing copy is reused if its source, read again, still
-//! matches it.
+//! Mirrors trees durably and verifies them by content. An existing copy is reused if its source,
+//! read again, still matches it.
 
 use std::{
     cmp::Reverse,
@@ -23,8 +23,8 @@ use crate::files::{
     parallel_for_each, parallel_for_each_init, walk,
 };
 
-/// The maximum number of passes while sources are being written. A site's watchdog writes to its log occasionally, even
-/// when no node runs; a file that is written in every pass is in use.
+/// The maximum number of passes while sources are being written. A site's watchdog writes to its
+/// log occasionally, even when no node runs; a file that is written in every pass is in use.
 const ROUNDS_MAX: u32 = 5;
 
 /// A tree to be copied.
@@ -46,8 +46,8 @@ impl std::fmt::Debug for Tree<'_> {
     }
 }
 
-/// Looks up the verified content of an existing copy, by tree, source and copy. `None` if it was never verified, or has
-/// changed since.
+/// Looks up the verified content of an existing copy, by tree, source and copy. `None` if it was
+/// never verified, or has changed since.
 pub type CopyCache<'a> = &'a dyn Fn(usize, &WalkEntry, &Metadata) -> Option<CopiedFile>;
 
 /// The manifest entries and the size of a copied tree.
@@ -72,7 +72,7 @@ enum DestinationState {
 struct FileJob {
     tree: usize,
     /// The index in the tree's entries.
-    at: usize,
+    entry_index: usize,
     from: PathBuf,
     to: PathBuf,
     /// The content of the existing copy, which may be stale; `None` before there is one.
@@ -93,38 +93,43 @@ struct Mirror<'a> {
     entries: Vec<Vec<TreeEntry>>,
     files: Vec<FileJob>,
     /// Directories whose entries or attributes are not yet durable.
-    touched: BTreeSet<PathBuf>,
+    dirty_dirs: BTreeSet<PathBuf>,
 }
 
-/// Makes each destination match its source, and verifies it: every source file is read, whatever its size and times
-/// are. A copy with the same hash stays; the others are recreated and read back. Symlinks are copied as symlinks;
-/// sockets, pipes and devices are only recorded. Files written meanwhile are copied again, so that all copies are of
-/// one point in time; fails if that does not converge. The caller removes what was copied by then. `expect` receives
-/// the number of bytes that will be read if no copy has to be recreated.
+/// Makes each destination match its source, and verifies it: every source file is read, whatever
+/// its size and times are. A copy with the same hash stays; the others are recreated and read back.
+/// Symlinks are copied as symlinks; sockets, pipes and devices are only recorded. Files written
+/// meanwhile are copied again, so that all copies are of one point in time; fails if that does not
+/// converge. The caller removes what was copied by then. `report_total` receives the number of
+/// bytes that will be read if no copy has to be recreated.
 pub fn mirror(
     copier: &Copier<'_>,
     trees: &[Tree<'_>],
-    known: CopyCache<'_>,
-    expect: &dyn Fn(u64),
+    copy_cache: CopyCache<'_>,
+    report_total: &dyn Fn(u64),
 ) -> Result<Vec<CopiedTree>, Error> {
-    let (mut read, mut round) = (SourceCache::new(), 1);
+    let mut source_cache = SourceCache::new();
+    let mut round = 1;
     loop {
-        let known = |number: usize, one: &WalkEntry, copy: &Metadata| {
-            let before = read.get(number).and_then(|tree| tree.get(&one.relative));
-            before.map(|(_, content)| content.clone()).or_else(|| known(number, one, copy))
+        let cached_copy = |tree_index: usize, source: &WalkEntry, copy: &Metadata| {
+            let previous = source_cache.get(tree_index).and_then(|tree| tree.get(&source.relative));
+            previous
+                .map(|(_, content)| content.clone())
+                .or_else(|| copy_cache(tree_index, source, copy))
         };
-        let mut all = Mirror::prepare(copier, trees, &known)?;
+        let mut pass = Mirror::prepare(copier, trees, &cached_copy)?;
         if round == 1 {
             // What is copied is read back.
-            let moved = |one: &FileJob| {
-                all.size(one).saturating_mul(if one.copy.is_some() { 1 } else { 2 })
+            let bytes_to_read = |job: &FileJob| {
+                pass.size(job).saturating_mul(if job.copy.is_some() { 1 } else { 2 })
             };
-            expect(all.files.iter().map(moved).sum());
+            report_total(pass.files.iter().map(bytes_to_read).sum());
         }
-        match all.run(&read) {
-            Ok(()) => return Ok(all.into_copied_trees()),
+
+        match pass.run(&source_cache) {
+            Ok(()) => return Ok(pass.into_copied_trees()),
             Err(Error::SourceChanged { .. }) if round < ROUNDS_MAX => {
-                read = all.into_source_cache();
+                source_cache = pass.into_source_cache();
             }
             Err(error) => return Err(error),
         }
@@ -137,164 +142,188 @@ impl<'a> Mirror<'a> {
     fn prepare(
         copier: &'a Copier<'a>,
         trees: &'a [Tree<'a>],
-        known: CopyCache<'_>,
+        copy_cache: CopyCache<'_>,
     ) -> Result<Self, Error> {
         let (sources, copies) = walk_trees(trees, copier.workers)?;
-        let mut touched = BTreeSet::new();
-        let mut places = Vec::new();
+        let mut dirty_dirs = BTreeSet::new();
+        let mut destinations = Vec::new();
         // Clear all trees before writing anything: there may be disk space for only one copy.
-        for (number, ((tree, found), there)) in trees.iter().zip(&sources).zip(&copies).enumerate()
+        for (tree_index, ((tree, source_entries), copy_entries)) in
+            trees.iter().zip(&sources).zip(&copies).enumerate()
         {
-            let known = |one: &WalkEntry, copy: &Metadata| {
-                known(number, one, copy).map(DestinationState::File)
+            let cached_copy = |source: &WalkEntry, copy: &Metadata| {
+                copy_cache(tree_index, source, copy).map(DestinationState::File)
             };
-            places.push(prune_destination(
+            destinations.push(prune_destination(
                 copier.disk,
                 tree,
-                (found.as_slice(), there.as_slice()),
-                &known,
-                &mut touched,
+                (source_entries.as_slice(), copy_entries.as_slice()),
+                &cached_copy,
+                &mut dirty_dirs,
             )?);
         }
         drop(copies);
-        let (entries, files) = (Vec::new(), Vec::new());
-        let mut all = Self { copier, trees, sources, entries, files, touched };
-        all.create_entries(places)?;
-        Ok(all)
+
+        let entries = Vec::new();
+        let files = Vec::new();
+        let mut pass = Self { copier, trees, sources, entries, files, dirty_dirs };
+        pass.create_entries(destinations)?;
+        Ok(pass)
     }
 
     /// Copies and verifies. If a source is written meanwhile, fails after the other files are done.
-    fn run(&mut self, read: &SourceCache) -> Result<(), Error> {
-        let changed = self.copy_files(read)?;
+    fn run(&mut self, source_cache: &SourceCache) -> Result<(), Error> {
+        let change_error = self.copy_files(source_cache)?;
         self.make_durable()?;
         self.verify()?;
-        changed.map_or(Ok(()), Err)
+        change_error.map_or(Ok(()), Err)
     }
 
     fn into_copied_trees(self) -> Vec<CopiedTree> {
         let bytes = |entry: &TreeEntry| entry.kind.bytes();
-        let copied = |entries: Vec<TreeEntry>| CopiedTree {
+        let to_tree = |entries: Vec<TreeEntry>| CopiedTree {
             bytes: entries.iter().map(bytes).sum(),
             entries,
         };
-        self.entries.into_iter().map(copied).collect()
+        self.entries.into_iter().map(to_tree).collect()
     }
 
     /// Returns the sources that were read and have verified copies.
     fn into_source_cache(self) -> SourceCache {
-        let mut read: SourceCache = self.trees.iter().map(|_| HashMap::new()).collect();
-        for one in self.files {
-            let found = self.sources.get(one.tree).and_then(|all| all.get(one.at));
-            if let (Some(found), Some(copy), Some(tree)) = (found, one.copy, read.get_mut(one.tree))
+        let mut cache: SourceCache = self.trees.iter().map(|_| HashMap::new()).collect();
+        for job in self.files {
+            let source =
+                self.sources.get(job.tree).and_then(|entries| entries.get(job.entry_index));
+            if let (Some(source), Some(copy), Some(tree)) =
+                (source, job.copy, cache.get_mut(job.tree))
             {
-                tree.insert(found.relative.clone(), (found.stamp(), copy));
+                tree.insert(source.relative.clone(), (source.stamp(), copy));
             }
         }
-        read
+        cache
     }
 
-    fn source(&self, one: &FileJob) -> Option<&WalkEntry> {
-        self.sources.get(one.tree)?.get(one.at)
+    fn source(&self, job: &FileJob) -> Option<&WalkEntry> {
+        self.sources.get(job.tree)?.get(job.entry_index)
     }
 
-    fn size(&self, one: &FileJob) -> u64 {
-        self.source(one).map_or(0, |found| found.metadata.len())
+    fn size(&self, job: &FileJob) -> u64 {
+        self.source(job).map_or(0, |source| source.metadata.len())
     }
 
     /// Creates directories and symlinks, and queues the files.
-    fn create_entries(&mut self, places: Vec<Vec<DestinationState>>) -> Result<(), Error> {
-        let sides = self.trees.iter().zip(&self.sources).zip(places);
-        for (number, ((tree, found), places)) in sides.enumerate() {
-            let mut entries = Vec::with_capacity(found.len());
-            for (at, (one, place)) in found.iter().zip(places).enumerate() {
-                if one.metadata.is_file() {
-                    let (from, to) = (one.path_under(&tree.from), one.path_under(&tree.to));
-                    let copy = match &place {
+    fn create_entries(&mut self, destinations: Vec<Vec<DestinationState>>) -> Result<(), Error> {
+        let trees = self.trees.iter().zip(&self.sources).zip(destinations);
+        for (tree_index, ((tree, sources), destinations)) in trees.enumerate() {
+            let mut entries = Vec::with_capacity(sources.len());
+            for (entry_index, (source, destination)) in sources.iter().zip(destinations).enumerate()
+            {
+                if source.metadata.is_file() {
+                    let (from, to) = (source.path_under(&tree.from), source.path_under(&tree.to));
+                    let copy = match &destination {
                         DestinationState::File(content) => Some(content.clone()),
                         DestinationState::Free | DestinationState::Folder => None,
                     };
-                    self.files.push(FileJob { tree: number, at, from, to, copy, is_new: false });
+                    self.files.push(FileJob {
+                        tree: tree_index,
+                        entry_index,
+                        from,
+                        to,
+                        copy,
+                        is_new: false,
+                    });
                 }
-                entries.push(create_entry(self.copier, tree, one, place, &mut self.touched)?);
+                entries.push(create_entry(
+                    self.copier,
+                    tree,
+                    source,
+                    destination,
+                    &mut self.dirty_dirs,
+                )?);
             }
             self.entries.push(entries);
         }
+
         let mut files = std::mem::take(&mut self.files);
-        files.sort_by_key(|one| Reverse(self.size(one) / BIG));
+        files.sort_by_key(|job| Reverse(self.size(job) / BIG));
         self.files = files;
         Ok(())
     }
 
-    /// Reads every source file, and copies those without an up-to-date copy. Returns the first error about a file that
-    /// was written meanwhile; the others are still copied.
-    fn copy_files(&mut self, read: &SourceCache) -> Result<Option<Error>, Error> {
-        let (copier, done) = (self.copier, Mutex::new(HashMap::new()));
+    /// Reads every source file, and copies those without an up-to-date copy. Returns the first
+    /// error about a file that was written meanwhile; the others are still copied.
+    fn copy_files(&mut self, source_cache: &SourceCache) -> Result<Option<Error>, Error> {
+        let copier = self.copier;
+        let results = Mutex::new(HashMap::new());
         parallel_for_each_init(
             &self.files,
             copier.workers,
             WorkerBuffer::default,
-            |buffer, number, one| {
+            |buffer, index, job| {
                 copier.control.check_cancelled()?;
-                let copied = match self.copy_if_changed(buffer, one, read) {
+                let result = match self.copy_if_changed(buffer, job, source_cache) {
                     Ok(None) => return Ok(()),
                     Ok(Some(content)) => Ok(content),
                     Err(error @ Error::SourceChanged { .. }) => Err(error),
                     Err(error) => return Err(error),
                 };
-                done.lock().insert(number, copied);
+                results.lock().insert(index, result);
                 Ok(())
             },
         )?;
-        let mut done = done.into_inner();
-        let mut changed = None;
-        for (number, one) in std::mem::take(&mut self.files).into_iter().enumerate() {
-            let content = match done.remove(&number) {
+
+        let mut results = results.into_inner();
+        let mut change_error = None;
+        for (index, job) in std::mem::take(&mut self.files).into_iter().enumerate() {
+            let content = match results.remove(&index) {
                 None => {
-                    self.files.push(one);
+                    self.files.push(job);
                     continue;
                 }
                 Some(Err(error)) => {
-                    changed.get_or_insert(error);
+                    change_error.get_or_insert(error);
                     continue;
                 }
                 Some(Ok(content)) => content,
             };
-            if let Some(entry) = self.entries.get_mut(one.tree).and_then(|all| all.get_mut(one.at))
+
+            if let Some(entry) =
+                self.entries.get_mut(job.tree).and_then(|entries| entries.get_mut(job.entry_index))
             {
                 (entry.kind, entry.attributes) = (content.kind(), content.attributes.clone());
             }
-            self.touched.insert(parent(&one.to).to_path_buf());
-            self.files.push(FileJob { copy: Some(content), is_new: true, ..one });
+            self.dirty_dirs.insert(parent(&job.to).to_path_buf());
+            self.files.push(FileJob { copy: Some(content), is_new: true, ..job });
         }
-        Ok(changed)
+        Ok(change_error)
     }
 
-    /// Reads a source file that has not been read yet, and copies it unless its copy matches. Returns the content of a
-    /// new copy.
+    /// Reads a source file that has not been read yet, and copies it unless its copy matches.
+    /// Returns the content of a new copy.
     fn copy_if_changed(
         &self,
         buffer: &mut WorkerBuffer,
-        one: &FileJob,
-        read: &SourceCache,
+        job: &FileJob,
+        source_cache: &SourceCache,
     ) -> Result<Option<CopiedFile>, Error> {
-        let Some(found) = self.source(one) else { return Ok(None) };
-        if let Some(copy) = &one.copy {
-            let before = read.get(one.tree).and_then(|tree| tree.get(&found.relative));
-            let is_read = before.is_some_and(|(stamp, _)| *stamp == found.stamp());
-            if is_read || self.copier.matches_copy(buffer, &one.from, &found.metadata, copy)? {
+        let Some(source) = self.source(job) else { return Ok(None) };
+        if let Some(copy) = &job.copy {
+            let previous = source_cache.get(job.tree).and_then(|tree| tree.get(&source.relative));
+            let is_read = previous.is_some_and(|(stamp, _)| *stamp == source.stamp());
+            if is_read || self.copier.matches_copy(buffer, &job.from, &source.metadata, copy)? {
                 return Ok(None);
             }
             self.copier
                 .disk
-                .remove_file(&one.to)
-                .map_err(Error::with_context("remove", &one.to))?;
+                .remove_file(&job.to)
+                .map_err(Error::with_context("remove", &job.to))?;
         }
-        self.copier.copy_walked(buffer, &one.from, &one.to, &found.metadata).map(Some)
+        self.copier.copy_walked(buffer, &job.from, &job.to, &source.metadata).map(Some)
     }
 
     /// Files copied in this pass, which need fsync and verification.
     fn new_files(&self) -> impl Iterator<Item = &FileJob> {
-        self.files.iter().filter(|one| one.is_new)
+        self.files.iter().filter(|job| job.is_new)
     }
 
     /// Sets directory attributes, and fsyncs what was created.
@@ -304,44 +333,47 @@ impl<'a> Mirror<'a> {
             for entry in entries.iter().rev().filter(|entry| entry.kind == FileKind::Folder) {
                 let Some(relative) = entry.relative_path() else { continue };
                 let path = crate::files::join_relative(&tree.to, &relative);
-                if self.touched.contains(&path) {
+                if self.dirty_dirs.contains(&path) {
                     disk.set_attributes(&path, &entry.attributes, self.copier.owners)
                         .map_err(Error::with_context("set owner, mode and time of", &path))?;
                 }
             }
         }
-        let files: Vec<PathBuf> = self.new_files().map(|one| one.to.clone()).collect();
-        sync_paths(disk, &files, &self.touched)
+
+        let files: Vec<PathBuf> = self.new_files().map(|job| job.to.clone()).collect();
+        sync_paths(disk, &files, &self.dirty_dirs)
     }
 
     /// Reads back the copies, and concurrently checks that the sources are unchanged.
     fn verify(&self) -> Result<(), Error> {
         std::thread::scope(|scope| {
-            let sources = scope.spawn(|| self.verify_sources());
-            let copies = self.verify_copies();
-            let sources = sources.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
-            copies.and(sources)
+            let source_thread = scope.spawn(|| self.verify_sources());
+            let copy_result = self.verify_copies();
+            let source_result =
+                source_thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+            copy_result.and(source_result)
         })
     }
 
     fn verify_copies(&self) -> Result<(), Error> {
-        let (copier, files) = (self.copier, self.new_files().collect::<Vec<_>>());
-        let from_disk = files.first().is_some_and(|one| !is_tmpfs(&one.to));
-        parallel_for_each_init(&files, copier.workers, WorkerBuffer::default, |buffer, _, one| {
-            let (quick, size) =
-                rehash_blake3(copier.disk, buffer, &one.to, copier.control, from_disk)?;
-            let is_same = |copy: &CopiedFile| (copy.size, &copy.quick) == (size, &quick);
-            if one.copy.as_ref().is_some_and(is_same) {
+        let copier = self.copier;
+        let files = self.new_files().collect::<Vec<_>>();
+        let from_disk = files.first().is_some_and(|job| !is_tmpfs(&job.to));
+        parallel_for_each_init(&files, copier.workers, WorkerBuffer::default, |buffer, _, job| {
+            let (blake3, size) =
+                rehash_blake3(copier.disk, buffer, &job.to, copier.control, from_disk)?;
+            let is_same = |copy: &CopiedFile| (copy.size, &copy.quick) == (size, &blake3);
+            if job.copy.as_ref().is_some_and(is_same) {
                 Ok(())
             } else {
-                Err(Error::ReadBack { path: one.to.clone() })
+                Err(Error::ReadBack { path: job.to.clone() })
             }
         })
     }
 
     fn verify_sources(&self) -> Result<(), Error> {
-        parallel_for_each(self.trees, self.copier.workers, |number, tree| {
-            let before = self.sources.get(number).map(Vec::as_slice);
+        parallel_for_each(self.trees, self.copier.workers, |index, tree| {
+            let before = self.sources.get(index).map(Vec::as_slice);
             confirm_unchanged(tree, before.unwrap_or_default())
         })
     }
@@ -351,113 +383,127 @@ type TreeListings = Vec<Vec<WalkEntry>>;
 
 /// Walks the sources and their destinations.
 fn walk_trees(trees: &[Tree<'_>], workers: usize) -> Result<(TreeListings, TreeListings), Error> {
-    let sides: Vec<(&Tree<'_>, bool)> =
+    let walks: Vec<(&Tree<'_>, bool)> =
         trees.iter().flat_map(|tree| [(tree, true), (tree, false)]).collect();
-    let lists: Vec<Mutex<Vec<WalkEntry>>> = sides.iter().map(|_| Mutex::default()).collect();
-    parallel_for_each(&sides, workers, |at, (tree, is_source)| {
-        let found = if *is_source {
+    let listings: Vec<Mutex<Vec<WalkEntry>>> = walks.iter().map(|_| Mutex::default()).collect();
+    parallel_for_each(&walks, workers, |index, (tree, is_source)| {
+        let entries = if *is_source {
             walk(&tree.from, tree.skip)?
         } else if tree.to.symlink_metadata().is_ok() {
             walk(&tree.to, &|_| false)?
         } else {
             return Ok(());
         };
-        if let Some(list) = lists.get(at) {
-            *list.lock() = found;
+        if let Some(list) = listings.get(index) {
+            *list.lock() = entries;
         }
         Ok(())
     })?;
-    let (mut sources, mut copies) = (Vec::new(), Vec::new());
-    for (list, (_, is_source)) in lists.into_iter().zip(sides) {
+
+    let mut sources = Vec::new();
+    let mut copies = Vec::new();
+    for (list, (_, is_source)) in listings.into_iter().zip(walks) {
         let list = list.into_inner();
         if is_source { sources.push(list) } else { copies.push(list) }
     }
     Ok((sources, copies))
 }
 
-/// Removes entries at the destination that are not reusable copies. Returns what is left, for each source entry.
+/// Removes entries at the destination that are not reusable copies. Returns what is left, for each
+/// source entry.
 fn prune_destination(
     disk: &dyn Disk,
     tree: &Tree<'_>,
-    (found, there): (&[WalkEntry], &[WalkEntry]),
-    known: &dyn Fn(&WalkEntry, &Metadata) -> Option<DestinationState>,
-    touched: &mut BTreeSet<PathBuf>,
+    (sources, copies): (&[WalkEntry], &[WalkEntry]),
+    cached_copy: &dyn Fn(&WalkEntry, &Metadata) -> Option<DestinationState>,
+    dirty_dirs: &mut BTreeSet<PathBuf>,
 ) -> Result<Vec<DestinationState>, Error> {
-    let mut places = vec![DestinationState::Free; found.len()];
-    if there.is_empty() {
-        return Ok(places);
+    let mut destinations = vec![DestinationState::Free; sources.len()];
+    if copies.is_empty() {
+        return Ok(destinations);
     }
-    let sources: HashMap<&OsStr, usize> =
-        found.iter().enumerate().map(|(at, one)| (one.relative.as_os_str(), at)).collect();
+
+    let index_by_path: HashMap<&OsStr, usize> = sources
+        .iter()
+        .enumerate()
+        .map(|(index, source)| (source.relative.as_os_str(), index))
+        .collect();
     // Children before their parents.
-    for copy in there.iter().rev() {
-        let at = sources.get(copy.relative.as_os_str()).copied();
-        let stays = at.and_then(|at| found.get(at)).and_then(|one| {
-            if one.metadata.is_dir() && copy.metadata.is_dir() {
+    for copy in copies.iter().rev() {
+        let source_index = index_by_path.get(copy.relative.as_os_str()).copied();
+        let reusable = source_index.and_then(|index| sources.get(index)).and_then(|source| {
+            if source.metadata.is_dir() && copy.metadata.is_dir() {
                 return Some(DestinationState::Folder);
             }
-            let files = one.metadata.is_file() && copy.metadata.is_file();
-            files.then(|| known(one, &copy.metadata)).flatten()
+            let are_files = source.metadata.is_file() && copy.metadata.is_file();
+            are_files.then(|| cached_copy(source, &copy.metadata)).flatten()
         });
-        if let Some(stays) = stays {
-            if let Some(place) = at.and_then(|at| places.get_mut(at)) {
-                *place = stays;
+        if let Some(state) = reusable {
+            if let Some(destination) = source_index.and_then(|index| destinations.get_mut(index)) {
+                *destination = state;
             }
             continue;
         }
+
         let path = copy.path_under(&tree.to);
         let is_dir = copy.metadata.is_dir();
-        let gone = if is_dir { disk.remove_dir(&path) } else { disk.remove_file(&path) };
-        gone.map_err(Error::with_context("remove", &path))?;
-        touched.remove(&path);
-        touched.insert(parent(&path).to_path_buf());
+        let removal = if is_dir { disk.remove_dir(&path) } else { disk.remove_file(&path) };
+        removal.map_err(Error::with_context("remove", &path))?;
+        dirty_dirs.remove(&path);
+        dirty_dirs.insert(parent(&path).to_path_buf());
     }
-    Ok(places)
+    Ok(destinations)
 }
 
-/// Creates a directory or symlink, and returns the manifest entry. A missing file gets its hash and attributes when it
-/// is copied.
+/// Creates a directory or symlink, and returns the manifest entry. A missing file gets its hash and
+/// attributes when it is copied.
 fn create_entry(
     copier: &Copier<'_>,
     tree: &Tree<'_>,
-    one: &WalkEntry,
-    place: DestinationState,
-    touched: &mut BTreeSet<PathBuf>,
+    source: &WalkEntry,
+    destination: DestinationState,
+    dirty_dirs: &mut BTreeSet<PathBuf>,
 ) -> Result<TreeEntry, Error> {
-    let entry = |kind, attributes| TreeEntry { path: one.encoded_path(), kind, attributes };
-    if let DestinationState::File(content) = place {
+    let entry = |kind, attributes| TreeEntry { path: source.encoded_path(), kind, attributes };
+    if let DestinationState::File(content) = destination {
         return Ok(entry(content.kind(), content.attributes));
     }
-    let file_type = one.metadata.file_type();
+    let file_type = source.metadata.file_type();
     if file_type.is_file() {
-        let kind = FileKind::File { size: one.metadata.len(), sha256: String::new() };
+        let kind = FileKind::File { size: source.metadata.len(), sha256: String::new() };
         return Ok(entry(kind, Attributes::default()));
     }
-    let (disk, from, to) = (copier.disk, one.path_under(&tree.from), one.path_under(&tree.to));
-    let attributes = Attributes::read(&from, &one.metadata)
+
+    let disk = copier.disk;
+    let from = source.path_under(&tree.from);
+    let to = source.path_under(&tree.to);
+    let attributes = Attributes::read(&from, &source.metadata)
         .map_err(Error::with_context("read the attributes of", &from))?;
     if file_type.is_dir() {
-        if matches!(place, DestinationState::Free) {
+        if matches!(destination, DestinationState::Free) {
             disk.create_dir(&to, 0o700)
                 .map_err(Error::with_context("create the directory", &to))?;
-            touched.insert(parent(&to).to_path_buf());
-            touched.insert(to);
+            dirty_dirs.insert(parent(&to).to_path_buf());
+            dirty_dirs.insert(to);
         } else {
-            let now = fs::symlink_metadata(&to).and_then(|found| Attributes::read(&to, &found));
-            if now.map_err(Error::with_context("read the attributes of", &to))? != attributes {
-                touched.insert(to);
+            let current =
+                fs::symlink_metadata(&to).and_then(|metadata| Attributes::read(&to, &metadata));
+            if current.map_err(Error::with_context("read the attributes of", &to))? != attributes {
+                dirty_dirs.insert(to);
             }
         }
         return Ok(entry(FileKind::Folder, attributes));
     }
+
     if !file_type.is_symlink() {
         return Ok(entry(FileKind::Special, attributes));
     }
+
     let target = fs::read_link(&from).map_err(Error::with_context("read the link", &from))?;
     disk.symlink(&target, &to).map_err(Error::with_context("create the link", &to))?;
     disk.set_attributes(&to, &attributes, copier.owners)
         .map_err(Error::with_context("set owner and time of", &to))?;
-    touched.insert(parent(&to).to_path_buf());
+    dirty_dirs.insert(parent(&to).to_path_buf());
     Ok(entry(FileKind::Link { target: encode_path(&target) }, attributes))
 }
 
@@ -481,8 +527,8 @@ fn confirm_unchanged(tree: &Tree<'_>, before: &[WalkEntry]) -> Result<(), Error>
     Ok(())
 }
 
-// Precopy of a tree that is still being written. The copied content may go stale: the user of the copy compares it with
-// its source by content.
+// Precopy of a tree that is still being written. The copied content may go stale: the user of the
+// copy compares it with its source by content.
 
 /// The bytes per batch: each batch is fsynced and read back.
 const BYTES_AT_ONCE: u64 = 256 << 20;
@@ -503,129 +549,139 @@ pub struct Precopy {
 #[derive(Debug)]
 struct PrecopyJob {
     tree: usize,
-    found: WalkEntry,
+    source: WalkEntry,
     from: PathBuf,
     to: PathBuf,
 }
 
-/// Copies files durably, and reads the copies back. Files that are written or removed meanwhile are skipped. An
-/// unreadable or damaged file is an error: the backup would fail on it too, with the nodes down. `expect` receives the
-/// number of bytes that will be transferred. `go_on` is called before each batch with its bytes; when it returns false,
-/// the files copied so far are returned. After a failure the caller cleans up.
+/// Copies files durably, and reads the copies back. Files that are written or removed meanwhile are
+/// skipped. An unreadable or damaged file is an error: the backup would fail on it too, with the
+/// nodes down. `report_total` receives the number of bytes that will be transferred. `may_continue`
+/// is called before each batch with its bytes; when it returns false, the files copied so far are
+/// returned. After a failure the caller cleans up.
 pub fn precopy_trees(
     copier: &Copier<'_>,
     trees: &[Tree<'_>],
-    expect: &dyn Fn(u64),
-    go_on: &dyn Fn(u64) -> Result<bool, Error>,
+    report_total: &dyn Fn(u64),
+    may_continue: &dyn Fn(u64) -> Result<bool, Error>,
 ) -> Result<Vec<Precopy>, Error> {
     let disk = copier.disk;
-    let (mut folders, mut files) = (Vec::new(), Vec::new());
-    for (number, tree) in trees.iter().enumerate() {
-        let all = match walk_live(&tree.from, tree.skip) {
+    let mut folders = Vec::new();
+    let mut files = Vec::new();
+    for (tree_index, tree) in trees.iter().enumerate() {
+        let sources = match walk_live(&tree.from, tree.skip) {
             Err(error) if is_permanent_error(&error) => return Err(error),
-            all => all.unwrap_or_default(),
+            result => result.unwrap_or_default(),
         };
-        for found in all {
-            let (from, to) = (found.path_under(&tree.from), found.path_under(&tree.to));
-            if found.metadata.is_dir() {
+        for source in sources {
+            let (from, to) = (source.path_under(&tree.from), source.path_under(&tree.to));
+            if source.metadata.is_dir() {
                 disk.create_dir(&to, 0o700)
                     .map_err(Error::with_context("create the directory", &to))?;
                 folders.push((from, to));
-            } else if found.metadata.is_file() {
-                files.push(PrecopyJob { tree: number, found, from, to });
+            } else if source.metadata.is_file() {
+                files.push(PrecopyJob { tree: tree_index, source, from, to });
             }
         }
     }
-    let bytes = |some: &[PrecopyJob]| some.iter().map(|one| one.found.metadata.len()).sum::<u64>();
+
+    let total_bytes =
+        |jobs: &[PrecopyJob]| jobs.iter().map(|job| job.source.metadata.len()).sum::<u64>();
     // Copied and read back.
-    expect(bytes(&files).saturating_mul(2));
-    let mut done = Vec::new();
+    report_total(total_bytes(&files).saturating_mul(2));
+
+    let mut precopies = Vec::new();
     let mut rest = files.as_slice();
     while !rest.is_empty() {
-        let (now, later) = rest.split_at(batch_len(rest));
-        if !go_on(bytes(now))? {
+        let (batch, tail) = rest.split_at(batch_len(rest));
+        if !may_continue(total_bytes(batch))? {
             break;
         }
-        done.extend(copy_batch(copier, now)?);
-        rest = later;
+        precopies.extend(copy_batch(copier, batch)?);
+        rest = tail;
     }
-    let mut names: BTreeSet<PathBuf> =
+
+    let mut dirty_dirs: BTreeSet<PathBuf> =
         trees.iter().map(|tree| parent(&tree.to).to_path_buf()).collect();
     for (from, to) in folders.into_iter().rev() {
-        let found = fs::symlink_metadata(&from).and_then(|it| Attributes::read(&from, &it));
-        if let Ok(mut attributes) = found {
+        let attributes = fs::symlink_metadata(&from).and_then(|it| Attributes::read(&from, &it));
+        if let Ok(mut attributes) = attributes {
             // The directory may still have to be written to.
             attributes.mode |= 0o700;
             disk.set_attributes(&to, &attributes, copier.owners)
                 .map_err(Error::with_context("set owner and mode of", &to))?;
         }
-        names.insert(to);
+        dirty_dirs.insert(to);
     }
-    sync_each_path(disk, &[], &names)?;
-    Ok(done)
+    sync_each_path(disk, &[], &dirty_dirs)?;
+    Ok(precopies)
 }
 
 /// The number of jobs in the next batch; at least one.
-fn batch_len(rest: &[PrecopyJob]) -> usize {
+fn batch_len(jobs: &[PrecopyJob]) -> usize {
     let mut bytes = 0_u64;
-    let fits = |one: &&PrecopyJob| {
+    let fits = |job: &&PrecopyJob| {
         let before = bytes;
-        bytes = bytes.saturating_add(one.found.metadata.len());
+        bytes = bytes.saturating_add(job.source.metadata.len());
         before < BYTES_AT_ONCE
     };
-    rest.iter().take(ONE_BY_ONE_MAX).take_while(fits).count()
+    jobs.iter().take(ONE_BY_ONE_MAX).take_while(fits).count()
 }
 
-fn copy_batch(copier: &Copier<'_>, some: &[PrecopyJob]) -> Result<Vec<Precopy>, Error> {
+fn copy_batch(copier: &Copier<'_>, jobs: &[PrecopyJob]) -> Result<Vec<Precopy>, Error> {
     let disk = copier.disk;
-    let copied = Mutex::new(Vec::new());
-    parallel_for_each_init(some, copier.workers, WorkerBuffer::default, |buffer, at, one| {
+    let copies = Mutex::new(Vec::new());
+    parallel_for_each_init(jobs, copier.workers, WorkerBuffer::default, |buffer, index, job| {
         copier.control.check_cancelled()?;
-        match copier.copy_walked(buffer, &one.from, &one.to, &one.found.metadata) {
-            Ok(file) => copied.lock().push((at, file)),
-            Err(error) if is_transient_source_error(&error, &one.from) => {
-                match disk.remove_file(&one.to) {
+        match copier.copy_walked(buffer, &job.from, &job.to, &job.source.metadata) {
+            Ok(file) => copies.lock().push((index, file)),
+            Err(error) if is_transient_source_error(&error, &job.from) => {
+                match disk.remove_file(&job.to) {
                     Err(e) if e.kind() == io::ErrorKind::NotFound => {}
-                    other => other.map_err(Error::with_context("remove", &one.to))?,
+                    other => other.map_err(Error::with_context("remove", &job.to))?,
                 }
             }
             Err(error) => return Err(error),
         }
         Ok(())
     })?;
-    let copied = copied.into_inner();
-    let copied: Vec<(&PrecopyJob, CopiedFile)> =
-        copied.into_iter().filter_map(|(at, file)| Some((some.get(at)?, file))).collect();
-    let names: Vec<PathBuf> = copied.iter().map(|(one, _)| one.to.clone()).collect();
-    sync_each_path(disk, &names, &BTreeSet::new())?;
-    let proven = Mutex::new(Vec::new());
-    let from_disk = names.first().is_some_and(|name| !is_tmpfs(name));
+
+    let copies = copies.into_inner();
+    let copies: Vec<(&PrecopyJob, CopiedFile)> =
+        copies.into_iter().filter_map(|(index, file)| Some((jobs.get(index)?, file))).collect();
+    let paths: Vec<PathBuf> = copies.iter().map(|(job, _)| job.to.clone()).collect();
+    sync_each_path(disk, &paths, &BTreeSet::new())?;
+
+    let precopies = Mutex::new(Vec::new());
+    let from_disk = paths.first().is_some_and(|path| !is_tmpfs(path));
     parallel_for_each_init(
-        &copied,
+        &copies,
         copier.workers,
         WorkerBuffer::default,
-        |buffer, _, (one, content)| {
-            let (quick, size) = rehash_blake3(disk, buffer, &one.to, copier.control, from_disk)?;
-            if (size, &quick) != (content.size, &content.quick) {
-                // The copy is a reflink, and its source was written before it was read. It is not recorded, so it is
-                // recreated later.
+        |buffer, _, (job, content)| {
+            let (blake3, size) = rehash_blake3(disk, buffer, &job.to, copier.control, from_disk)?;
+            if (size, &blake3) != (content.size, &content.quick) {
+                // The copy is a reflink, and its source was written before it was read. It is not
+                // recorded, so it is recreated later.
                 return Ok(());
             }
-            let found =
-                fs::symlink_metadata(&one.to).map_err(Error::with_context("inspect", &one.to))?;
-            proven.lock().push(Precopy {
-                tree: one.tree,
-                path: one.found.encoded_path(),
-                copy: FileStamp::from_metadata(&found),
+
+            let metadata =
+                fs::symlink_metadata(&job.to).map_err(Error::with_context("inspect", &job.to))?;
+            precopies.lock().push(Precopy {
+                tree: job.tree,
+                path: job.source.encoded_path(),
+                copy: FileStamp::from_metadata(&metadata),
                 content: content.clone(),
             });
             Ok(())
         },
     )?;
-    Ok(proven.into_inner())
+    Ok(precopies.into_inner())
 }
 
-/// Whether a later copy would hit the same error: missing permissions, a bad disk, or an oversized tree.
+/// Whether a later copy would hit the same error: missing permissions, a bad disk, or an oversized
+/// tree.
 fn is_permanent_error(error: &Error) -> bool {
     match error {
         Error::Io { source, .. } => {

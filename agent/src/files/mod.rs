@@ -1,15 +1,17 @@
-//! File operations for the host sequence: copying trees with all their attributes, comparing by hash, renaming
-//! atomically, and staying within the agreed disk space.
+//! File operations for the host sequence: copying trees with all their attributes, comparing by
+//! hash, renaming atomically, and staying within the agreed disk space.
 //!
-//! Everything that changes a disk goes through [`Disk`], so that tests can make it fail at any single operation
-//! (`testing::FaultyDisk`). Nothing here knows what DolphinDB is.
+//! Everything that changes a disk goes through [`Disk`], so that tests can make it fail at any
+//! single operation (`testing::FaultyDisk`). Nothing here knows what DolphinDB is.
 //!
-//! **This is the only gateway for root's work in directories that others can modify**: no symlink redirects an
-//! operation, and another user's file is not taken for ours. Steps, backups, the ledger's markers and `join` do not use
-//! `std::fs` directly; `tidy` enforces that, and lists the few exceptions.
+//! **This is the only gateway for root's work in directories that others can modify**: no symlink
+//! redirects an operation, and another user's file is not taken for ours. Steps, backups, the
+//! ledger's markers and `join` do not use `std::fs` directly; `tidy` enforces that, and lists the
+//! few exceptions.
 //!
-//! **Everything here blocks**, a query as much as a write, and for hours if a volume hangs. So it is called only from
-//! threads that may block: steps, `spawn_blocking`, the command line. Debug builds check that (`crate::threads`).
+//! **Everything here blocks**, a query as much as a write, and for hours if a volume hangs. So it
+//! is called only from threads that may block: steps, `spawn_blocking`, the command line. Debug
+//! builds check that (`crate::threads`).
 
 mod copy;
 mod dir;
@@ -138,15 +140,16 @@ pub(crate) fn join_relative(root: &Path, relative: &Path) -> PathBuf {
     if relative.as_os_str().is_empty() { root.to_path_buf() } else { root.join(relative) }
 }
 
-/// Files of at least this size are started first, so that no thread is left alone with one at the end.
+/// Files of at least this size are started first, so that no thread is left alone with one at the
+/// end.
 const BIG: u64 = 8 << 20;
 
-/// How many threads copy and hash concurrently. Two keep a disk and a core busy; more would only add load on the
-/// machine's other work.
+/// How many threads copy and hash concurrently. Two keep a disk and a core busy; more would only
+/// add load on the machine's other work.
 pub const WORKERS: usize = 2;
 
-/// The number of workers while the nodes are down: the processors are idle, and this work is downtime. More than eight
-/// only wait for the disk.
+/// The number of workers while the nodes are down: the processors are idle, and this work is
+/// downtime. More than eight only wait for the disk.
 pub(crate) fn downtime_workers() -> usize {
     std::thread::available_parallelism().map_or(WORKERS, usize::from).clamp(WORKERS, 8)
 }
@@ -157,41 +160,46 @@ pub(crate) fn parallel_for_each<T: Sync, E: Send>(
     workers: usize,
     work: impl Fn(usize, &T) -> Result<(), E> + Sync,
 ) -> Result<(), E> {
-    parallel_for_each_init(items, workers, || (), |(), at, item| work(at, item))
+    parallel_for_each_init(items, workers, || (), |(), index, item| work(index, item))
 }
 
 /// Runs `work` for each item on a few threads, each with its own state; the first error ends it.
 fn parallel_for_each_init<T: Sync, S, E: Send>(
     items: &[T],
     workers: usize,
-    own: impl Fn() -> S + Sync,
+    init: impl Fn() -> S + Sync,
     work: impl Fn(&mut S, usize, &T) -> Result<(), E> + Sync,
 ) -> Result<(), E> {
     use parking_lot::Mutex;
     use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+
     if workers <= 1 || items.len() <= 1 {
-        let mut own = own();
-        return items.iter().enumerate().try_for_each(|(at, item)| work(&mut own, at, item));
+        let mut state = init();
+        return items
+            .iter()
+            .enumerate()
+            .try_for_each(|(index, item)| work(&mut state, index, item));
     }
-    let next = AtomicUsize::new(0);
-    let failed = AtomicBool::new(false);
-    let error = Mutex::new(None);
+
+    let next_index = AtomicUsize::new(0);
+    let has_failed = AtomicBool::new(false);
+    let first_error = Mutex::new(None);
     std::thread::scope(|scope| {
         for _ in 0..workers.min(items.len()) {
             scope.spawn(|| {
-                let mut own = own();
-                while !failed.load(Ordering::Relaxed) {
-                    let at = next.fetch_add(1, Ordering::Relaxed);
-                    let Some(item) = items.get(at) else { return };
-                    if let Err(e) = work(&mut own, at, item) {
-                        failed.store(true, Ordering::Relaxed);
-                        error.lock().get_or_insert(e);
+                let mut state = init();
+                while !has_failed.load(Ordering::Relaxed) {
+                    let index = next_index.fetch_add(1, Ordering::Relaxed);
+                    let Some(item) = items.get(index) else { return };
+                    if let Err(e) = work(&mut state, index, item) {
+                        has_failed.store(true, Ordering::Relaxed);
+                        first_error.lock().get_or_insert(e);
                     }
                 }
             });
         }
     });
-    error.into_inner().map_or(Ok(()), Err)
+    first_error.into_inner().map_or(Ok(()), Err)
 }
 
 /// How long a throttled wait sleeps between checks for cancellation.
@@ -213,9 +221,9 @@ impl CancelFlag {
     }
 
     /// Waits for this long or until cancelled; returns whether it was cancelled.
-    pub fn wait(&self, time: Duration) -> bool {
+    pub fn wait(&self, timeout: Duration) -> bool {
         let mut flag = self.0.0.lock();
-        self.0.1.wait_while_for(&mut flag, |asked| !*asked, time);
+        self.0.1.wait_while_for(&mut flag, |is_cancelled| !*is_cancelled, timeout);
         *flag
     }
 }
@@ -224,19 +232,19 @@ impl CancelFlag {
 #[derive(Default)]
 pub struct IoControl {
     stop: CancelFlag,
-    done: AtomicU64,
+    bytes_done: AtomicU64,
     must_stop: Option<Box<dyn Fn() -> bool + Send + Sync>>,
-    watcher: Option<Box<dyn Fn(u64) + Send + Sync>>,
-    pace: Option<Throttle>,
+    on_progress: Option<Box<dyn Fn(u64) + Send + Sync>>,
+    throttle: Option<Throttle>,
 }
 
 /// Limits the bytes per second.
 struct Throttle {
     bytes_per_second: u64,
     /// The burst: this many bytes are not throttled.
-    free_bytes: u64,
+    burst_bytes: u64,
     /// When the bytes transferred so far are within the rate limit.
-    paid_until: Mutex<Option<Instant>>,
+    reserved_until: Mutex<Option<Instant>>,
 }
 
 impl fmt::Debug for IoControl {
@@ -258,49 +266,54 @@ impl IoControl {
         self
     }
 
-    /// Calls `watcher` with the bytes moved so far, after each block.
+    /// Calls `on_progress` with the bytes moved so far, after each block.
     #[must_use]
-    pub fn with_progress(mut self, watcher: impl Fn(u64) + Send + Sync + 'static) -> Self {
-        self.watcher = Some(Box::new(watcher));
+    pub fn with_progress(mut self, on_progress: impl Fn(u64) + Send + Sync + 'static) -> Self {
+        self.on_progress = Some(Box::new(on_progress));
         self
     }
 
     /// Limits the bytes per second, for work while nodes are serving.
     #[must_use]
     pub fn with_rate_limit(mut self, bytes_per_second: u64) -> Self {
-        let pace = || Throttle { bytes_per_second, free_bytes: 0, paid_until: Mutex::new(None) };
-        self.pace = (bytes_per_second > 0).then(pace);
+        let throttle =
+            || Throttle { bytes_per_second, burst_bytes: 0, reserved_until: Mutex::new(None) };
+        self.throttle = (bytes_per_second > 0).then(throttle);
         self
     }
 
-    /// Exempts the first `free_bytes` from the rate limit: a small job is over before it has an impact.
+    /// Exempts the first `burst_bytes` from the rate limit: a small job is over before it has an
+    /// impact.
     #[must_use]
-    pub fn with_burst(mut self, free_bytes: u64) -> Self {
-        self.pace = self.pace.map(|pace| Throttle { free_bytes, ..pace });
+    pub fn with_burst(mut self, burst_bytes: u64) -> Self {
+        self.throttle = self.throttle.map(|throttle| Throttle { burst_bytes, ..throttle });
         self
     }
 
     /// Fails if cancellation was requested.
     pub fn check_cancelled(&self) -> Result<(), Error> {
-        let told = self.must_stop.as_ref().is_some_and(|must_stop| must_stop());
-        if told || self.stop.is_cancelled() { Err(Error::Stopped) } else { Ok(()) }
+        let must_stop = self.must_stop.as_ref().is_some_and(|must_stop| must_stop());
+        if must_stop || self.stop.is_cancelled() { Err(Error::Stopped) } else { Ok(()) }
     }
 
     /// Counts transferred bytes, waits as the rate limit demands, and fails if cancelled.
     pub fn advance(&self, bytes: u64) -> Result<(), Error> {
-        let done = self.done.fetch_add(bytes, Ordering::Relaxed) + bytes;
-        if let Some(watcher) = &self.watcher {
-            watcher(done);
+        let bytes_done = self.bytes_done.fetch_add(bytes, Ordering::Relaxed) + bytes;
+        if let Some(on_progress) = &self.on_progress {
+            on_progress(bytes_done);
         }
-        if let Some(pace) = self.pace.as_ref().filter(|pace| done > pace.free_bytes) {
-            let mut wait = pace.reserve(bytes);
+
+        if let Some(throttle) =
+            self.throttle.as_ref().filter(|throttle| bytes_done > throttle.burst_bytes)
+        {
+            let mut wait = throttle.reserve(bytes);
             while !wait.is_zero() {
-                let piece = wait.min(PIECE);
-                if self.stop.wait(piece) {
+                let interval = wait.min(PIECE);
+                if self.stop.wait(interval) {
                     return Err(Error::Stopped);
                 }
                 self.check_cancelled()?;
-                wait -= piece;
+                wait -= interval;
             }
         }
         self.check_cancelled()
@@ -310,31 +323,32 @@ impl IoControl {
 impl Throttle {
     fn reserve(&self, bytes: u64) -> Duration {
         let now = Instant::now();
-        let mut paid = self.paid_until.lock();
+        let mut reserved_until = self.reserved_until.lock();
         let nanos = u128::from(bytes) * 1_000_000_000 / u128::from(self.bytes_per_second);
         let cost = Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX));
-        let from = paid.map_or(now, |until| until.max(now));
+        let from = reserved_until.map_or(now, |until| until.max(now));
         let until = from + cost;
-        *paid = Some(until);
+        *reserved_until = Some(until);
         until.saturating_duration_since(now)
     }
 }
 
-/// A worker's buffer and its last open directories. With many small files, setting these up would cost more than the
-/// reading.
+/// A worker's buffer and its last open directories. With many small files, setting these up would
+/// cost more than the reading.
 #[derive(Debug)]
 struct WorkerBuffer {
     buffer: Vec<u8>,
     /// Reflinks work here, as far as is known.
-    shares: bool,
+    can_reflink: bool,
     source: ParentDirCache,
     target: ParentDirCache,
 }
 
 impl Default for WorkerBuffer {
     fn default() -> Self {
-        let (source, target) = (ParentDirCache::default(), ParentDirCache::default());
-        Self { buffer: vec![0; BLOCK], shares: true, source, target }
+        let source = ParentDirCache::default();
+        let target = ParentDirCache::default();
+        Self { buffer: vec![0; BLOCK], can_reflink: true, source, target }
     }
 }
 
@@ -357,11 +371,12 @@ struct ParentDirCache(Option<(PathBuf, DirHandle)>);
 impl ParentDirCache {
     fn open_parent(&mut self, path: &Path) -> io::Result<&DirHandle> {
         let folder = parent(path).as_os_str();
-        let now = match self.0.take().filter(|(known, _)| known.as_os_str() == folder) {
-            Some(now) => now,
+        let entry = match self.0.take().filter(|(cached_path, _)| cached_path.as_os_str() == folder)
+        {
+            Some(entry) => entry,
             None => (PathBuf::from(folder), DirHandle::open_parent(path)?),
         };
-        Ok(&self.0.insert(now).1)
+        Ok(&self.0.insert(entry).1)
     }
 }
 
@@ -380,7 +395,8 @@ pub fn read_text(path: &Path, bytes_max: u64) -> io::Result<Option<DecodedText>>
     Ok(Some(decode(&grayfin_proto::documents::read_limited(file, bytes_max)?)))
 }
 
-/// Decodes a program's output line by line: a script's own text may be GBK, and that of its tools UTF-8.
+/// Decodes a program's output line by line: a script's own text may be GBK, and that of its tools
+/// UTF-8.
 pub fn decode_lines(bytes: &[u8]) -> String {
     let lines = bytes.split(|byte| *byte == b'\n');
     let lines: Vec<String> =

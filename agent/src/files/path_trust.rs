@@ -1,4 +1,5 @@
-//! Which users can redirect a path, and which files are ours in a directory that others can write to.
+//! Which users can redirect a path, and which files are ours in a directory that others can write
+//! to.
 
 use std::{
     collections::BTreeSet,
@@ -13,77 +14,89 @@ use crate::files::{Disk, PathExt, RealDisk, dir::parent};
 /// The mode bits for group and world write access.
 const SHARED: u32 = 0o022;
 
-/// Finds a component of a path that an account other than root or ours can modify. The target of each symlink is
-/// checked too.
+/// Finds a component of a path that an account other than root or ours can modify. The target of
+/// each symlink is checked too.
 pub fn find_untrusted_component(path: &Path) -> io::Result<Option<PathBuf>> {
     find_untrusted_for(path, rustix::process::geteuid().as_raw())
 }
 
-/// Finds an untrusted component for a directory that we create files in, whether it exists yet or not.
+/// Finds an untrusted component for a directory that we create files in, whether it exists yet or
+/// not.
 pub fn find_untrusted_dir(folder: &Path) -> io::Result<Option<PathBuf>> {
-    let there = folder.ancestors().find(|part| part.lstat().is_ok()).unwrap_or(folder);
-    let found = there.stat()?;
+    let existing_dir =
+        folder.ancestors().find(|ancestor| ancestor.lstat().is_ok()).unwrap_or(folder);
+    let metadata = existing_dir.stat()?;
     // A sticky directory only protects its existing entries.
-    if found.mode() & SHARED != 0 {
-        return Ok(Some(there.to_path_buf()));
+    if metadata.mode() & SHARED != 0 {
+        return Ok(Some(existing_dir.to_path_buf()));
     }
-    find_untrusted_for(there, effective_owner(there, &found))
+    find_untrusted_for(existing_dir, effective_owner(existing_dir, &metadata))
 }
 
-fn find_untrusted_for(path: &Path, own: u32) -> io::Result<Option<PathBuf>> {
+fn find_untrusted_for(path: &Path, trusted_uid: u32) -> io::Result<Option<PathBuf>> {
     // Fails on symlink loops.
     path.realpath()?;
-    let (mut ways, mut seen) = (vec![path.to_path_buf()], BTreeSet::new());
-    while let Some(way) = ways.pop() {
-        for part in way.ancestors() {
-            let found = part.lstat()?;
+
+    let mut pending_paths = vec![path.to_path_buf()];
+    let mut visited = BTreeSet::new();
+    while let Some(current) = pending_paths.pop() {
+        for ancestor in current.ancestors() {
+            let metadata = ancestor.lstat()?;
             // In a sticky directory users cannot replace each other's entries.
-            let shared =
-                found.mode() & SHARED != 0 && !(found.is_dir() && found.mode() & 0o1000 != 0);
-            let is_ours = [0, own].contains(&found.uid());
-            if !is_ours || shared && !found.is_symlink() {
-                return Ok(Some(part.to_path_buf()));
+            let is_shared = metadata.mode() & SHARED != 0
+                && !(metadata.is_dir() && metadata.mode() & 0o1000 != 0);
+            let is_ours = [0, trusted_uid].contains(&metadata.uid());
+            if !is_ours || is_shared && !metadata.is_symlink() {
+                return Ok(Some(ancestor.to_path_buf()));
             }
-            if found.is_symlink() {
-                let mut next = part.with_file_name(part.link_target()?);
-                next.extend(way.strip_prefix(part).unwrap_or(part));
-                ways.extend(seen.insert(next.clone()).then_some(next));
+
+            if metadata.is_symlink() {
+                let mut resolved_path = ancestor.with_file_name(ancestor.link_target()?);
+                resolved_path.extend(current.strip_prefix(ancestor).unwrap_or(ancestor));
+                pending_paths
+                    .extend(visited.insert(resolved_path.clone()).then_some(resolved_path));
             }
         }
     }
     Ok(None)
 }
 
-/// Whether a directory (or its parent, if it does not exist) belongs to `uid`, and is within `inside` if that is given.
+/// Whether a directory (or its parent, if it does not exist) belongs to `uid`, and is within
+/// `inside` if that is given.
 pub fn is_dir_owned_by(folder: &Path, uid: u32, inside: Option<&Path>) -> bool {
-    let there = if folder.lstat().is_ok() { folder } else { parent(folder) };
-    let real = there.realpath();
+    let existing_dir = if folder.lstat().is_ok() { folder } else { parent(folder) };
+    let real_path = existing_dir.realpath();
     let is_inside = inside.is_none_or(|outer| {
-        outer.realpath().is_ok_and(|outer| real.as_ref().is_ok_and(|it| it.starts_with(outer)))
+        outer.realpath().is_ok_and(|outer| real_path.as_ref().is_ok_and(|it| it.starts_with(outer)))
     });
-    let found = there.lstat();
-    is_inside && found.is_ok_and(|found| found.is_dir() && found.uid() == uid)
+    let metadata = existing_dir.lstat();
+    is_inside && metadata.is_ok_and(|metadata| metadata.is_dir() && metadata.uid() == uid)
 }
 
-/// Reads a small file that only we write. `None` if it is missing, or if another user has put something in its place.
+/// Reads a small file that only we write. `None` if it is missing, or if another user has put
+/// something in its place.
 pub fn read_owned_file(path: &Path, bytes_max: u64) -> io::Result<Option<Vec<u8>>> {
-    let found = match path.lstat() {
+    let path_metadata = match path.lstat() {
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
-        found => found?,
+        result => result?,
     };
     let folder = parent(path);
-    if found.uid() != effective_owner(folder, &found) {
+    if path_metadata.uid() != effective_owner(folder, &path_metadata) {
         tracing::warn!(
-            file = %path.display(), user = found.uid(),
+            file = %path.display(), user = path_metadata.uid(),
             "left aside: it belongs to somebody else, who can change that directory"
         );
         return Ok(None);
     }
+
     let file = RealDisk.open_read(path)?;
-    let opened = file.metadata()?;
-    if !opened.is_file() || (opened.dev(), opened.ino()) != (found.dev(), found.ino()) {
+    let file_metadata = file.metadata()?;
+    if !file_metadata.is_file()
+        || (file_metadata.dev(), file_metadata.ino()) != (path_metadata.dev(), path_metadata.ino())
+    {
         return Err(io::Error::other("it is no file, or was replaced just now"));
     }
+
     let mut bytes = Vec::new();
     file.take(bytes_max.saturating_add(1)).read_to_end(&mut bytes)?;
     if bytes.len() as u64 > bytes_max {
@@ -92,19 +105,20 @@ pub fn read_owned_file(path: &Path, bytes_max: u64) -> io::Result<Option<Vec<u8>
     Ok(Some(bytes))
 }
 
-/// Returns the owner that our new files get in a directory. On a network volume that may be `nobody`, even for root. A
-/// test file is created only if `found` is not obviously ours.
-fn effective_owner(folder: &Path, found: &Metadata) -> u32 {
-    let own = rustix::process::geteuid().as_raw();
-    if [0, own].contains(&found.uid()) {
-        return found.uid();
+/// Returns the owner that our new files get in a directory. On a network volume that may be
+/// `nobody`, even for root. A test file is created only if `metadata` is not obviously ours.
+fn effective_owner(folder: &Path, metadata: &Metadata) -> u32 {
+    let euid = rustix::process::geteuid().as_raw();
+    if [0, euid].contains(&metadata.uid()) {
+        return metadata.uid();
     }
-    let trial = folder.join(format!(".grayfin-owner-{}", std::process::id()));
-    let made = RealDisk.create_file(&trial, 0o600).and_then(|file| file.metadata());
+
+    let test_file = folder.join(format!(".grayfin-owner-{}", std::process::id()));
+    let test_metadata = RealDisk.create_file(&test_file, 0o600).and_then(|file| file.metadata());
     // Inconclusive if the file could not be created, or another thread created it meanwhile.
-    let Ok(made) = made else { return own };
-    drop(RealDisk.remove_file(&trial));
-    made.uid()
+    let Ok(test_metadata) = test_metadata else { return euid };
+    drop(RealDisk.remove_file(&test_file));
+    test_metadata.uid()
 }
 
 #[cfg(test)]

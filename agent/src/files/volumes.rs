@@ -29,30 +29,31 @@ pub(crate) struct Mount {
 }
 
 /// Returns the mounts at the mount point that contains a path, bottom first.
-pub(crate) fn containing_mounts<'a>(place: &Path, mounts: &'a [Mount]) -> Vec<&'a Mount> {
-    let place = place.canonicalize().unwrap_or_else(|_| place.to_path_buf());
-    let longest = mounts.iter().map(|it| &it.place).filter(|it| place.starts_with(it)).max();
-    mounts.iter().filter(|it| Some(&it.place) == longest).collect()
+pub(crate) fn containing_mounts<'a>(path: &Path, mounts: &'a [Mount]) -> Vec<&'a Mount> {
+    let path = path.canonicalize().unwrap_or_else(|_| path.to_path_buf());
+    let mount_point = mounts.iter().map(|it| &it.place).filter(|it| path.starts_with(it)).max();
+    mounts.iter().filter(|it| Some(&it.place) == mount_point).collect()
 }
 
-/// Returns the id of the mount that contains a path, for kernels that do not report it per file (before 5.8).
-pub fn mount_id(place: &Path) -> Option<u64> {
-    containing_mounts(place, &read_mounts()).last().map(|it| it.id)
+/// Returns the id of the mount that contains a path, for kernels that do not report it per file
+/// (before 5.8).
+pub fn mount_id(path: &Path) -> Option<u64> {
+    containing_mounts(path, &read_mounts()).last().map(|it| it.id)
 }
 
-/// Lists the mount points under a directory, relative to it. A bind mount from the same file system can only be
-/// detected this way.
+/// Lists the mount points under a directory, relative to it. A bind mount from the same file system
+/// can only be detected this way.
 pub fn nested_mounts(folder: &Path) -> Vec<PathBuf> {
-    let real = folder.canonicalize().unwrap_or_else(|_| folder.to_path_buf());
+    let real_path = folder.canonicalize().unwrap_or_else(|_| folder.to_path_buf());
     let mounts = read_mounts();
-    let below = mounts.iter().filter_map(|it| it.place.strip_prefix(&real).ok());
-    below.filter(|it| !it.as_os_str().is_empty()).map(Path::to_path_buf).collect()
+    let relative_paths = mounts.iter().filter_map(|it| it.place.strip_prefix(&real_path).ok());
+    relative_paths.filter(|it| !it.as_os_str().is_empty()).map(Path::to_path_buf).collect()
 }
 
 /// Whether a path is itself a mount point, which cannot be renamed.
-pub fn is_mount_point(place: &Path) -> bool {
-    let Some((above, name)) = place.parent().zip(place.file_name()) else { return true };
-    nested_mounts(above).iter().any(|mount| mount.as_os_str() == name)
+pub fn is_mount_point(path: &Path) -> bool {
+    let Some((parent, name)) = path.parent().zip(path.file_name()) else { return true };
+    nested_mounts(parent).iter().any(|mount| mount.as_os_str() == name)
 }
 
 /// The mounts of this process. A mount point that is not UTF-8 does not hide the others.
@@ -62,35 +63,35 @@ pub(crate) fn read_mounts() -> Vec<Mount> {
 
 /// Parses `/proc/PID/mountinfo`, skipping lines that it cannot read.
 pub(crate) fn parse_mountinfo(text: &str) -> Vec<Mount> {
-    let one = |line: &str| {
+    let parse_line = |line: &str| {
         let info = MountInfo::from_line(line).ok()?;
-        let option = |(name, value): (String, Option<String>)| match value {
+        let format_option = |(name, value): (String, Option<String>)| match value {
             Some(value) => [name, value].join("="),
             None => name,
         };
-        let mut options: Vec<String> = info.super_options.into_iter().map(option).collect();
+        let mut options: Vec<String> = info.super_options.into_iter().map(format_option).collect();
         options.sort();
         let place = unescape_mount_path(&info.mount_point.to_string_lossy());
         Some(Mount { id: info.mnt_id.try_into().ok()?, place, kind: info.fs_type, options })
     };
-    text.lines().filter_map(one).collect()
+    text.lines().filter_map(parse_line).collect()
 }
 
 /// Parses the mount points in `/etc/fstab`.
 pub(crate) fn parse_fstab(text: &str) -> Vec<PathBuf> {
     let lines = text.lines().map(str::trim).filter(|line| !line.starts_with('#'));
-    let places = lines.filter_map(|line| line.split_ascii_whitespace().nth(1));
-    places.filter(|place| place.starts_with('/')).map(unescape_mount_path).collect()
+    let mount_points = lines.filter_map(|line| line.split_ascii_whitespace().nth(1));
+    mount_points.filter(|path| path.starts_with('/')).map(unescape_mount_path).collect()
 }
 
 /// `mountinfo` and `fstab` escape spaces and the like as `\040`.
 fn unescape_mount_path(text: &str) -> PathBuf {
-    let mut all = text.to_owned();
-    for (code, letter) in [("\\040", " "), ("\\011", "\t"), ("\\134", "\\")] {
-        all = all.replace(code, letter);
+    let mut path = text.to_owned();
+    for (escape, character) in [("\\040", " "), ("\\011", "\t"), ("\\134", "\\")] {
+        path = path.replace(escape, character);
     }
-    let short = all.trim_end_matches('/');
-    PathBuf::from(if short.is_empty() { "/" } else { short })
+    let trimmed = path.trim_end_matches('/');
+    PathBuf::from(if trimmed.is_empty() { "/" } else { trimmed })
 }
 
 /// Network file systems: an unresponsive one would block the search.
@@ -118,13 +119,13 @@ impl DiskSpace {
     /// Queries the file system that holds a path.
     pub fn for_path(path: &Path) -> io::Result<Self> {
         let device = path.stat()?.dev();
-        let all = rustix::fs::statvfs(path)?;
-        let unit = if all.f_frsize == 0 { all.f_bsize } else { all.f_frsize };
+        let stat = rustix::fs::statvfs(path)?;
+        let block_size = if stat.f_frsize == 0 { stat.f_bsize } else { stat.f_frsize };
         Ok(Self {
             device,
             // `f_bavail`: blocks reserved for root are not counted.
-            free_bytes: all.f_bavail.saturating_mul(unit),
-            total_bytes: all.f_blocks.saturating_mul(unit),
+            free_bytes: stat.f_bavail.saturating_mul(block_size),
+            total_bytes: stat.f_blocks.saturating_mul(block_size),
         })
     }
 }
@@ -163,11 +164,12 @@ impl std::fmt::Display for Shortage {
         let needs: Vec<String> = self
             .needs
             .iter()
-            .map(|(what, needed)| format!("{} for the {what}", format_bytes(*needed)))
+            .map(|(purpose, bytes)| format!("{} for the {purpose}", format_bytes(*bytes)))
             .collect();
         write!(
             f,
-            "the volume of `{}` has {} free, but {} are needed and {} must stay free: {} are missing",
+            "the volume of `{}` has {} free, but {} are needed and {} must stay free: {} are \
+             missing",
             self.path.display(),
             format_bytes(self.free_bytes),
             needs.join(" and "),

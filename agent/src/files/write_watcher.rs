@@ -8,8 +8,8 @@ use tokio::{
     runtime::Handle,
 };
 
-/// An inotify watch on the directories of some files: a log may not exist yet, or be rotated. It is only a hint.
-/// Without a free watch or the directory no event comes, so callers also poll.
+/// An inotify watch on the directories of some files: a log may not exist yet, or be rotated. It is
+/// only a hint. Without a free watch or the directory no event comes, so callers also poll.
 #[derive(Debug, Default)]
 pub(crate) struct WriteWatcher(Option<AsyncFd<OwnedFd>>);
 
@@ -18,25 +18,25 @@ impl WriteWatcher {
     pub(crate) fn for_files<'a>(files: impl IntoIterator<Item = &'a Path>) -> Self {
         crate::threads::assert_can_block();
         let folders: BTreeSet<&Path> = files.into_iter().filter_map(Path::parent).collect();
-        let Ok(all) = inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK) else {
+        let Ok(fd) = inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK) else {
             return Self(None);
         };
         for folder in folders {
-            inotify::add_watch(&all, folder, WatchFlags::MODIFY | WatchFlags::ONLYDIR).ok();
+            inotify::add_watch(&fd, folder, WatchFlags::MODIFY | WatchFlags::ONLYDIR).ok();
         }
         #[expect(
             deprecated,
             reason = "its successor is `unsafe`; an `OwnedFd` that is moved in is sound"
         )]
-        Self(AsyncFd::with_interest(all, Interest::READABLE).ok())
+        Self(AsyncFd::with_interest(fd, Interest::READABLE).ok())
     }
 
     /// Waits until something was written since the last call.
     pub(crate) async fn changed(&self) {
         // One wakeup covers all pending events.
-        let read = |all: &OwnedFd| Ok(rustix::io::read(all, &mut [0; 16 << 10])?);
+        let drain_events = |fd: &OwnedFd| Ok(rustix::io::read(fd, &mut [0; 16 << 10])?);
         match &self.0 {
-            Some(all) if all.async_io(Interest::READABLE, read).await.is_ok() => {}
+            Some(fd) if fd.async_io(Interest::READABLE, drain_events).await.is_ok() => {}
             Some(_) | None => std::future::pending().await,
         }
     }
@@ -45,8 +45,8 @@ impl WriteWatcher {
 impl Drop for WriteWatcher {
     /// The kernel takes some milliseconds to remove a watch, and no node should wait for that.
     fn drop(&mut self) {
-        if let Some((all, runtime)) = self.0.take().zip(Handle::try_current().ok()) {
-            runtime.spawn_blocking(move || drop(all));
+        if let Some((fd, runtime)) = self.0.take().zip(Handle::try_current().ok()) {
+            runtime.spawn_blocking(move || drop(fd));
         }
     }
 }

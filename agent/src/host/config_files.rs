@@ -1,8 +1,9 @@
 //! Parses DolphinDB's own configuration files, without assuming more than they say.
 //!
-//! `cluster.nodes`, `controller.cfg`, `agent.cfg`, `cluster.cfg`. In a cluster with Raft the files count only at the
-//! first start; the live configuration comes from the controllers ([`crate::probe`] queries it). The files say which
-//! nodes to query, and which nodes belong to this host.
+//! `cluster.nodes`, `controller.cfg`, `agent.cfg`, `cluster.cfg`. In a cluster with Raft the files
+//! count only at the first start; the live configuration comes from the controllers
+//! ([`crate::probe`] queries it). The files say which nodes to query, and which nodes belong to
+//! this host.
 //!
 //! A line that cannot be parsed is reported with file and line number; the other lines still count.
 
@@ -40,14 +41,15 @@ pub(crate) type ConfigStamp = [Option<(u64, u64, i64, i64)>; 4];
 /// File timestamps have a granularity of some milliseconds.
 const COARSE_S: i64 = 2;
 
-/// Whether a change time (Unix seconds) is old enough that any later change gets a different one. A file written just
-/// after it was read may keep the same timestamp.
+/// Whether a change time (Unix seconds) is old enough that any later change gets a different one. A
+/// file written just after it was read may keep the same timestamp.
 pub(crate) fn is_timestamp_stable(changed_s: i64) -> bool {
     let now_s = i64::try_from(grayfin_proto::clock::system_ms() / 1_000).unwrap_or(i64::MAX);
     changed_s.saturating_add(COARSE_S) < now_s
 }
 
-/// The paths of the configuration files: next to the scripts, unless a running process was given others.
+/// The paths of the configuration files: next to the scripts, unless a running process was given
+/// others.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConfigPaths {
     /// `cluster.nodes`.
@@ -79,16 +81,16 @@ impl ConfigPaths {
     /// Reads the files' change stamp. `chmod` and `chown` count too: they may make a file readable.
     pub(crate) fn stamp(&self) -> ConfigStamp {
         [&self.nodes, &self.controller, &self.ddb_agent, &self.cluster].map(|path| {
-            let found = std::fs::metadata(path).ok();
-            found.map(|m| (m.ino(), m.size(), m.ctime(), m.ctime_nsec()))
+            let metadata = std::fs::metadata(path).ok();
+            metadata.map(|m| (m.ino(), m.size(), m.ctime(), m.ctime_nsec()))
         })
     }
 
     /// Adopts the paths that a process was started with; the others stay.
     pub(crate) fn update_from_process(&mut self, process: &NodeProcess) {
-        let set = |place: &mut PathBuf, told: &Option<PathBuf>| {
-            if let Some(told) = told {
-                place.clone_from(told);
+        let set = |path: &mut PathBuf, argument: &Option<PathBuf>| {
+            if let Some(argument) = argument {
+                path.clone_from(argument);
             }
         };
         match process.role {
@@ -134,42 +136,47 @@ pub struct DdbConfig {
 
 impl DdbConfig {
     /// Reads the files.
-    pub fn load(places: &ConfigPaths) -> Self {
-        let (nodes, in_nodes) = load_nodes(&places.nodes);
-        let (controller_cfg, mut in_controller) = load_properties(&places.controller);
-        let (agent_cfg, mut in_agent) = load_properties(&places.ddb_agent);
-        let (cluster_cfg, in_cluster) = load_properties(&places.cluster);
-        for (path, cfg, bad) in [
-            (&places.controller, &controller_cfg, &mut in_controller),
-            (&places.ddb_agent, &agent_cfg, &mut in_agent),
+    pub fn load(paths: &ConfigPaths) -> Self {
+        let (nodes, nodes_errors) = load_nodes(&paths.nodes);
+        let (controller_cfg, mut controller_errors) = load_properties(&paths.controller);
+        let (agent_cfg, mut agent_errors) = load_properties(&paths.ddb_agent);
+        let (cluster_cfg, cluster_errors) = load_properties(&paths.cluster);
+        for (path, cfg, bad_lines) in [
+            (&paths.controller, &controller_cfg, &mut controller_errors),
+            (&paths.ddb_agent, &agent_cfg, &mut agent_errors),
         ] {
-            if cfg.is_empty() && bad.is_empty() && path.exists() {
-                bad.push(BadLine::unreadable_file(
+            if cfg.is_empty() && bad_lines.is_empty() && path.exists() {
+                bad_lines.push(BadLine::unreadable_file(
                     path,
                     "it is empty: its node would not start".to_owned(),
                 ));
             }
         }
-        let own = |path: &Path, cfg: &Properties, bad: &mut Vec<BadLine>| {
-            let found =
+
+        let local_site = |path: &Path, cfg: &Properties, bad_lines: &mut Vec<BadLine>| {
+            let parsed_site =
                 cfg.get_with_line("localSite").map(|(line, text)| (line, NodeAddress::parse(text)));
-            accept_site(path, found, bad)
+            accept_site(path, parsed_site, bad_lines)
         };
-        let controller = own(&places.controller, &controller_cfg, &mut in_controller);
-        let ddb_agent = own(&places.ddb_agent, &agent_cfg, &mut in_agent);
-        let (first, known_controllers) = parse_sites(&places.ddb_agent, &agent_cfg, &mut in_agent);
-        let ddb_agent = ddb_agent.or(first);
+        let controller = local_site(&paths.controller, &controller_cfg, &mut controller_errors);
+        let ddb_agent = local_site(&paths.ddb_agent, &agent_cfg, &mut agent_errors);
+        let (listed_agent, known_controllers) =
+            parse_sites(&paths.ddb_agent, &agent_cfg, &mut agent_errors);
+        let ddb_agent = ddb_agent.or(listed_agent);
+
         // If the file's own site was parsed, other bad lines do not affect which nodes are local.
-        let unclear = in_nodes
+        let unclear = nodes_errors
             .first()
-            .or_else(|| in_controller.first().filter(|_| controller.is_none()))
-            .or_else(|| in_agent.first().filter(|_| ddb_agent.is_none()))
+            .or_else(|| controller_errors.first().filter(|_| controller.is_none()))
+            .or_else(|| agent_errors.first().filter(|_| ddb_agent.is_none()))
             .cloned();
-        let mut problems = [in_nodes, in_controller, in_agent, in_cluster].concat();
+        let mut problems = [nodes_errors, controller_errors, agent_errors, cluster_errors].concat();
         // Only a controller reads these two.
-        let needed = [&places.nodes, &places.cluster].into_iter().filter(|_| controller.is_some());
-        problems.extend(needed.filter_map(|path| saved_as_txt(path)));
-        let mut configured = Self {
+        let required_files =
+            [&paths.nodes, &paths.cluster].into_iter().filter(|_| controller.is_some());
+        problems.extend(required_files.filter_map(|path| saved_as_txt(path)));
+
+        let mut config = Self {
             nodes,
             controller,
             ddb_agent,
@@ -183,81 +190,88 @@ impl DdbConfig {
             copied: None,
             is_certain: true,
         };
-        ignore_examples(&mut configured, places);
-        configured
+        ignore_examples(&mut config, paths);
+        config
     }
 
     /// Every node that the files name.
     pub fn all_nodes(&self) -> Vec<NodeSpec> {
-        let mut all = match &self.nodes {
+        let mut specs = match &self.nodes {
             Observed::Known(Some(nodes)) => nodes.nodes.clone(),
             Observed::Known(None) | Observed::Unknown(_) => Vec::new(),
         };
         let is_in_sites =
             self.controller.as_ref().is_some_and(|it| self.known_controllers.contains(it));
-        if all.is_empty() && is_in_sites {
-            all.extend(
+        if specs.is_empty() && is_in_sites {
+            specs.extend(
                 self.known_controllers.iter().map(|site| site.to_spec(NodeRole::Controller)),
             );
         }
-        self.add_controllers(&mut all);
+
+        self.add_controllers(&mut specs);
         if let Some(site) = &self.ddb_agent
-            && all.iter().all(|node| node.alias != site.alias)
+            && specs.iter().all(|node| node.alias != site.alias)
         {
-            all.push(site.to_spec(NodeRole::DdbAgent));
+            specs.push(site.to_spec(NodeRole::DdbAgent));
         }
-        all
+        specs
     }
 
-    /// Adds the controllers that a list of nodes lacks: with a single one `cluster.nodes` names none.
-    pub fn add_controllers(&self, all: &mut Vec<NodeSpec>) {
+    /// Adds the controllers that a list of nodes lacks: with a single one `cluster.nodes` names
+    /// none.
+    pub fn add_controllers(&self, nodes: &mut Vec<NodeSpec>) {
         if let Some(site) = &self.controller
-            && all.iter().all(|node| node.alias != site.alias)
+            && nodes.iter().all(|node| node.alias != site.alias)
         {
-            all.push(site.to_spec(NodeRole::Controller));
+            nodes.push(site.to_spec(NodeRole::Controller));
         }
-        if !all.iter().any(|node| node.role == NodeRole::Controller) {
-            all.extend(
+        if !nodes.iter().any(|node| node.role == NodeRole::Controller) {
+            nodes.extend(
                 self.known_controllers.iter().map(|site| site.to_spec(NodeRole::Controller)),
             );
         }
     }
 
-    /// Whether a configured node belongs to this host: it has the address of this host's controller or DolphinDB agent,
-    /// as the file writes it.
-    pub fn is_local(&self, all: &[NodeSpec], spec: &NodeSpec) -> bool {
+    /// Whether a configured node belongs to this host: it has the address of this host's controller
+    /// or DolphinDB agent, as the file writes it.
+    pub fn is_local(&self, nodes: &[NodeSpec], spec: &NodeSpec) -> bool {
         [&self.controller, &self.ddb_agent].into_iter().flatten().any(|site| {
-            let listed = all.iter().find(|node| node.alias == site.alias);
-            spec.address == site.address || listed.is_some_and(|node| node.address == spec.address)
+            let listed_node = nodes.iter().find(|node| node.alias == site.alias);
+            spec.address == site.address
+                || listed_node.is_some_and(|node| node.address == spec.address)
         })
     }
 }
 
-/// A message if the configured nodes show a cluster without high availability. In an HA cluster, `cluster.nodes` and
-/// `sites` of `agent.cfg` name every controller.
+/// A message if the configured nodes show a cluster without high availability. In an HA cluster,
+/// `cluster.nodes` and `sites` of `agent.cfg` name every controller.
 pub fn single_controller_warning(nodes: &[NodeSpec]) -> Option<&'static str> {
     let controllers = nodes.iter().filter(|node| node.role == NodeRole::Controller).count();
     (controllers <= 1 && nodes.len() > controllers).then_some(
-        "by these files the cluster has one DolphinDB controller, and stands still while that is down: Grayfin upgrades clusters with three or more",
+        "by these files the cluster has one DolphinDB controller, and stands still while that is \
+         down: Grayfin upgrades clusters with three or more",
     )
 }
 
-/// A problem if this host has several controllers of one cluster. Each would have its own server directory, and a host
-/// agent manages one directory per cluster.
-pub fn shared_host_problem(own: &[NodeSpec]) -> Option<Problem> {
+/// A problem if this host has several controllers of one cluster. Each would have its own server
+/// directory, and a host agent manages one directory per cluster.
+pub fn shared_host_problem(local_nodes: &[NodeSpec]) -> Option<Problem> {
     let controllers: Vec<&NodeSpec> =
-        own.iter().filter(|node| node.role == NodeRole::Controller).collect();
+        local_nodes.iter().filter(|node| node.role == NodeRole::Controller).collect();
     let aliases: Vec<String> = controllers.iter().map(|it| format!("`{}`", it.alias)).collect();
     let addresses: BTreeSet<&str> = controllers.iter().map(|it| it.address.as_str()).collect();
+
     let detail = if addresses.len() > 1 {
         format!(
-            "`controller.cfg` and `agent.cfg` of this host name different machines ({}), so that it would have several \
-             DolphinDB controllers. If one of these files was copied from another host, correct its `localSite`, or \
-             remove it if its node does not run here",
+            "`controller.cfg` and `agent.cfg` of this host name different machines ({}), so that \
+             it would have several DolphinDB controllers. If one of these files was copied from \
+             another host, correct its `localSite`, or remove it if its node does not run here",
             addresses.into_iter().collect::<Vec<_>>().join(", ")
         )
     } else {
-        "these DolphinDB controllers of one cluster have the same address: Grayfin does not support that; give each controller a machine of its own".to_owned()
+        "these DolphinDB controllers of one cluster have the same address: Grayfin does not \
+         support that; give each controller a machine of its own"
+            .to_owned()
     };
     (aliases.len() > 1).then(|| Problem {
         code: Code::SharedHost,
@@ -268,11 +282,11 @@ pub fn shared_host_problem(own: &[NodeSpec]) -> Option<Problem> {
 
 /// Notepad appends `.txt`, and Windows hides it.
 fn saved_as_txt(path: &Path) -> Option<BadLine> {
-    let saved = path.with_added_extension("txt");
-    (!path.exists() && saved.exists()).then(|| {
+    let txt_path = path.with_added_extension("txt");
+    (!path.exists() && txt_path.exists()).then(|| {
         BadLine::unreadable_file(
             path,
-            format!("it is missing, but `{}` is there: rename that", saved.display()),
+            format!("it is missing, but `{}` is there: rename that", txt_path.display()),
         )
     })
 }
@@ -282,10 +296,11 @@ fn load_nodes(path: &Path) -> (Observed<Option<ConfiguredNodes>>, Vec<BadLine>) 
     match read_config_file(path) {
         Ok(None) => (Observed::Known(None), Vec::new()),
         Ok(Some(text)) => {
-            let (nodes, bad) = ConfiguredNodes::parse_lenient(&path.display().to_string(), &text);
-            (Observed::Known(Some(nodes)), bad)
+            let (nodes, bad_lines) =
+                ConfiguredNodes::parse_lenient(&path.display().to_string(), &text);
+            (Observed::Known(Some(nodes)), bad_lines)
         }
-        Err(unread) => (Observed::Unknown(unread.to_string()), vec![unread]),
+        Err(error) => (Observed::Unknown(error.to_string()), vec![error]),
     }
 }
 
@@ -294,18 +309,18 @@ fn load_properties(path: &Path) -> (Properties, Vec<BadLine>) {
     match read_config_file(path) {
         Ok(None) => (Properties::default(), Vec::new()),
         Ok(Some(text)) => Properties::parse_lenient(&path.display().to_string(), &text),
-        Err(unread) => (Properties::default(), vec![unread]),
+        Err(error) => (Properties::default(), vec![error]),
     }
 }
 
 /// Returns a parsed site, or records its line as bad.
 fn accept_site(
     path: &Path,
-    found: Option<(usize, Result<NodeAddress, String>)>,
-    bad: &mut Vec<BadLine>,
+    parsed_site: Option<(usize, Result<NodeAddress, String>)>,
+    bad_lines: &mut Vec<BadLine>,
 ) -> Option<NodeAddress> {
-    let (line, site) = found?;
-    site.map_err(|why| bad.push(BadLine::new(&path.display().to_string(), line, why))).ok()
+    let (line, site) = parsed_site?;
+    site.map_err(|why| bad_lines.push(BadLine::new(&path.display().to_string(), line, why))).ok()
 }
 
 /// Reads `controllerSite` and `sites` of `agent.cfg`: the DolphinDB agent itself, if `sites` begins
@@ -313,25 +328,28 @@ fn accept_site(
 fn parse_sites(
     path: &Path,
     cfg: &Properties,
-    bad: &mut Vec<BadLine>,
+    bad_lines: &mut Vec<BadLine>,
 ) -> (Option<NodeAddress>, Vec<NodeAddress>) {
-    let listed = cfg.get_with_line("sites").into_iter().flat_map(|(line, sites)| {
+    let listed_sites = cfg.get_with_line("sites").into_iter().flat_map(|(line, sites)| {
         let items = sites.split(',').filter(|item| !item.trim().is_empty());
         items.map(move |item| (line, item, is_controller(item)))
     });
-    let single = cfg.get_with_line("controllerSite").map(|(line, item)| (line, item, true));
-    let (mut own, mut controllers) = (None, Vec::new());
-    for (line, item, controller) in single.into_iter().chain(listed) {
-        let Some(site) = accept_site(path, Some((line, parse_listed_site(item))), bad) else {
+    let controller_site =
+        cfg.get_with_line("controllerSite").map(|(line, item)| (line, item, true));
+
+    let mut ddb_agent = None;
+    let mut controllers = Vec::new();
+    for (line, item, is_controller_site) in controller_site.into_iter().chain(listed_sites) {
+        let Some(site) = accept_site(path, Some((line, parse_listed_site(item))), bad_lines) else {
             continue;
         };
-        if !controller {
-            own = own.or(Some(site));
+        if !is_controller_site {
+            ddb_agent = ddb_agent.or(Some(site));
         } else if !controllers.contains(&site) {
             controllers.push(site);
         }
     }
-    (own, controllers)
+    (ddb_agent, controllers)
 }
 
 /// Parses one item of `sites`. It has at most five parts: more belong to another site.
@@ -366,31 +384,31 @@ fn read_config_file(path: &Path) -> Result<Option<DecodedText>, BadLine> {
 pub struct ConfiguredNodes {
     /// Every node that was parsed, in line order.
     pub nodes: Vec<NodeSpec>,
-    /// SHA-256 over the sorted, trimmed lines without header, blanks and comments. Unknown if a line was invalid: the
-    /// list may lack a node.
+    /// SHA-256 over the sorted, trimmed lines without header, blanks and comments. Unknown if a
+    /// line was invalid: the list may lack a node.
     pub digest: Observed<String>,
 }
 
 impl ConfiguredNodes {
     /// Parses the valid lines of the file, and returns the bad ones too.
     pub fn parse_lenient(file: &str, text: &DecodedText) -> (Self, Vec<BadLine>) {
-        let blank_first = text.text.lines().next().is_none_or(|line| line.trim().is_empty());
+        let starts_blank = text.text.lines().next().is_none_or(|line| line.trim().is_empty());
         let lines = text.text.lines();
-        let (mut read, mut bad) = Self::parse_lines(file, lines, text.guessed);
-        if blank_first {
-            bad.insert(0, BadLine::blank_first_line(file));
+        let (mut nodes, mut bad_lines) = Self::parse_lines(file, lines, text.guessed);
+        if starts_blank {
+            bad_lines.insert(0, BadLine::blank_first_line(file));
         }
-        if let Some(first) = bad.first() {
-            read.digest = Observed::Unknown(first.to_string());
+        if let Some(first) = bad_lines.first() {
+            nodes.digest = Observed::Unknown(first.to_string());
         }
-        (read, bad)
+        (nodes, bad_lines)
     }
 
     /// Parses a file in which every line must be valid.
     pub fn parse(file: &str, text: &str) -> Result<Self, BadLine> {
-        let (read, bad) =
+        let (nodes, bad_lines) =
             Self::parse_lenient(file, &DecodedText { text: text.to_owned(), guessed: false });
-        bad.into_iter().next().map_or(Ok(read), Err)
+        bad_lines.into_iter().next().map_or(Ok(nodes), Err)
     }
 
     /// Parses lines that must all be valid; a header is not required.
@@ -398,8 +416,8 @@ impl ConfiguredNodes {
         file: &str,
         lines: impl Iterator<Item = &'a str>,
     ) -> Result<Self, BadLine> {
-        let (read, bad) = Self::parse_lines(file, lines, false);
-        bad.into_iter().next().map_or(Ok(read), Err)
+        let (nodes, bad_lines) = Self::parse_lines(file, lines, false);
+        bad_lines.into_iter().next().map_or(Ok(nodes), Err)
     }
 
     /// The list that a file with these nodes would give.
@@ -411,63 +429,72 @@ impl ConfiguredNodes {
     fn parse_lines<'a>(
         file: &str,
         lines: impl Iterator<Item = &'a str>,
-        guessed: bool,
+        is_encoding_guessed: bool,
     ) -> (Self, Vec<BadLine>) {
-        let (mut nodes, mut bad): (Vec<NodeSpec>, Vec<BadLine>) = (Vec::new(), Vec::new());
-        let (mut normal, mut aliases, mut first) = (BTreeSet::new(), BTreeSet::new(), true);
-        for (at, line) in lines.enumerate() {
+        let mut nodes: Vec<NodeSpec> = Vec::new();
+        let mut bad_lines: Vec<BadLine> = Vec::new();
+        let mut normalized_lines = BTreeSet::new();
+        let mut aliases = BTreeSet::new();
+        let mut is_first = true;
+        for (index, line) in lines.enumerate() {
             let line = strip_node_comment(line);
             if line.is_empty() {
                 continue;
             }
+
             let fields: Vec<&str> = line.split(',').map(str::trim).collect();
-            let header = std::mem::take(&mut first)
+            let is_header = std::mem::take(&mut is_first)
                 && fields.first().is_some_and(|field| field.eq_ignore_ascii_case("localSite"));
             if fields.iter().skip(1).any(|field| field.matches(':').count() >= 2) {
-                bad.push(BadLine::new(
+                bad_lines.push(BadLine::new(
                     file,
-                    at + 1,
+                    index + 1,
                     "a line break is missing: each node needs a line of its own",
                 ));
                 continue;
             }
-            if header {
+            if is_header {
                 continue;
             }
+
             match parse_node(&fields, &aliases) {
-                Ok(_) if guessed && !line.is_ascii() => bad.push(BadLine::not_utf8(file, at + 1)),
+                Ok(_) if is_encoding_guessed && !line.is_ascii() => {
+                    bad_lines.push(BadLine::not_utf8(file, index + 1));
+                }
                 Ok(node) => {
                     aliases.insert(node.alias.clone());
                     nodes.push(node);
-                    normal.insert(fields.join(",").trim_end_matches(',').to_owned());
+                    normalized_lines.insert(fields.join(",").trim_end_matches(',').to_owned());
                 }
-                Err(why) => bad.push(BadLine::new(file, at + 1, with_hint(&why, line))),
+                Err(why) => bad_lines.push(BadLine::new(file, index + 1, with_hint(&why, line))),
             }
         }
-        if nodes.is_empty() && bad.is_empty() {
-            bad.push(BadLine::new(file, 1, "it names no node"));
+
+        if nodes.is_empty() && bad_lines.is_empty() {
+            bad_lines.push(BadLine::new(file, 1, "it names no node"));
         }
+
         let mut hasher = Hasher::default();
-        for line in normal {
+        for line in normalized_lines {
             hasher.update(line.as_bytes());
             hasher.update(b"\n");
         }
-        (Self { nodes, digest: Observed::Known(hasher.finish()) }, bad)
+        (Self { nodes, digest: Observed::Known(hasher.finish()) }, bad_lines)
     }
 }
 
 /// A line without its comment. No field can hold `//`, so that here it always begins one.
 fn strip_node_comment(line: &str) -> &str {
     let line = strip_comment(line);
-    line.split_once("//").map_or(line, |(said, _)| said).trim_end()
+    line.split_once("//").map_or(line, |(content, _)| content).trim_end()
 }
 
-fn parse_node(fields: &[&str], before: &BTreeSet<NodeAlias>) -> Result<NodeSpec, String> {
-    let field = |at: usize| fields.get(at).copied().unwrap_or_default();
+fn parse_node(fields: &[&str], used_aliases: &BTreeSet<NodeAlias>) -> Result<NodeSpec, String> {
+    let field = |index: usize| fields.get(index).copied().unwrap_or_default();
     let site = NodeAddress::parse(field(0))?;
     let role = parse_role(field(1))
         .ok_or_else(|| format!("{} is not a mode", quote_unless_secret(field(1))))?;
-    if before.contains(&site.alias) {
+    if used_aliases.contains(&site.alias) {
         return Err(format!("the alias `{}` is there twice", site.alias));
     }
     Ok(NodeSpec { compute_group: field(2).to_owned(), ..site.to_spec(role) })
@@ -475,55 +502,59 @@ fn parse_node(fields: &[&str], before: &BTreeSet<NodeAlias>) -> Result<NodeSpec,
 
 // The example files of the vendor's package.
 //
-// They describe a cluster of one machine, `localhost`. Whoever sets up a larger one writes the files
-// that a host needs and leaves the others as they came: `controller.cfg` on a host without a
+// They describe a cluster of one machine, `localhost`. Whoever sets up a larger one writes the
+// files that a host needs and leaves the others as they came: `controller.cfg` on a host without a
 // controller, `agent.cfg` beside a controller that is alone, `cluster.nodes` where only a DolphinDB
 // agent runs. What they name is no node of the cluster.
 
-/// Whether this is the address of the package's example files. No node on another machine can have it.
+/// Whether this is the address of the package's example files. No node on another machine can have
+/// it.
 fn is_example_address(address: &str) -> bool {
     address.eq_ignore_ascii_case("localhost") || address == "127.0.0.1"
 }
 
 /// Ignores the example files if other files describe a cluster of several machines.
-fn ignore_examples(configured: &mut DdbConfig, places: &ConfigPaths) {
-    let real = |site: &NodeAddress| !is_example_address(&site.address);
-    let listed = match &configured.nodes {
+fn ignore_examples(config: &mut DdbConfig, paths: &ConfigPaths) {
+    let is_real = |site: &NodeAddress| !is_example_address(&site.address);
+    let is_list_real = match &config.nodes {
         Observed::Known(Some(nodes)) => {
-            let real = nodes.nodes.iter().any(|node| !is_example_address(&node.address));
+            let has_real_node = nodes.nodes.iter().any(|node| !is_example_address(&node.address));
             // The examples have no bad line, and a bad line might name a real node.
-            (real || nodes.digest.known().is_some()).then_some(real)
+            (has_real_node || nodes.digest.known().is_some()).then_some(has_real_node)
         }
         Observed::Known(None) | Observed::Unknown(_) => None,
     };
-    let by_agent = configured.ddb_agent.iter().chain(&configured.known_controllers).any(real);
-    let by_controller = configured.controller.as_ref().is_some_and(real);
-    let on_one_machine = listed != Some(true) && !by_agent && !by_controller;
-    // Its own `agent.cfg` may give the machine's address, and name the controller as the examples do.
-    let named = by_agent
-        && configured
+
+    let is_agent_real = config.ddb_agent.iter().chain(&config.known_controllers).any(is_real);
+    let is_controller_real = config.controller.as_ref().is_some_and(is_real);
+    let is_single_machine = is_list_real != Some(true) && !is_agent_real && !is_controller_real;
+    // Its own `agent.cfg` may give the machine's address, and name the controller as the examples
+    // do.
+    let uses_example_controller = is_agent_real
+        && config
             .controller
             .as_ref()
-            .is_some_and(|site| !real(site) && configured.known_controllers.contains(site));
-    if on_one_machine || named {
+            .is_some_and(|site| !is_real(site) && config.known_controllers.contains(site));
+    if is_single_machine || uses_example_controller {
         return;
     }
-    let unused = &mut configured.unused;
-    let mut leave_out = |path: &Path| unused.push(path.to_owned());
-    if listed == Some(false) {
-        configured.nodes = Observed::Known(None);
-        leave_out(&places.nodes);
+
+    let unused = &mut config.unused;
+    let mut mark_unused = |path: &Path| unused.push(path.to_owned());
+    if is_list_real == Some(false) {
+        config.nodes = Observed::Known(None);
+        mark_unused(&paths.nodes);
     }
-    if configured.controller.as_ref().is_some_and(|site| !real(site)) {
-        configured.controller = None;
-        configured.controller_cfg = Properties::default();
-        leave_out(&places.controller);
+    if config.controller.as_ref().is_some_and(|site| !is_real(site)) {
+        config.controller = None;
+        config.controller_cfg = Properties::default();
+        mark_unused(&paths.controller);
     }
-    if !by_agent && configured.ddb_agent.is_some() {
-        configured.ddb_agent = None;
-        configured.known_controllers.clear();
-        configured.agent_cfg = Properties::default();
-        leave_out(&places.ddb_agent);
+    if !is_agent_real && config.ddb_agent.is_some() {
+        config.ddb_agent = None;
+        config.known_controllers.clear();
+        config.agent_cfg = Properties::default();
+        mark_unused(&paths.ddb_agent);
     }
 }
 
@@ -539,16 +570,18 @@ pub struct NodeAddress {
 }
 
 impl NodeAddress {
-    /// Parses `host:port:alias`; more parts after them are ignored. So is the node's role where a site has copied its whole
-    /// line of `cluster.nodes`: `localSite=10.0.0.1:8901:agent1,agent`.
+    /// Parses `host:port:alias`; more parts after them are ignored. So is the node's role where a
+    /// site has copied its whole line of `cluster.nodes`:
+    /// `localSite=10.0.0.1:8901:agent1,agent`.
     pub fn parse(text: &str) -> Result<Self, String> {
-        let copied = text.rsplit_once(',').filter(|(_, word)| parse_role(word).is_some());
-        let site = copied.map_or(text, |(site, _)| site);
+        let site_and_role = text.rsplit_once(',').filter(|(_, role)| parse_role(role).is_some());
+        let site = site_and_role.map_or(text, |(site, _)| site);
         let mut parts = site.trim().split(':').map(str::trim);
         let (Some(address), Some(port), Some(alias)) = (parts.next(), parts.next(), parts.next())
         else {
             return Err(format!("{} is not host:port:alias", quote_unless_secret(text)));
         };
+
         if address.is_empty() {
             return Err(format!("{} has no host", quote_unless_secret(text)));
         }
@@ -558,6 +591,7 @@ impl NodeAddress {
                 quote_unless_secret(address)
             ));
         }
+
         let port = port.parse().ok().filter(|port| *port != 0);
         let port = port.ok_or_else(|| format!("{} has no port", quote_unless_secret(text)))?;
         let alias = NodeAlias::new(alias).map_err(|_| {
@@ -625,7 +659,8 @@ impl BadLine {
     }
 
     fn not_utf8(file: &str, line: usize) -> Self {
-        let why = "it has letters that are not UTF-8, so that they may be read as others: save the file as UTF-8";
+        let why = "it has letters that are not UTF-8, so that they may be read as others: save \
+                   the file as UTF-8";
         Self::new(file, line, why)
     }
 
@@ -642,7 +677,8 @@ impl BadLine {
     }
 }
 
-/// Whether the value of a key must be redacted: `s3SecretAccessKey`, `clusterReplicationExecutionPassword`.
+/// Whether the value of a key must be redacted: `s3SecretAccessKey`,
+/// `clusterReplicationExecutionPassword`.
 pub fn is_secret(key: &str) -> bool {
     let key = key.to_ascii_lowercase();
     key.contains("secret") || key.contains("accesskey") || key.ends_with("password")
@@ -661,29 +697,31 @@ fn quote_unless_secret(text: &str) -> String {
 
 /// Strips a comment and trims the rest.
 ///
-/// `//` or `#` starts a comment at the start of a line or after whitespace. After a number or a site it also does
-/// without whitespace; elsewhere it belongs to the value: `file:///disk1`, `/disk1//data`.
+/// `//` or `#` starts a comment at the start of a line or after whitespace. After a number or a
+/// site it also does without whitespace; elsewhere it belongs to the value: `file:///disk1`, `/disk1//data`.
 fn strip_comment(line: &str) -> &str {
     let line = line.trim();
-    let begins = |at: usize| {
-        let before = line.get(..at).unwrap_or_default();
+    let starts_comment = |index: usize| {
+        let before = line.get(..index).unwrap_or_default();
         let value = before.rsplit_once('=').map_or(before, |(_, value)| value).trim();
         before.ends_with(char::is_whitespace)
             || before.is_empty()
             || value.parse::<f64>().is_ok()
             || NodeAddress::parse(value).is_ok()
     };
-    let marks = line.char_indices().filter(|(at, letter)| {
-        *letter == '#' || line.get(*at..).is_some_and(|rest| rest.starts_with("//"))
+
+    let marks = line.char_indices().filter(|(index, letter)| {
+        *letter == '#' || line.get(*index..).is_some_and(|rest| rest.starts_with("//"))
     });
-    let comment = marks.map(|(at, _)| at).find(|at| begins(*at));
-    comment.and_then(|at| line.get(..at)).unwrap_or(line).trim_end()
+    let comment_start = marks.map(|(index, _)| index).find(|index| starts_comment(*index));
+    comment_start.and_then(|index| line.get(..index)).unwrap_or(line).trim_end()
 }
 
 // Files copied from another host.
 //
-// A new host is often cloned from an old one: its whole directory is copied, and only the file of the node that will
-// run there is rewritten. The others still name the old host, whose nodes are not here.
+// A new host is often cloned from an old one: its whole directory is copied, and only the file of
+// the node that will run there is rewritten. The others still name the old host, whose nodes are
+// not here.
 
 /// The controller and DolphinDB agent whose processes were seen here, each with its site if known.
 pub(crate) type SeenSites = BTreeMap<NodeRole, Option<NodeAddress>>;
@@ -706,73 +744,79 @@ impl fmt::Display for ForeignConfig {
 /// Whether an address belongs to this machine; `None` if that cannot be determined now.
 pub(crate) fn is_local_address(address: &str) -> Option<bool> {
     // Only an address of this machine can be bound. Nothing is sent.
-    let bound = |place| match UdpSocket::bind(place) {
+    let can_bind = |socket_address| match UdpSocket::bind(socket_address) {
         Ok(_) => Some(true),
         Err(error) if error.kind() == ErrorKind::AddrNotAvailable => Some(false),
         Err(_) => None,
     };
-    let found: Vec<Option<bool>> = (address, 0).to_socket_addrs().ok()?.map(bound).collect();
-    if found.contains(&Some(true)) {
+    let results: Vec<Option<bool>> = (address, 0).to_socket_addrs().ok()?.map(can_bind).collect();
+    if results.contains(&Some(true)) {
         return Some(true);
     }
-    (!found.is_empty() && !found.contains(&None)).then_some(false)
+    (!results.is_empty() && !results.contains(&None)).then_some(false)
 }
 
 impl DdbConfig {
-    /// Trusts the processes that were seen. Ignores a file whose node was not seen, if its address is another machine's
-    /// and the other file belongs to this one. In doubt the file counts: nodes of this host that are currently down
-    /// still belong to it.
+    /// Trusts the processes that were seen. Ignores a file whose node was not seen, if its address
+    /// is another machine's and the other file belongs to this one. In doubt the file counts:
+    /// nodes of this host that are currently down still belong to it.
     pub(crate) fn reconcile_with_processes(
         &mut self,
-        places: &ConfigPaths,
-        seen: &SeenSites,
-        is_here: &dyn Fn(&str) -> Option<bool>,
+        paths: &ConfigPaths,
+        process_sites: &SeenSites,
+        is_local: &dyn Fn(&str) -> Option<bool>,
     ) {
-        for (role, own) in [
+        for (role, local_site) in [
             (NodeRole::Controller, &mut self.controller),
             (NodeRole::DdbAgent, &mut self.ddb_agent),
         ] {
-            if let Some(Some(site)) = seen.get(&role) {
-                *own = Some(site.clone());
+            if let Some(Some(site)) = process_sites.get(&role) {
+                *local_site = Some(site.clone());
             }
         }
+
         let (Some(controller), Some(agent)) = (&self.controller, &self.ddb_agent) else { return };
-        let (controller, agent) = (self.address_of(controller), self.address_of(agent));
+        let controller = self.address_of(controller);
+        let agent = self.address_of(agent);
         if controller == agent {
             return;
         }
-        let asked = Cell::new(true);
-        let is_here = |address: &str| {
-            let told = is_here(address);
-            asked.set(asked.get() && told.is_some());
-            told
+
+        let is_certain = Cell::new(true);
+        let is_local = |address: &str| {
+            let result = is_local(address);
+            is_certain.set(is_certain.get() && result.is_some());
+            result
         };
-        let is_anothers = |role, own: &str, other_role, other: &str| {
-            !seen.contains_key(&role)
-                && is_here(own) == Some(false)
-                && (seen.contains_key(&other_role) || is_here(other) == Some(true))
+        let is_foreign = |role, address: &str, other_role, other_address: &str| {
+            !process_sites.contains_key(&role)
+                && is_local(address) == Some(false)
+                && (process_sites.contains_key(&other_role)
+                    || is_local(other_address) == Some(true))
         };
-        if is_anothers(NodeRole::Controller, &controller, NodeRole::DdbAgent, &agent) {
+
+        if is_foreign(NodeRole::Controller, &controller, NodeRole::DdbAgent, &agent) {
             self.controller = None;
             self.controller_cfg = Properties::default();
             self.copied =
-                Some(ForeignConfig { file: places.controller.clone(), address: controller });
-        } else if is_anothers(NodeRole::DdbAgent, &agent, NodeRole::Controller, &controller) {
+                Some(ForeignConfig { file: paths.controller.clone(), address: controller });
+        } else if is_foreign(NodeRole::DdbAgent, &agent, NodeRole::Controller, &controller) {
             // The controllers that the file names still belong to the cluster.
             self.ddb_agent = None;
             self.agent_cfg = Properties::default();
-            self.copied = Some(ForeignConfig { file: places.ddb_agent.clone(), address: agent });
+            self.copied = Some(ForeignConfig { file: paths.ddb_agent.clone(), address: agent });
         }
-        self.is_certain = asked.get();
+        self.is_certain = is_certain.get();
     }
 
-    /// The address of a node in `cluster.nodes`, which the cluster uses; else the one that its own file gives.
+    /// The address of a node in `cluster.nodes`, which the cluster uses; else the one that its own
+    /// file gives.
     fn address_of(&self, site: &NodeAddress) -> String {
-        let listed = match &self.nodes {
+        let listed_node = match &self.nodes {
             Observed::Known(Some(nodes)) => nodes.nodes.iter().find(|it| it.alias == site.alias),
             Observed::Known(None) | Observed::Unknown(_) => None,
         };
-        listed.map_or_else(|| site.address.clone(), |node| node.address.clone())
+        listed_node.map_or_else(|| site.address.clone(), |node| node.address.clone())
     }
 }
 

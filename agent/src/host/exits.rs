@@ -41,31 +41,36 @@ pub(crate) struct ExitWatcher(Mutex<HashMap<NodeAlias, NodeHistory>>);
 
 impl ExitWatcher {
     /// Blocks when the process has changed.
-    pub(crate) fn observe(&self, node: &NodeAlias, state: ProcessState, answers: bool, log: &Path) {
+    pub(crate) fn observe(
+        &self,
+        node: &NodeAlias,
+        state: ProcessState,
+        is_answering: bool,
+        log: &Path,
+    ) {
         let process = match state {
             ProcessState::Running(process) => Some(process),
             ProcessState::Absent => None,
             ProcessState::Unknown(_) => return,
         };
         let key = |it: &ProcessIdentity| (it.pid, it.start_ticks);
-        let before = self.0.lock().get(node).and_then(|it| it.running.clone());
-        if before.as_ref().map(|it| key(&it.identity)) == process.as_ref().map(key) {
+        let previous = self.0.lock().get(node).and_then(|it| it.running.clone());
+        if previous.as_ref().map(|it| key(&it.identity)) == process.as_ref().map(key) {
             if let Some(running) = self.0.lock().get_mut(node).and_then(|it| it.running.as_mut()) {
-                running.has_answered |= answers;
+                running.has_answered |= is_answering;
             }
             return;
         }
 
-        let clean_exit = match before {
-            Some(ended) => {
-                (was_stopped_cleanly(log, &ended) == Some(true)).then_some(ended.identity)
-            }
+        let clean_exit = match previous {
+            Some(exited_process) => (was_stopped_cleanly(log, &exited_process) == Some(true))
+                .then_some(exited_process.identity),
             None => self.clean_exit(node),
         };
         let running = process.map(|identity| RunningProcess {
             identity,
             log_end: LogPosition::end_of(log).ok().flatten(),
-            has_answered: answers,
+            has_answered: is_answering,
         });
         self.0.lock().insert(node.clone(), NodeHistory { running, clean_exit });
     }
@@ -79,20 +84,25 @@ impl ExitWatcher {
 /// `None` if the log cannot be read.
 fn was_stopped_cleanly(log: &Path, process: &RunningProcess) -> Option<bool> {
     let end = LogPosition::end_of(log).ok()??;
-    let from = end.bytes.saturating_sub(SEARCH_BYTES);
+    let read_offset = end.bytes.saturating_sub(SEARCH_BYTES);
     let mut file = open_file(log).ok()?;
     let mut bytes = Vec::new();
-    file.seek(SeekFrom::Start(from)).ok()?;
+    file.seek(SeekFrom::Start(read_offset)).ok()?;
     file.take(SEARCH_BYTES).read_to_end(&mut bytes).ok()?;
 
     // After a rotation, all of the file is newer.
-    let since = process.log_end?;
-    let first = if end.file == since.file && end.bytes >= since.bytes { since.bytes } else { 0 };
-    let (older, newer) = bytes.split_at_checked(first.saturating_sub(from).try_into().ok()?)?;
+    let initial_end = process.log_end?;
+    let process_offset = if end.file == initial_end.file && end.bytes >= initial_end.bytes {
+        initial_end.bytes
+    } else {
+        0
+    };
+    let (older, newer) =
+        bytes.split_at_checked(process_offset.saturating_sub(read_offset).try_into().ok()?)?;
     let [older, newer] = [older, newer].map(String::from_utf8_lossy);
-    let Some(shutdown) = newer.lines().position(is_shutdown) else { return Some(false) };
+    let Some(shutdown_index) = newer.lines().position(is_shutdown) else { return Some(false) };
 
-    let lines = Vec::from_iter(older.lines().chain(newer.lines().take(shutdown)));
+    let lines = Vec::from_iter(older.lines().chain(newer.lines().take(shutdown_index)));
     Some(process.has_answered || find_start_error(&lines, None).is_none())
 }
 

@@ -1,7 +1,8 @@
 //! Finds the home directory that a node's default paths are relative to.
 //!
-//! The vendor's documentation is inconsistent on whether `getHomeDir()` ends with the node's alias. The contents of a
-//! backup depend on it, so the disk decides: the home is the candidate that holds the node's metadata.
+//! The vendor's documentation is inconsistent on whether `getHomeDir()` ends with the node's alias.
+//! The contents of a backup depend on it, so the disk decides: the home is the candidate that holds
+//! the node's metadata.
 
 use std::path::{Path, PathBuf};
 
@@ -10,31 +11,38 @@ use crate::{
     host::state_dirs::{NodeSource, required_dirs},
 };
 
-/// Returns the node with the home that holds its metadata. If no candidate does, the reported home stays, and the
-/// checks name what is missing. `started_in` is the `-home` of its process. Blocks.
-pub(crate) fn resolve_home(told: NodeSource, started_in: Option<PathBuf>) -> NodeSource {
+/// Returns the node with the home that holds its metadata. If no candidate does, the reported home
+/// stays, and the checks name what is missing. `process_home` is the `-home` of its process.
+/// Blocks.
+pub(crate) fn resolve_home(reported_node: NodeSource, process_home: Option<PathBuf>) -> NodeSource {
     let has_metadata =
         |node: &NodeSource| required_dirs(node).iter().all(|folder| folder.is_directory());
-    if has_metadata(&told) {
-        return told;
+    if has_metadata(&reported_node) {
+        return reported_node;
     }
-    let alias = told.spec.alias.as_str();
-    let above = told.home.parent().filter(|_| told.home.ends_with(alias)).map(Path::to_owned);
-    let candidates = [above, Some(told.home.join(alias)), started_in].into_iter().flatten();
-    let found = candidates.map(|home| with_home(&told, home)).find(has_metadata);
-    found.unwrap_or(told)
+
+    let alias = reported_node.spec.alias.as_str();
+    let parent = reported_node
+        .home
+        .parent()
+        .filter(|_| reported_node.home.ends_with(alias))
+        .map(Path::to_owned);
+    let candidates =
+        [parent, Some(reported_node.home.join(alias)), process_home].into_iter().flatten();
+    let resolved_node = candidates.map(|home| with_home(&reported_node, home)).find(has_metadata);
+    resolved_node.unwrap_or(reported_node)
 }
 
 /// Gives a node another home. Configured directories that exist under the old one stay there.
-fn with_home(told: &NodeSource, home: PathBuf) -> NodeSource {
-    let mut config = told.config.clone();
+fn with_home(node: &NodeSource, home: PathBuf) -> NodeSource {
+    let mut config = node.config.clone();
     for (_, value) in config.iter_mut().filter(|(key, _)| key.ends_with("Dir")) {
-        let folder = told.home.join(&*value);
+        let folder = node.home.join(&*value);
         if folder.is_directory() {
             *value = folder.display().to_string();
         }
     }
-    NodeSource { spec: told.spec.clone(), home, config }
+    NodeSource { spec: node.spec.clone(), home, config }
 }
 
 #[cfg(test)]

@@ -1,4 +1,5 @@
-//! Node logs: the last error or line of a node, and the marker that shows that a controller has started.
+//! Node logs: the last error or line of a node, and the marker that shows that a controller has
+//! started.
 
 use std::{
     collections::HashMap,
@@ -19,8 +20,9 @@ use crate::{files::open_file, host::started_ms, process};
 
 // The last lines of a node's log, with secrets redacted.
 //
-// An operator who reads that a node did not start should not have to search for the reason on another machine. But logs
-// quote scripts and settings, and messages go to operators, events and other logs.
+// An operator who reads that a node did not start should not have to search for the reason on
+// another machine. But logs quote scripts and settings, and messages go to operators, events and
+// other logs.
 
 /// How much of a log's end is read: a fatal error is followed by a few lines, or a stack trace.
 const TAIL_BYTES: u64 = 64 << 10;
@@ -41,7 +43,8 @@ pub const IN_ORDER: &str = "MainServer shutdown";
 /// A secret may follow these words.
 const SECRETS: [&str; 8] =
     ["password", "passwd", "pwd", "secret", "accesskey", "passphrase", "credential", "privatekey"];
-/// Phrases after such a word that show that no secret follows: they explain why an account cannot start a node.
+/// Phrases after such a word that show that no secret follows: they explain why an account cannot
+/// start a node.
 const SPOKEN_OF: [&str; 6] =
     ["has expired", "expired", "is expired", "immediately", "must be changed", "is locked"];
 /// The arguments of these functions may be secrets.
@@ -62,32 +65,32 @@ impl fmt::Display for LogLine {
     }
 }
 
-/// Returns the last error that a node logged since `since_ms` (Unix milliseconds). Without a start time, the last lines
-/// before it fell silent count. After a clean stop, returns the shutdown line.
+/// Returns the last error that a node logged since `since_ms` (Unix milliseconds). Without a start
+/// time, the last lines before it fell silent count. After a clean stop, returns the shutdown line.
 pub fn last_error(log: &Path, since_ms: Option<i64>) -> Option<LogLine> {
     let text = read_tail(log)?;
     let lines = non_blank_lines(&text);
-    let since_ms = since_ms.map(|at| to_log_time(log, at));
+    let since_ms = since_ms.map(|time_ms| to_log_time(log, time_ms));
     let since_ms = since_ms.or_else(|| Some(last_timestamp(&lines)? - NEAR_END_MS));
 
     let line = match lines.split_last()? {
-        (last, before) if is_shutdown(last) => {
+        (last, earlier_lines) if is_shutdown(last) => {
             let end_ms = last_timestamp(&lines);
             if !is_since(end_ms, since_ms) {
                 return None;
             }
-            find_start_error(before, since_ms).unwrap_or(last)
+            find_start_error(earlier_lines, since_ms).unwrap_or(last)
         }
-        _ => find_last_error(&lines).filter(|(at, _)| is_since(*at, since_ms))?.1,
+        _ => find_last_error(&lines).filter(|(time_ms, _)| is_since(*time_ms, since_ms))?.1,
     };
     Some(quote_line(log, line))
 }
 
 /// Returns the error that a process exited with: one of its own, and near the end of its log.
 pub fn last_exit_error(log: &Path, started_ms: Option<i64>) -> Option<LogLine> {
-    let near_end = last_error(log, None)?;
+    let final_error = last_error(log, None)?;
     // The last start may be later than that of the last process that was seen.
-    last_error(log, started_ms).map(|_| near_end)
+    last_error(log, started_ms).map(|_| final_error)
 }
 
 /// Whether a node logged an error or its shutdown, certainly later than `moment_ms`.
@@ -100,7 +103,7 @@ pub fn has_failed_since(log: &Path, moment_ms: i64) -> bool {
     let failed_ms = if lines.last().is_some_and(|line| is_shutdown(line)) {
         last_timestamp(&lines)
     } else {
-        find_last_error(&lines).and_then(|(at, _)| at)
+        find_last_error(&lines).and_then(|(time_ms, _)| time_ms)
     };
     failed_ms.is_some() && is_since(failed_ms, Some(since_ms))
 }
@@ -116,14 +119,16 @@ pub(crate) fn is_shutdown(line: &str) -> bool {
     line.split_once("> :").is_some_and(|(_, text)| text.trim_start().starts_with(IN_ORDER))
 }
 
-/// The cause of a failed start, in the lines before a shutdown line. `None` if the process had started, or was stopped.
+/// The cause of a failed start, in the lines before a shutdown line. `None` if the process had
+/// started, or was stopped.
 pub(crate) fn find_start_error<'a>(lines: &[&'a str], since_ms: Option<i64>) -> Option<&'a str> {
     let since_ms = since_ms.or_else(|| Some(last_timestamp(lines)? - NEAR_END_MS));
-    let is_own = |line: &&str| !is_shutdown(line) && is_since(parse_timestamp_ms(line), since_ms);
-    let mut own_lines = lines.iter().copied().rev().take_while(is_own);
+    let is_same_run =
+        |line: &&str| !is_shutdown(line) && is_since(parse_timestamp_ms(line), since_ms);
+    let mut run_lines = lines.iter().copied().rev().take_while(is_same_run);
 
-    let is_clean_stop = own_lines.clone().any(|line| is_marker(line) || line.contains(SIGNAL));
-    own_lines.find(|line| !is_clean_stop && is_error(line))
+    let is_clean_stop = run_lines.clone().any(|line| is_marker(line) || line.contains(SIGNAL));
+    run_lines.find(|line| !is_clean_stop && is_error(line))
 }
 
 /// Returns the last line that a node logged since `since_ms`: what it is doing.
@@ -131,31 +136,33 @@ pub fn last_line(log: &Path, since_ms: Option<i64>) -> Option<LogLine> {
     let text = read_tail(log)?;
     let lines = non_blank_lines(&text);
     let line = lines.last()?;
-    let since_ms = since_ms.map(|at| to_log_time(log, at));
+    let since_ms = since_ms.map(|time_ms| to_log_time(log, time_ms));
     is_since(last_timestamp(&lines), since_ms).then(|| quote_line(log, line))
 }
 
 /// A file's mtime in Unix milliseconds.
 pub fn mtime_ms(file: &Path) -> Option<i64> {
-    let written = std::fs::metadata(file).ok()?.modified().ok()?;
-    i64::try_from(written.duration_since(SystemTime::UNIX_EPOCH).ok()?.as_millis()).ok()
+    let mtime = std::fs::metadata(file).ok()?.modified().ok()?;
+    i64::try_from(mtime.duration_since(SystemTime::UNIX_EPOCH).ok()?.as_millis()).ok()
 }
 
 /// Converts a time to the log's clock: the node may have its own time zone.
 pub fn to_log_time(log: &Path, moment_ms: i64) -> i64 {
-    let last = read_tail(log).and_then(|text| last_timestamp(&non_blank_lines(&text)));
-    let behind = mtime_ms(log).zip(last).map(|(at, last)| zone_offset_ms(at, last));
-    moment_ms.saturating_sub(behind.unwrap_or_default())
+    let last_line_ms = read_tail(log).and_then(|text| last_timestamp(&non_blank_lines(&text)));
+    let offset_ms = mtime_ms(log)
+        .zip(last_line_ms)
+        .map(|(written_ms, line_ms)| zone_offset_ms(written_ms, line_ms));
+    moment_ms.saturating_sub(offset_ms.unwrap_or_default())
 }
 
 /// The last error of the newest process, with its time.
 fn find_last_error<'a>(lines: &[&'a str]) -> Option<(Option<i64>, &'a str)> {
-    let at = lines.iter().rposition(|line| is_error(line))?;
+    let index = lines.iter().rposition(|line| is_error(line))?;
     // What precedes a clean shutdown is from an earlier process.
-    if lines.get(at..)?.iter().any(|line| is_shutdown(line)) {
+    if lines.get(index..)?.iter().any(|line| is_shutdown(line)) {
         return None;
     }
-    Some((last_timestamp(lines.get(..=at)?), lines.get(at).copied()?))
+    Some((last_timestamp(lines.get(..=index)?), lines.get(index).copied()?))
 }
 
 /// The last timestamp in these lines: a stack trace has that of the line above it.
@@ -164,21 +171,22 @@ fn last_timestamp(lines: &[&str]) -> Option<i64> {
 }
 
 /// Lines without a time are judged by the file as a whole.
-fn is_since(at: Option<i64>, since_ms: Option<i64>) -> bool {
-    let (Some(at), Some(since)) = (at, since_ms) else { return true };
-    at.saturating_add(FILE_SLACK_MS) >= since
+fn is_since(time_ms: Option<i64>, since_ms: Option<i64>) -> bool {
+    let (Some(time_ms), Some(since_ms)) = (time_ms, since_ms) else { return true };
+    time_ms.saturating_add(FILE_SLACK_MS) >= since_ms
 }
 
 /// Reads the end of a log, starting at a line boundary.
 fn read_tail(log: &Path) -> Option<String> {
     let mut file = open_file(log).ok()?;
     let metadata = file.metadata().ok().filter(std::fs::Metadata::is_file)?;
-    let from = metadata.len().saturating_sub(TAIL_BYTES);
-    file.seek(SeekFrom::Start(from)).ok()?;
+    let offset = metadata.len().saturating_sub(TAIL_BYTES);
+    file.seek(SeekFrom::Start(offset)).ok()?;
     let mut bytes = Vec::new();
     file.take(TAIL_BYTES).read_to_end(&mut bytes).ok()?;
+
     let text = documents::decode(&bytes).text;
-    if from == 0 {
+    if offset == 0 {
         return Some(text);
     }
     text.split_once('\n').map(|(_, rest)| rest.to_owned())
@@ -189,8 +197,8 @@ fn non_blank_lines(text: &str) -> Vec<&str> {
 }
 
 fn quote_line(log: &Path, line: &str) -> LogLine {
-    let plain: String = line.chars().filter(|letter| !letter.is_control()).collect();
-    let masked = redact_secrets(plain.trim());
+    let printable: String = line.chars().filter(|letter| !letter.is_control()).collect();
+    let masked = redact_secrets(printable.trim());
     let mut line: String = masked.chars().take(SHOWN_MAX).collect();
     if line.len() < masked.len() {
         line.push('…');
@@ -198,44 +206,57 @@ fn quote_line(log: &Path, line: &str) -> LogLine {
     LogLine { file: log.to_path_buf(), line }
 }
 
-/// Truncates a line where a secret may begin. The rest may be useful, but the end of a secret cannot be detected.
+/// Truncates a line where a secret may begin. The rest may be useful, but the end of a secret
+/// cannot be detected.
 pub fn redact_secrets(line: &str) -> String {
     // The same length in bytes as the line.
     let lower = line.to_ascii_lowercase();
-    let words = SECRETS.iter().chain(&CALLS);
-    let is_told = |end: &usize| {
+    let keywords = SECRETS.iter().chain(&CALLS);
+    let may_precede_secret = |end: &usize| {
         let rest = lower.get(*end..).unwrap_or_default().trim_start();
-        !SPOKEN_OF.iter().any(|words| rest.starts_with(words))
+        !SPOKEN_OF.iter().any(|phrase| rest.starts_with(phrase))
     };
-    let words = words
-        .filter_map(|word| lower.match_indices(word).map(|(at, _)| at + word.len()).find(is_told));
+    let keyword_ends = keywords.filter_map(|keyword| {
+        lower
+            .match_indices(keyword)
+            .map(|(index, _)| index + keyword.len())
+            .find(may_precede_secret)
+    });
+
     // `https://user:password@host`
-    let address = lower.find("://").filter(|at| {
-        let rest = lower.get(at + 3..).unwrap_or_default();
+    let scheme_end = lower.find("://").filter(|index| {
+        let rest = lower.get(index + 3..).unwrap_or_default();
         rest.split([' ', '/']).next().is_some_and(|host| host.contains('@'))
     });
-    match words.chain(address.map(|at| at + 3)).min().and_then(|at| line.get(..at)) {
-        Some(shown) if shown.len() < line.len() => format!("{shown} (the rest is hidden)"),
+
+    match keyword_ends
+        .chain(scheme_end.map(|index| index + 3))
+        .min()
+        .and_then(|index| line.get(..index))
+    {
+        Some(prefix) if prefix.len() < line.len() => format!("{prefix} (the rest is hidden)"),
         Some(_) | None => line.to_owned(),
     }
 }
 
-// The start marker in a controller's log. The log is followed by inode and offset, so that each byte is read once.
+// The start marker in a controller's log. The log is followed by inode and offset, so that each
+// byte is read once.
 //
-// A marker counts only if the current process wrote it. Its timestamp is compared with the process's start; a line
-// without one counts if it was appended while the process was being followed. A host agent that starts later searches
-// the earlier output for the start (`past`).
+// A marker counts only if the current process wrote it. Its timestamp is compared with the
+// process's start; a line without one counts if it was appended while the process was being
+// followed. A host agent that starts later searches the earlier output for the start (`past`).
 //
-// The process's start time is derived from the current clock, its lines carry the clock at the time of writing. If the
-// clock was set forward in between, as after a boot, the lines seem older than the process. So anything appended since
-// a scan of the same process belongs to it, whatever its timestamp.
+// The process's start time is derived from the current clock, its lines carry the clock at the time
+// of writing. If the clock was set forward in between, as after a boot, the lines seem older than
+// the process. So anything appended since a scan of the same process belongs to it, whatever its
+// timestamp.
 
 /// The most bytes read in one scan, to keep probes cheap; the next scan continues.
 const LOOK_BYTES: u64 = 64 << 20;
 /// Slack between the kernel's tick count and the log's wall clock.
 const TICK_SLACK_MS: i64 = 1000;
-/// A process that has run this long has finished starting, even if the log of its start was removed or has wrong
-/// timestamps. Nothing is read for it: its logs may have many gigabytes.
+/// A process that has run this long has finished starting, even if the log of its start was removed
+/// or has wrong timestamps. Nothing is read for it: its logs may have many gigabytes.
 const LONG_UP_MS: i64 = 24 * 60 * 60 * 1000;
 
 /// A process that has run this long without writing to a log does not use that log.
@@ -260,7 +281,9 @@ impl LogPosition {
     /// The current end of a log; `None` if it does not exist.
     pub fn end_of(log: &Path) -> std::io::Result<Option<Self>> {
         match std::fs::metadata(log) {
-            Ok(m) => Ok(Some(Self { file: (m.dev(), m.ino()), bytes: m.size() })),
+            Ok(metadata) => {
+                Ok(Some(Self { file: (metadata.dev(), metadata.ino()), bytes: metadata.size() }))
+            }
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(error),
         }
@@ -273,13 +296,13 @@ struct LogCursor {
     pid: u32,
     start_ticks: u64,
     position: LogPosition,
-    found: bool,
+    has_marker: bool,
     /// The log was followed from before this process started, or its lines reach back that far.
-    complete: bool,
+    covers_start: bool,
     /// There is unread data after the position.
-    behind: bool,
+    has_unread: bool,
     /// The last, unfinished line.
-    rest: Vec<u8>,
+    partial_line: Vec<u8>,
 }
 
 impl LogCursor {
@@ -295,8 +318,8 @@ pub struct LogFollower {
 }
 
 impl LogFollower {
-    /// Searches for the start marker of a process. Blocks while it reads what was appended since the last scan; once
-    /// the marker is found, nothing more is read.
+    /// Searches for the start marker of a process. Blocks while it reads what was appended since
+    /// the last scan; once the marker is found, nothing more is read.
     pub fn scan(&self, alias: &NodeAlias, process: &ProcessIdentity, log: &Path) -> Observed<bool> {
         if self.is_found(alias, process) {
             return Observed::Known(true);
@@ -310,7 +333,8 @@ impl LogFollower {
 
     fn is_found(&self, alias: &NodeAlias, process: &ProcessIdentity) -> bool {
         let logs = self.logs.lock();
-        logs.get(alias).is_some_and(|(_, follow)| follow.found && follow.is_for_process(process))
+        logs.get(alias)
+            .is_some_and(|(_, cursor)| cursor.has_marker && cursor.is_for_process(process))
     }
 
     /// `started_ms` is when the process started, in milliseconds since 1970.
@@ -325,16 +349,17 @@ impl LogFollower {
         if now_ms.saturating_sub(started_ms) >= LONG_UP_MS {
             return Observed::Known(true);
         }
+
         let started_ms = to_log_time(log, started_ms);
         let mut logs = self.logs.lock();
-        let before = logs.remove(alias).filter(|(path, _)| path == log).map(|(_, follow)| follow);
-        match advance_cursor(before, process, started_ms, log) {
-            Ok(follow) => {
-                let answer = if follow.found {
+        let previous = logs.remove(alias).filter(|(path, _)| path == log).map(|(_, cursor)| cursor);
+        match advance_cursor(previous, process, started_ms, log) {
+            Ok(cursor) => {
+                let has_started = if cursor.has_marker {
                     Observed::Known(true)
-                } else if follow.behind {
+                } else if cursor.has_unread {
                     Observed::Unknown(format!("`{}` is still being read", log.display()))
-                } else if follow.complete {
+                } else if cursor.covers_start {
                     Observed::Known(false)
                 } else {
                     Observed::Unknown(format!(
@@ -342,29 +367,29 @@ impl LogFollower {
                         log.display()
                     ))
                 };
-                logs.insert(alias.clone(), (log.to_owned(), follow));
-                answer
+                logs.insert(alias.clone(), (log.to_owned(), cursor));
+                has_started
             }
             Err(error) => Observed::Unknown(format!("`{}` cannot be read: {error}", log.display())),
         }
     }
 }
 
-/// Whether a marker was written to a log after a position, for the step that starts a node. A file that was rotated or
-/// truncated since is read from its beginning.
+/// Whether a marker was written to a log after a position, for the step that starts a node. A file
+/// that was rotated or truncated since is read from its beginning.
 pub fn has_marker_since(log: &Path, since: Option<LogPosition>) -> std::io::Result<bool> {
-    let mut found = false;
-    let rest = read_since(log, since, &mut |line| {
-        found = is_marker(line);
-        found
+    let mut has_marker = false;
+    let partial_line = read_since(log, since, &mut |line| {
+        has_marker = is_marker(line);
+        has_marker
     })?;
-    Ok(found || is_marker(&rest))
+    Ok(has_marker || is_marker(&partial_line))
 }
 
-/// Whether a responsive node logs somewhere other than this file: to standard output, or to `/dev/null`. Every node
-/// logs when it starts.
+/// Whether a responsive node logs somewhere other than this file: to standard output, or to
+/// `/dev/null`. Every node logs when it starts.
 pub fn is_logging_elsewhere(log: &Path, process: &ProcessIdentity) -> bool {
-    if std::fs::metadata(log).is_ok_and(|found| !found.is_file()) {
+    if std::fs::metadata(log).is_ok_and(|metadata| !metadata.is_file()) {
         return true;
     }
     let Some(started) = started_ms(process) else { return false };
@@ -373,131 +398,150 @@ pub fn is_logging_elsewhere(log: &Path, process: &ProcessIdentity) -> bool {
     if now.saturating_sub(started) <= SILENT_MS {
         return false;
     }
+
     match mtime_ms(log) {
         None => !log.exists(),
-        Some(at) if at + TICK_SLACK_MS < started => true,
+        Some(written_ms) if written_ms + TICK_SLACK_MS < started => true,
         // The previous process may have written until the very end.
-        Some(at) => at <= started + TICK_SLACK_MS && !has_file_open(process.pid, log),
+        Some(written_ms) => {
+            written_ms <= started + TICK_SLACK_MS && !has_file_open(process.pid, log)
+        }
     }
 }
 
 /// Whether a process has a file open; also true if that cannot be determined.
 fn has_file_open(pid: u32, file: &Path) -> bool {
-    let Ok(wanted) = LogPosition::end_of(file) else { return true };
-    let Ok(open) = std::fs::read_dir(process::proc_path(pid, "fd")) else { return true };
-    let is_it = |path: &Path| LogPosition::end_of(path).ok().flatten().map(|it| it.file);
-    let wanted = wanted.map(|it| it.file);
-    wanted.is_some() && open.flatten().any(|one| is_it(&one.path()) == wanted)
+    let Ok(position) = LogPosition::end_of(file) else { return true };
+    let Ok(descriptors) = std::fs::read_dir(process::proc_path(pid, "fd")) else { return true };
+    let file_id = |path: &Path| LogPosition::end_of(path).ok().flatten().map(|it| it.file);
+    let expected_id = position.map(|it| it.file);
+    expected_id.is_some()
+        && descriptors.flatten().any(|entry| file_id(&entry.path()) == expected_id)
 }
 
 /// Whether anything was written to a log after a position. An empty rotated log does not count.
 pub fn has_grown(log: &Path, since: Option<LogPosition>) -> std::io::Result<bool> {
-    let Some(now) = LogPosition::end_of(log)? else { return Ok(false) };
+    let Some(end) = LogPosition::end_of(log)? else { return Ok(false) };
     Ok(match since {
-        Some(then) if then.file == now.file => now.bytes != then.bytes,
-        Some(_) | None => now.bytes > 0,
+        Some(previous) if previous.file == end.file => end.bytes != previous.bytes,
+        Some(_) | None => end.bytes > 0,
     })
 }
 
-/// Whether a node is still running a startup script, judged by its log after a position. A failed script logs an error;
-/// if that does not mention a script, the next stage of the start shows that it is over.
+/// Whether a node is still running a startup script, judged by its log after a position. A failed
+/// script logs an error; if that does not mention a script, the next stage of the start shows that
+/// it is over.
 pub fn is_running_script(log: &Path, since: Option<LogPosition>) -> std::io::Result<bool> {
-    let mut runs = false;
+    let mut is_running = false;
     let has_failed = |line: &str| line.contains("<ERROR>") && line.contains(" script");
     read_since(log, since, &mut |line| {
-        if SCRIPT_BEGINS.iter().any(|words| line.contains(words)) {
-            runs = true;
+        if SCRIPT_BEGINS.iter().any(|phrase| line.contains(phrase)) {
+            is_running = true;
         } else if line.contains(SCRIPT_ENDS) || has_failed(line) || is_marker(line) {
-            runs = false;
+            is_running = false;
         }
         false
     })?;
-    Ok(runs)
+    Ok(is_running)
 }
 
-/// Passes each complete line after a position to `each`, until it returns true. Returns the unfinished last line.
+/// Passes each complete line after a position to `on_line`, until it returns true. Returns the
+/// unfinished last line.
 fn read_since(
     log: &Path,
     since: Option<LogPosition>,
-    each: &mut dyn FnMut(&str) -> bool,
+    on_line: &mut dyn FnMut(&str) -> bool,
 ) -> std::io::Result<String> {
-    let Some(now) = LogPosition::end_of(log)? else { return Ok(String::new()) };
-    let from = since.filter(|p| p.file == now.file && p.bytes <= now.bytes).map_or(0, |p| p.bytes);
-    let mut rest = Vec::new();
-    read_lines(&mut open_file(log)?, from, now.bytes, &mut rest, each)?;
-    Ok(String::from_utf8_lossy(&rest).into_owned())
+    let Some(end) = LogPosition::end_of(log)? else { return Ok(String::new()) };
+    let from = since.filter(|p| p.file == end.file && p.bytes <= end.bytes).map_or(0, |p| p.bytes);
+    let mut partial_line = Vec::new();
+    read_lines(&mut open_file(log)?, from, end.bytes, &mut partial_line, on_line)?;
+    Ok(String::from_utf8_lossy(&partial_line).into_owned())
 }
 
 /// Reads the new part of the log.
 fn advance_cursor(
-    before: Option<LogCursor>,
+    previous: Option<LogCursor>,
     process: &ProcessIdentity,
     started_ms: i64,
     log: &Path,
 ) -> std::io::Result<LogCursor> {
-    let now = LogPosition::end_of(log)?.ok_or(std::io::ErrorKind::NotFound)?;
-    let same_file =
-        |follow: &LogCursor| follow.position.file == now.file && follow.position.bytes <= now.bytes;
-    let same_process = |follow: &LogCursor| follow.is_for_process(process);
-    let followed = before.as_ref().is_some_and(|follow| same_process(follow) || same_file(follow));
-    let its_own = before.as_ref().is_some_and(|follow| same_process(follow) && !follow.behind);
+    let end = LogPosition::end_of(log)?.ok_or(std::io::ErrorKind::NotFound)?;
+    let is_same_file =
+        |cursor: &LogCursor| cursor.position.file == end.file && cursor.position.bytes <= end.bytes;
+    let is_same_process = |cursor: &LogCursor| cursor.is_for_process(process);
+    let was_followed =
+        previous.as_ref().is_some_and(|cursor| is_same_process(cursor) || is_same_file(cursor));
+    let was_caught_up =
+        previous.as_ref().is_some_and(|cursor| is_same_process(cursor) && !cursor.has_unread);
+
     let mut file = open_file(log)?;
-    let mut follow = match before {
-        Some(follow) if same_process(&follow) && same_file(&follow) => follow,
-        // Rotated under the same process: the new file begins with its lines, and the end of the old
-        // one may not have been read yet.
-        Some(follow) if same_process(&follow) => LogCursor {
-            position: LogPosition { file: now.file, bytes: 0 },
-            rest: Vec::new(),
-            found: follow.found || search_archives(log, started_ms, LOOK_BYTES)?.found,
-            ..follow
+    let mut cursor = match previous {
+        Some(cursor) if is_same_process(&cursor) && is_same_file(&cursor) => cursor,
+        // Rotated under the same process: the new file begins with its lines, and the end of the
+        // old one may not have been read yet.
+        Some(cursor) if is_same_process(&cursor) => LogCursor {
+            position: LogPosition { file: end.file, bytes: 0 },
+            partial_line: Vec::new(),
+            has_marker: cursor.has_marker
+                || search_archives(log, started_ms, LOOK_BYTES)?.has_marker,
+            ..cursor
         },
         // A new process, and the log was followed before it started: all new lines may be its own.
-        Some(follow) if same_file(&follow) => {
-            new_cursor(process, LogPosition { file: now.file, bytes: follow.position.bytes }, true)
+        Some(cursor) if is_same_file(&cursor) => {
+            new_cursor(process, LogPosition { file: end.file, bytes: cursor.position.bytes }, true)
         }
         Some(_) | None => {
-            let archived = search_archives(log, started_ms, LOOK_BYTES)?;
-            let (from, reaches_back) = find_start_offset(&mut file, now.bytes, started_ms)?;
-            let position = LogPosition { file: now.file, bytes: from };
-            let complete = archived.reach_back || reaches_back;
-            LogCursor { found: archived.found, ..new_cursor(process, position, complete) }
+            let archive_scan = search_archives(log, started_ms, LOOK_BYTES)?;
+            let (from, reaches_back) = find_start_offset(&mut file, end.bytes, started_ms)?;
+            let position = LogPosition { file: end.file, bytes: from };
+            let covers_start = archive_scan.covers_start || reaches_back;
+            LogCursor {
+                has_marker: archive_scan.has_marker,
+                ..new_cursor(process, position, covers_start)
+            }
         }
     };
-    if follow.found {
-        follow.position = now;
-        return Ok(follow);
+    if cursor.has_marker {
+        cursor.position = end;
+        return Ok(cursor);
     }
-    let from = follow.position.bytes;
-    let to = now.bytes.min(from.saturating_add(LOOK_BYTES));
-    let mut rest = std::mem::take(&mut follow.rest);
-    read_lines(&mut file, from, to, &mut rest, &mut |line| {
-        follow.found =
-            if its_own { is_marker(line) } else { is_current_marker(line, started_ms, followed) };
-        follow.found
+
+    let from = cursor.position.bytes;
+    let to = end.bytes.min(from.saturating_add(LOOK_BYTES));
+    let mut partial_line = std::mem::take(&mut cursor.partial_line);
+    read_lines(&mut file, from, to, &mut partial_line, &mut |line| {
+        cursor.has_marker = if was_caught_up {
+            is_marker(line)
+        } else {
+            is_current_marker(line, started_ms, was_followed)
+        };
+        cursor.has_marker
     })?;
-    follow.rest = rest;
-    follow.behind = to < now.bytes;
-    follow.position = LogPosition { file: now.file, bytes: to };
-    Ok(follow)
+
+    cursor.partial_line = partial_line;
+    cursor.has_unread = to < end.bytes;
+    cursor.position = LogPosition { file: end.file, bytes: to };
+    Ok(cursor)
 }
 
-/// Whether a line is the marker of a process that started at `started_ms`. A line without a timestamp counts if it was
-/// appended while the process was followed.
-fn is_current_marker(line: &str, started_ms: i64, followed: bool) -> bool {
+/// Whether a line is the marker of a process that started at `started_ms`. A line without a
+/// timestamp counts if it was appended while the process was followed.
+fn is_current_marker(line: &str, started_ms: i64, was_followed: bool) -> bool {
     is_marker(line)
-        && parse_timestamp_ms(line).map_or(followed, |at| at + TICK_SLACK_MS >= started_ms)
+        && parse_timestamp_ms(line)
+            .map_or(was_followed, |time_ms| time_ms + TICK_SLACK_MS >= started_ms)
 }
 
-fn new_cursor(process: &ProcessIdentity, position: LogPosition, complete: bool) -> LogCursor {
+fn new_cursor(process: &ProcessIdentity, position: LogPosition, covers_start: bool) -> LogCursor {
     LogCursor {
         pid: process.pid,
         start_ticks: process.start_ticks,
         position,
-        found: false,
-        complete,
-        behind: false,
-        rest: Vec::new(),
+        has_marker: false,
+        covers_start,
+        has_unread: false,
+        partial_line: Vec::new(),
     }
 }
 
@@ -521,50 +565,57 @@ fn is_marker(line: &str) -> bool {
     MARKERS.iter().any(|marker| line.contains(marker))
 }
 
-/// Reads the local time that a line begins with, in milliseconds since 1970: `2023-10-13 09:52:30.007743`,
-/// from newer servers with nanoseconds and a thread behind them (`….108123000,cef1`).
+/// Reads the local time that a line begins with, in milliseconds since 1970: `2023-10-13
+/// 09:52:30.007743`, from newer servers with nanoseconds and a thread behind them
+/// (`….108123000,cef1`).
 fn parse_timestamp_ms(line: &str) -> Option<i64> {
     let date = line.get(..DATE)?.replace('.', "-");
-    let clock = line.get(DATE..)?.trim_start_matches([' ', 'T']);
-    let end = clock.find(|c: char| !c.is_ascii_digit() && !matches!(c, ':' | '.'));
-    let clock = clock.get(..end.unwrap_or(clock.len()))?;
-    let moment: DateTime = format!("{date}T{clock}").parse().ok()?;
+    let time = line.get(DATE..)?.trim_start_matches([' ', 'T']);
+    let end = time.find(|c: char| !c.is_ascii_digit() && !matches!(c, ':' | '.'));
+    let time = time.get(..end.unwrap_or(time.len()))?;
+    let moment: DateTime = format!("{date}T{time}").parse().ok()?;
     Some(moment.to_zoned(TimeZone::system()).ok()?.timestamp().as_millisecond())
 }
 
-/// How far a log's timestamps are behind ours, if its node has its own time zone. `written_ms` is the file's mtime,
-/// `last_ms` the timestamp of its last line. A difference that is no time zone offset counts as 0.
+/// How far a log's timestamps are behind ours, if its node has its own time zone. `written_ms` is
+/// the file's mtime, `last_ms` the timestamp of its last line. A difference that is no time zone
+/// offset counts as 0.
 fn zone_offset_ms(written_ms: i64, last_ms: i64) -> i64 {
     // The file system's clock may be a few milliseconds behind.
-    let apart = written_ms.saturating_sub(last_ms).saturating_add(TICK_SLACK_MS);
-    let zones = apart.div_euclid(QUARTER_MS).saturating_mul(QUARTER_MS);
-    if apart - zones <= WRITTEN_MS && (-ZONES_MS..=ZONES_MS).contains(&zones) { zones } else { 0 }
+    let difference_ms = written_ms.saturating_sub(last_ms).saturating_add(TICK_SLACK_MS);
+    let offset_ms = difference_ms.div_euclid(QUARTER_MS).saturating_mul(QUARTER_MS);
+    if difference_ms - offset_ms <= WRITTEN_MS && (-ZONES_MS..=ZONES_MS).contains(&offset_ms) {
+        offset_ms
+    } else {
+        0
+    }
 }
 
-/// Reads bytes `from` to `to` and passes each complete line to `each`, until it returns true. `rest` carries the
-/// unfinished line.
+/// Reads bytes `from` to `to` and passes each complete line to `on_line`, until it returns true.
+/// `partial_line` carries the unfinished line.
 fn read_lines(
     file: &mut File,
     from: u64,
     to: u64,
-    rest: &mut Vec<u8>,
-    each: &mut dyn FnMut(&str) -> bool,
+    partial_line: &mut Vec<u8>,
+    on_line: &mut dyn FnMut(&str) -> bool,
 ) -> std::io::Result<()> {
     file.seek(SeekFrom::Start(from))?;
     let mut reader = file.take(to.saturating_sub(from));
     let mut block = vec![0; BLOCK.min(usize::try_from(to.saturating_sub(from)).unwrap_or(BLOCK))];
+
     loop {
         let count = reader.read(&mut block)?;
         let Some(bytes) = block.get(..count).filter(|bytes| !bytes.is_empty()) else {
             return Ok(());
         };
         for part in bytes.split_inclusive(|byte| *byte == b'\n') {
-            let room = LINE_MAX.saturating_sub(rest.len());
-            rest.extend(part.iter().take(room));
+            let room = LINE_MAX.saturating_sub(partial_line.len());
+            partial_line.extend(part.iter().take(room));
             if part.ends_with(b"\n") {
-                let enough = each(&String::from_utf8_lossy(rest));
-                rest.clear();
-                if enough {
+                let should_stop = on_line(&String::from_utf8_lossy(partial_line));
+                partial_line.clear();
+                if should_stop {
                     return Ok(());
                 }
             }
@@ -574,30 +625,44 @@ fn read_lines(
 
 // Finds the start of a process in its logs, for a host agent that starts later.
 //
-// A controller may have been up for months, with its marker a gigabyte back or in an archive: a full log is renamed to
-// `<date><number><name>` (`20181109000controller.log`).
+// A controller may have been up for months, with its marker a gigabyte back or in an archive: a
+// full log is renamed to `<date><number><name>` (`20181109000controller.log`).
 
-/// Finds an offset before which no line is from a process that started at `started_ms`, and whether the log reaches
-/// back to that start. Lines are in time order, so a binary search reads only a few blocks.
-fn find_start_offset(log: &mut File, bytes: u64, started_ms: i64) -> std::io::Result<(u64, bool)> {
+/// Finds an offset before which no line is from a process that started at `started_ms`, and whether
+/// the log reaches back to that start. Lines are in time order, so a binary search reads only a few
+/// blocks.
+fn find_start_offset(
+    log: &mut File,
+    log_len: u64,
+    started_ms: i64,
+) -> std::io::Result<(u64, bool)> {
     let block = u64::try_from(BLOCK).unwrap_or(u64::MAX);
-    let mut first_time = |from: u64| {
-        let mut found = None;
-        let (mut whole, mut rest) = (from == 0, Vec::new());
-        read_lines(log, from, bytes.min(from.saturating_add(block)), &mut rest, &mut |line| {
-            // A partial first line has no timestamp of its own.
-            if std::mem::replace(&mut whole, true) {
-                found = parse_timestamp_ms(line);
-            }
-            found.is_some()
-        })?;
-        Ok::<_, std::io::Error>(found)
+    let mut first_timestamp = |from: u64| {
+        let mut timestamp = None;
+        let mut is_whole_line = from == 0;
+        let mut partial_line = Vec::new();
+        read_lines(
+            log,
+            from,
+            log_len.min(from.saturating_add(block)),
+            &mut partial_line,
+            &mut |line| {
+                // A partial first line has no timestamp of its own.
+                if std::mem::replace(&mut is_whole_line, true) {
+                    timestamp = parse_timestamp_ms(line);
+                }
+                timestamp.is_some()
+            },
+        )?;
+        Ok::<_, std::io::Error>(timestamp)
     };
-    let reaches_back = first_time(0)?.is_some_and(|at| at <= started_ms + TICK_SLACK_MS);
-    let (mut low, mut high) = (0, bytes);
+    let reaches_back =
+        first_timestamp(0)?.is_some_and(|time_ms| time_ms <= started_ms + TICK_SLACK_MS);
+
+    let (mut low, mut high) = (0, log_len);
     while high - low > block {
         let middle = low + (high - low) / 2;
-        if first_time(middle)?.is_some_and(|at| at + TICK_SLACK_MS < started_ms) {
+        if first_timestamp(middle)?.is_some_and(|time_ms| time_ms + TICK_SLACK_MS < started_ms) {
             low = middle;
         } else {
             high = middle;
@@ -610,31 +675,32 @@ fn find_start_offset(log: &mut File, bytes: u64, started_ms: i64) -> std::io::Re
 #[derive(Debug, Default)]
 struct ArchiveScan {
     /// The marker was found.
-    found: bool,
+    has_marker: bool,
     /// The archives reach back to the start of the process.
-    reach_back: bool,
+    covers_start: bool,
 }
 
 /// Searches the archives that were written since a process started, oldest first.
 fn search_archives(log: &Path, started_ms: i64, bytes_max: u64) -> std::io::Result<ArchiveScan> {
-    let mut seen = ArchiveScan::default();
+    let mut scan = ArchiveScan::default();
     for path in list_archives(log, started_ms)? {
         let mut file = open_file(&path)?;
-        let bytes = file.metadata()?.len();
-        let (from, reaches_back) = find_start_offset(&mut file, bytes, started_ms)?;
-        seen.reach_back |= reaches_back;
-        let to = bytes.min(from.saturating_add(bytes_max));
+        let file_len = file.metadata()?.len();
+        let (from, reaches_back) = find_start_offset(&mut file, file_len, started_ms)?;
+        scan.covers_start |= reaches_back;
+
+        let to = file_len.min(from.saturating_add(bytes_max));
         read_lines(&mut file, from, to, &mut Vec::new(), &mut |line| {
-            seen.found = is_current_marker(line, started_ms, false);
-            seen.found
+            scan.has_marker = is_current_marker(line, started_ms, false);
+            scan.has_marker
         })?;
-        if seen.found {
+        if scan.has_marker {
             break;
         }
         // The marker may be in what was not read.
-        seen.reach_back &= to == bytes;
+        scan.covers_start &= to == file_len;
     }
-    Ok(seen)
+    Ok(scan)
 }
 
 fn list_archives(log: &Path, started_ms: i64) -> std::io::Result<Vec<PathBuf>> {
@@ -642,23 +708,25 @@ fn list_archives(log: &Path, started_ms: i64) -> std::io::Result<Vec<PathBuf>> {
     else {
         return Ok(Vec::new());
     };
-    let mut found = Vec::new();
+
+    let mut archives = Vec::new();
     for entry in std::fs::read_dir(folder)?.flatten() {
-        let other = entry.file_name().to_string_lossy().into_owned();
-        let numbered = other
+        let entry_name = entry.file_name().to_string_lossy().into_owned();
+        let is_archive = entry_name
             .strip_suffix(name)
-            .is_some_and(|front| !front.is_empty() && front.bytes().all(|b| b.is_ascii_digit()));
-        let written = entry.metadata().and_then(|m| m.modified()).ok();
-        let written = written.and_then(|at| jiff::Timestamp::try_from(at).ok());
+            .is_some_and(|prefix| !prefix.is_empty() && prefix.bytes().all(|b| b.is_ascii_digit()));
+        let mtime = entry.metadata().and_then(|m| m.modified()).ok();
+        let mtime = mtime.and_then(|time| jiff::Timestamp::try_from(time).ok());
         // The start is in the log's clock, perhaps in another time zone.
-        let since = written.is_some_and(|at| at.as_millisecond() + ZONES_MS >= started_ms);
-        if numbered && since {
-            found.push(entry.path());
+        let is_recent = mtime.is_some_and(|time| time.as_millisecond() + ZONES_MS >= started_ms);
+        if is_archive && is_recent {
+            archives.push(entry.path());
         }
     }
+
     // Date and number: names are in the order of time.
-    found.sort();
-    Ok(found)
+    archives.sort();
+    Ok(archives)
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! The nodes of this host according to the kernel and their files, without querying them.
 //!
-//! A process is matched to a node by its own command line and files, never by its name. Where these are not enough, its
-//! port or its log file decides.
+//! A process is matched to a node by its own command line and files, never by its name. Where these
+//! are not enough, its port or its log file decides.
 
 pub mod config_files;
 pub(crate) mod exits;
@@ -43,8 +43,8 @@ pub struct NodeProcess {
     pub identity: ProcessIdentity,
     /// Its role, from `-mode`.
     pub role: Option<NodeRole>,
-    /// Its alias, from `-localSite`, its configuration file, or for data and compute nodes the last
-    /// part of `-home`.
+    /// Its alias, from `-localSite`, its configuration file, or for data and compute nodes the
+    /// last part of `-home`.
     pub alias: Option<NodeAlias>,
     /// Where it listens, where its command line or file says so.
     pub site: Option<NodeAddress>,
@@ -62,37 +62,42 @@ pub struct NodeProcess {
 
 impl NodeProcess {
     /// Identifies a process. Never fails: what cannot be determined is left out.
-    pub(crate) fn from_process(member: InstallationProcess) -> Self {
-        let folder = PathBuf::from(&member.identity.working_directory);
-        let path = |option: &str| member.argument(option).map(|text| folder.join(text));
+    pub(crate) fn from_process(process: InstallationProcess) -> Self {
+        let work_dir = PathBuf::from(&process.identity.working_directory);
+        let path_argument = |option: &str| process.argument(option).map(|text| work_dir.join(text));
         // Anybody may start a process that names a file of root's.
-        let may_read = readable_by(member.identity.pid);
-        let its_own = |file: &PathBuf| may_read(file);
-        let file = |option: &str| path(option).filter(its_own);
-        let role = member.argument("-mode").and_then(parse_role);
-        let config = path("-config").or_else(|| default_config(&folder, role)).filter(its_own);
-        let works_on_data = matches!(role, Some(NodeRole::DataNode | NodeRole::ComputeNode));
-        let site = member
+        let may_read = readable_by(process.identity.pid);
+        let is_readable = |file: &PathBuf| may_read(file);
+        let file_argument = |option: &str| path_argument(option).filter(is_readable);
+
+        let role = process.argument("-mode").and_then(parse_role);
+        let config = path_argument("-config")
+            .or_else(|| default_config(&work_dir, role))
+            .filter(is_readable);
+        let is_worker = matches!(role, Some(NodeRole::DataNode | NodeRole::ComputeNode));
+        let site = process
             .argument("-localSite")
             .map(str::to_owned)
-            .or_else(|| local_site(config.as_deref()?, works_on_data))
+            .or_else(|| local_site(config.as_deref()?, is_worker))
             .and_then(|text| NodeAddress::parse(&text).ok());
-        let home = path("-home");
-        let by_home = || {
-            let name = home.as_ref().filter(|_| works_on_data)?.file_name()?.to_str()?;
+
+        let home = path_argument("-home");
+        let alias_from_home = || {
+            let name = home.as_ref().filter(|_| is_worker)?.file_name()?.to_str()?;
             NodeAlias::new(name).ok()
         };
-        let alias = site.as_ref().map(|site| site.alias.clone()).or_else(by_home);
+        let alias = site.as_ref().map(|site| site.alias.clone()).or_else(alias_from_home);
+
         Self {
             role,
             alias,
             home: home.clone(),
-            log: file("-logFile"),
-            nodes_file: file("-nodesFile"),
-            cluster_config: file("-clusterConfig"),
+            log: file_argument("-logFile"),
+            nodes_file: file_argument("-nodesFile"),
+            cluster_config: file_argument("-clusterConfig"),
             site,
             config,
-            identity: member.identity,
+            identity: process.identity,
         }
     }
 
@@ -113,13 +118,13 @@ fn default_config(folder: &Path, role: Option<NodeRole>) -> Option<PathBuf> {
     }
 }
 
-/// Reads `localSite` of a file, or else the first entry of `sites`. For a data or compute node that entry is a
-/// controller, so it is not used.
-fn local_site(config: &Path, works_on_data: bool) -> Option<String> {
+/// Reads `localSite` of a file, or else the first entry of `sites`. For a data or compute node that
+/// entry is a controller, so it is not used.
+fn local_site(config: &Path, is_worker: bool) -> Option<String> {
     let text = files::read_text(config, FILE_MAX).ok()??;
     let (properties, _) = Properties::parse_lenient("", &text);
-    let first = || properties.get("sites").filter(|_| !works_on_data)?.split(',').next();
-    properties.get("localSite").or_else(first).map(str::to_owned)
+    let first_site = || properties.get("sites").filter(|_| !is_worker)?.split(',').next();
+    properties.get("localSite").or_else(first_site).map(str::to_owned)
 }
 
 /// All processes of an installation.
@@ -132,28 +137,32 @@ pub struct Processes {
 impl Processes {
     /// Scans `/proc`. Blocks for about a millisecond per hundred processes of the machine.
     pub fn probe(installation: &Installation) -> Self {
-        let all = server_processes(&installation.server_dir, &installation.executable);
-        let all = all.map_err(|error| error_chain(&error));
-        Self { all: all.map(|list| list.into_iter().map(NodeProcess::from_process).collect()) }
+        let processes = server_processes(&installation.server_dir, &installation.executable);
+        let processes = processes.map_err(|error| error_chain(&error));
+        Self {
+            all: processes.map(|list| list.into_iter().map(NodeProcess::from_process).collect()),
+        }
     }
 
-    /// Matches processes that do not name their site to this host's nodes: by the listening port or, before they
-    /// listen, by the name of the log. Blocks.
-    pub(crate) fn resolve_aliases(&mut self, own: &[NodeSpec]) {
-        let all = self.all.as_deref_mut().unwrap_or_default();
-        for process in all.iter_mut().filter(|process| process.site.is_none()) {
-            if own.iter().any(|spec| process.is_node(spec)) {
+    /// Matches processes that do not name their site to this host's nodes: by the listening port
+    /// or, before they listen, by the name of the log. Blocks.
+    pub(crate) fn resolve_aliases(&mut self, local_nodes: &[NodeSpec]) {
+        let processes = self.all.as_deref_mut().unwrap_or_default();
+        for process in processes.iter_mut().filter(|process| process.site.is_none()) {
+            if local_nodes.iter().any(|spec| process.is_node(spec)) {
                 continue;
             }
+
             let ports = ports::listening_ports(process.identity.pid);
-            let log = process.log.as_deref().and_then(Path::file_stem);
-            let is_it = |spec: &&NodeSpec| match ports.as_slice() {
-                [] => log.is_some_and(|name| name == spec.alias.as_str()),
+            let log_name = process.log.as_deref().and_then(Path::file_stem);
+            let is_match = |spec: &&NodeSpec| match ports.as_slice() {
+                [] => log_name.is_some_and(|name| name == spec.alias.as_str()),
                 ports => ports.contains(&spec.port),
             };
-            let mut found =
-                own.iter().filter(|spec| process.may_have_role(spec.role)).filter(is_it);
-            if let (Some(spec), None) = (found.next(), found.next()) {
+
+            let mut candidates =
+                local_nodes.iter().filter(|spec| process.may_have_role(spec.role)).filter(is_match);
+            if let (Some(spec), None) = (candidates.next(), candidates.next()) {
                 process.alias = Some(spec.alias.clone());
             }
         }
@@ -171,11 +180,12 @@ impl Processes {
 
     /// Returns whether the process of a node is running.
     pub fn state(&self, spec: &NodeSpec) -> ProcessState {
-        let all = match &self.all {
-            Ok(all) => all,
+        let processes = match &self.all {
+            Ok(processes) => processes,
             Err(why) => return ProcessState::Unknown(why.clone()),
         };
-        let mut matching = all.iter().filter(|process| process.is_node(spec));
+
+        let mut matching = processes.iter().filter(|process| process.is_node(spec));
         match (matching.next(), matching.next()) {
             (Some(process), None) => ProcessState::Running(process.identity.clone()),
             (Some(first), Some(second)) => ProcessState::Unknown(format!(
@@ -183,14 +193,15 @@ impl Processes {
                 first.identity.pid, second.identity.pid, spec.alias
             )),
             // An unidentified process may be this node.
-            (None, _) => match all.iter().find(|p| p.alias.is_none() && p.may_have_role(spec.role))
-            {
-                Some(other) => ProcessState::Unknown(format!(
-                    "{} does not say which node it is",
-                    other.describe()
-                )),
-                None => ProcessState::Absent,
-            },
+            (None, _) => {
+                match processes.iter().find(|p| p.alias.is_none() && p.may_have_role(spec.role)) {
+                    Some(unidentified) => ProcessState::Unknown(format!(
+                        "{} does not say which node it is",
+                        unidentified.describe()
+                    )),
+                    None => ProcessState::Absent,
+                }
+            }
         }
     }
 }
@@ -201,7 +212,7 @@ impl NodeProcess {
     }
 
     fn may_have_role(&self, role: NodeRole) -> bool {
-        self.role.is_none_or(|own| own == role)
+        self.role.is_none_or(|actual| actual == role)
     }
 }
 
@@ -215,9 +226,9 @@ fn ticks_to_unix_ms(ticks: u64) -> Option<i64> {
     /// Clock ticks per second that the kernel shows to programs; it has been 100 on every
     /// architecture for decades.
     const TICKS_PER_SECOND: u64 = 100;
-    let boot = i64::try_from(sysinfo::System::boot_time().ok()?).ok()?.checked_mul(1000)?;
-    let after = i64::try_from(ticks.checked_mul(1000)? / TICKS_PER_SECOND).ok()?;
-    boot.checked_add(after)
+    let boot_ms = i64::try_from(sysinfo::System::boot_time().ok()?).ok()?.checked_mul(1000)?;
+    let since_boot_ms = i64::try_from(ticks.checked_mul(1000)? / TICKS_PER_SECOND).ok()?;
+    boot_ms.checked_add(since_boot_ms)
 }
 
 /// A running DolphinDB node of this host: its configuration, process and systemd unit.
@@ -236,7 +247,8 @@ impl RunningNode {
     pub(crate) fn for_test(installation: &Installation) -> Self {
         let spec = NodeAddress::parse("h:1:c1").unwrap();
         let spec = spec.to_spec(NodeRole::Controller);
-        let (home, config) = (installation.work_dir.clone(), std::collections::BTreeMap::new());
+        let home = installation.work_dir.clone();
+        let config = std::collections::BTreeMap::new();
         let process = crate::process::identify(std::process::id()).unwrap().unwrap();
         Self { source: NodeSource { spec, home, config }, process, unit: None }
     }

@@ -16,21 +16,23 @@ use crate::{
     process::{self, installation::InstallationProcess},
 };
 
-/// The directory of each of the `absent` nodes that listens all the same.
+/// The directory of each of the `absent_nodes` nodes that listens all the same.
 pub(crate) fn find(
     installation: &Installation,
-    absent: &[NodeSpec],
+    absent_nodes: &[NodeSpec],
 ) -> BTreeMap<NodeAlias, PathBuf> {
-    let configured = installation.server_dir.canonicalize().ok();
+    let server_dir = installation.server_dir.canonicalize().ok();
     let locate = |pid: u32| {
         let (executable, _) = process::read_link(pid, "exe").ok()?;
         let dir = executable.parent()?;
         let is_server =
             executable.ends_with(&installation.executable) || dir.join(INIT_SCRIPT).is_file();
-        if !is_server || configured.as_ref().is_some_and(|it| dir.starts_with(it)) {
+        if !is_server || server_dir.as_ref().is_some_and(|it| dir.starts_with(it)) {
             return None;
         }
-        let (identity, arguments) = (process::identify(pid).ok()??, process::arguments(pid).ok()?);
+
+        let identity = process::identify(pid).ok()??;
+        let arguments = process::arguments(pid).ok()?;
         let node = NodeProcess::from_process(InstallationProcess { identity, arguments });
         // Another cluster on this machine may use the same aliases.
         let is_node = |spec: &NodeSpec| {
@@ -38,25 +40,30 @@ pub(crate) fn find(
                 && node.site.as_ref().is_none_or(|it| it.address == spec.address)
                 && listening_ports(pid).contains(&spec.port)
         };
-        let is_moved = absent.iter().any(is_node);
+        let is_moved = absent_nodes.iter().any(is_node);
         Some((node.alias.filter(|_| is_moved)?, dir.to_owned()))
     };
+
     process::pids().into_iter().flatten().filter_map(locate).collect()
 }
 
 pub(crate) fn problems(
     installation: &Installation,
-    moved: &BTreeMap<NodeAlias, PathBuf>,
+    moved_nodes: &BTreeMap<NodeAlias, PathBuf>,
 ) -> Vec<Problem> {
     let problem = |dir: &Path| {
-        let nodes = moved.iter().filter(|(_, it)| *it == dir).map(|(alias, _)| alias.as_str());
+        let nodes =
+            moved_nodes.iter().filter(|(_, it)| *it == dir).map(|(alias, _)| alias.as_str());
         let nodes = Vec::from_iter(nodes).join(", ");
-        let (dir, configured) = (dir.display(), installation.server_dir.display());
+        let dir = dir.display();
+        let server_dir = installation.server_dir.display();
         let setting = format!("server_dir = \"{dir}\"");
         let detail = format!(
-            "`{nodes}` run from here, and not from `{configured}`. Write `{setting}` into agent.toml, correct other paths there that name the old directory, and restart the host agent"
+            "`{nodes}` run from here, and not from `{server_dir}`. Write `{setting}` into \
+             agent.toml, correct other paths there that name the old directory, and restart the \
+             host agent"
         );
         Problem { code: Code::NodesMoved, subject: dir.to_string(), detail }
     };
-    BTreeSet::from_iter(moved.values()).into_iter().map(|dir| problem(dir)).collect()
+    BTreeSet::from_iter(moved_nodes.values()).into_iter().map(|dir| problem(dir)).collect()
 }

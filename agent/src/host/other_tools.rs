@@ -29,14 +29,14 @@ const START_SLACK_MS: i64 = 2_000;
 
 /// Detects such tools under the directory `root`. `now_ms` is the wall clock.
 pub(crate) fn running_tools(root: &Path, now_ms: u64) -> Vec<Problem> {
-    let found = [
+    let findings = [
         (Problem::SHUTDOWN, scheduled_shutdown(root, now_ms)),
         ("package manager", active_package_manager(root)),
     ];
     let problem = |(subject, detail): (&str, Option<String>)| {
         Some(Problem { code: Code::OtherTool, subject: subject.to_owned(), detail: detail? })
     };
-    found.into_iter().filter_map(problem).collect()
+    findings.into_iter().filter_map(problem).collect()
 }
 
 fn scheduled_shutdown(root: &Path, now_ms: u64) -> Option<String> {
@@ -50,14 +50,16 @@ fn scheduled_shutdown(root: &Path, now_ms: u64) -> Option<String> {
 }
 
 fn active_package_manager(root: &Path) -> Option<String> {
-    // Queries the lock holder without taking the lock. A holder without a process here belongs to another container.
-    let locks = LOCKS.iter().filter_map(|lock| {
-        let held =
+    // Queries the lock holder without taking the lock. A holder without a process here belongs to
+    // another container.
+    let lock_holders = LOCKS.iter().filter_map(|lock| {
+        let lock_status =
             fcntl_getlk(File::open(root.join(lock)).ok()?, &Flock::from(FlockType::WriteLock));
-        Some(held.ok()??.pid?.as_raw_nonzero().to_string())
+        Some(lock_status.ok()??.pid?.as_raw_nonzero().to_string())
     });
-    let notes = PID_FILES.iter().filter_map(|file| read_pid_file(&root.join(file)));
-    let name = |pid: &str| {
+    let recorded_pids = PID_FILES.iter().filter_map(|file| read_pid_file(&root.join(file)));
+
+    let process_name = |pid: &str| {
         Some(
             fs::read_to_string(format!("/proc/{}/comm", pid.trim().parse::<u32>().ok()?))
                 .ok()?
@@ -65,14 +67,14 @@ fn active_package_manager(root: &Path) -> Option<String> {
                 .to_owned(),
         )
     };
-    let words = |pid: String| {
-        Some(format!("`{}` (process {}) changes its software", name(&pid)?, pid.trim()))
+    let describe = |pid: String| {
+        Some(format!("`{}` (process {}) changes its software", process_name(&pid)?, pid.trim()))
     };
-    locks.chain(notes).find_map(words)
+    lock_holders.chain(recorded_pids).find_map(describe)
 }
 
-/// Reads a PID file, unless it is stale. One outside `/run` outlasts a reboot, and its number then belongs to a process
-/// that is younger than the file.
+/// Reads a PID file, unless it is stale. One outside `/run` outlasts a reboot, and its number then
+/// belongs to a process that is younger than the file.
 fn read_pid_file(file: &Path) -> Option<String> {
     let pid: u32 = fs::read_to_string(file).ok()?.trim().parse().ok()?;
     let written_ms = mtime_nanos(&fs::metadata(file).ok()?) / 1_000_000;

@@ -12,8 +12,8 @@ use procfs_core::{
 
 use crate::process;
 
-/// Parses `/proc/net/tcp` or `tcp6` lazily: a busy server has a hundred thousand lines, which the kernel generates as
-/// they are read.
+/// Parses `/proc/net/tcp` or `tcp6` lazily: a busy server has a hundred thousand lines, which the
+/// kernel generates as they are read.
 pub(crate) fn tcp_sockets(table: impl BufRead) -> impl Iterator<Item = TcpNetEntry> {
     // Only the byte order is used.
     let system = ExplicitSystemInfo {
@@ -41,9 +41,9 @@ pub(crate) fn socket_inodes(pid: u32) -> Option<Vec<u64>> {
 
 /// The TCP ports on which a process listens.
 pub(super) fn listening_ports(pid: u32) -> Vec<u16> {
-    let own = socket_inodes(pid).unwrap_or_default();
+    let inodes = socket_inodes(pid).unwrap_or_default();
     let tables = ["net/tcp", "net/tcp6"].map(|table| File::open(process::proc_path(pid, table)));
     let sockets = tables.into_iter().flatten().map(BufReader::new).flat_map(tcp_sockets);
-    let listening = sockets.filter(|it| it.state == TcpState::Listen && own.contains(&it.inode));
-    listening.map(|it| it.local_address.port()).collect()
+    let listeners = sockets.filter(|it| it.state == TcpState::Listen && inodes.contains(&it.inode));
+    listeners.map(|it| it.local_address.port()).collect()
 }

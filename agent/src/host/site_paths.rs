@@ -1,5 +1,5 @@
-//! The site's own files inside the installation, which no package may touch: somebody's repacked installation has that
-//! machine's configuration and metadata under the same names.
+//! The site's own files inside the installation, which no package may touch: somebody's repacked
+//! installation has that machine's configuration and metadata under the same names.
 
 use std::path::{Component, Path, PathBuf};
 
@@ -31,16 +31,17 @@ pub(crate) fn find(
     paths.retain(|path| {
         let is_software =
             SOFTWARE.iter().chain([&executable.as_str()]).any(|it| path == Path::new(it));
-        !is_software && !NEVER.iter().any(|never| path.starts_with(never))
+        !is_software && !NEVER.iter().any(|protected_path| path.starts_with(protected_path))
     });
     paths
 }
 
-/// What a part of the backup shows to be the site's: the part itself, or what the software leaves out.
+/// What a part of the backup shows to be the site's: the part itself, or what the software leaves
+/// out.
 fn owned_paths(part: &BackupSource, server: &Path) -> Vec<PathBuf> {
     match &part.scope {
-        Scope::Without(left_out) if !part.is_metadata() => {
-            left_out.iter().filter_map(|it| decode_path(it)).map(|it| server.join(it)).collect()
+        Scope::Without(exclusions) if !part.is_metadata() => {
+            exclusions.iter().filter_map(|it| decode_path(it)).map(|it| server.join(it)).collect()
         }
         // A stray is only a guess, and may be the vendor's.
         _ if part.is_stray() => Vec::new(),
@@ -50,11 +51,13 @@ fn owned_paths(part: &BackupSource, server: &Path) -> Vec<PathBuf> {
 
 /// `None` for the installation itself, and for what is outside it.
 fn relative_to(server: &Path, path: &Path) -> Option<PathBuf> {
-    let is_inside = |it: &&Path| {
-        it.file_name().is_some() && it.components().all(|part| matches!(part, Component::Normal(_)))
+    let is_inside = |relative: &&Path| {
+        relative.file_name().is_some()
+            && relative.components().all(|part| matches!(part, Component::Normal(_)))
     };
-    let below = |server: &Path, path: &Path| {
+    let strip_server = |server: &Path, path: &Path| {
         path.strip_prefix(server).ok().filter(is_inside).map(Path::to_path_buf)
     };
-    below(server, path).or_else(|| below(&server.realpath().ok()?, &path.realpath().ok()?))
+    strip_server(server, path)
+        .or_else(|| strip_server(&server.realpath().ok()?, &path.realpath().ok()?))
 }

@@ -1,6 +1,7 @@
 //! Compares the software that a process runs with the files that its next start would load.
 //!
-//! That is the executable and the libraries beside it. Those of the system and of plugins write no metadata.
+//! That is the executable and the libraries beside it. Those of the system and of plugins write no
+//! metadata.
 
 use std::{
     cell::LazyCell,
@@ -32,8 +33,8 @@ const BLOCK_BYTES: usize = 1 << 16;
 pub(crate) type FileId = (u64, u64, u64, i64, i64);
 
 pub(crate) fn file_id(path: &Path) -> io::Result<FileId> {
-    let m = fs::metadata(path)?;
-    Ok((m.dev(), m.ino(), m.size(), m.mtime(), m.mtime_nsec()))
+    let metadata = fs::metadata(path)?;
+    Ok((metadata.dev(), metadata.ino(), metadata.size(), metadata.mtime(), metadata.mtime_nsec()))
 }
 
 /// The executable and the libraries of an installation, by name, with links resolved.
@@ -46,23 +47,27 @@ pub(crate) struct InstalledFiles {
 
 impl InstalledFiles {
     pub(crate) fn list(installation: &Installation) -> Self {
-        let (server_dir, executable) = (&installation.server_dir, &installation.executable);
+        let server_dir = &installation.server_dir;
+        let executable = &installation.executable;
         let resolve = |path: PathBuf| {
-            let real = path.canonicalize().ok().filter(|it| it.is_file())?;
-            file_id(&real).ok().map(|id| (real, id))
+            let real_path = path.canonicalize().ok().filter(|it| it.is_file())?;
+            file_id(&real_path).ok().map(|id| (real_path, id))
         };
-        let names = fs::read_dir(server_dir).into_iter().flatten().flatten();
-        let names = names.filter_map(|it| it.file_name().into_string().ok());
+
+        let entries = fs::read_dir(server_dir).into_iter().flatten().flatten();
+        let names = entries.filter_map(|it| it.file_name().into_string().ok());
         let mut files: BTreeMap<_, _> = names
             .filter(|name| name.contains(".so"))
             .filter_map(|name| resolve(server_dir.join(&name)).map(|file| (name, file)))
             .collect();
-        let held = || {
+
+        let interlocked_executable = || {
             let path = server_dir.join(HELD).join(executable);
             resolve(fs::read_link(&path).map_or(path, |target| server_dir.join(target)))
         };
-        let found = resolve(installation.executable_path()).or_else(held);
-        files.extend(found.map(|file| (executable.clone(), file)));
+        let executable_file =
+            resolve(installation.executable_path()).or_else(interlocked_executable);
+        files.extend(executable_file.map(|file| (executable.clone(), file)));
         Self { executable: executable.clone(), server_dir: server_dir.clone(), files }
     }
 
@@ -70,42 +75,44 @@ impl InstalledFiles {
         self.files.get(name)
     }
 
-    /// The names of the files that a process has loaded, each with whether it still has that content. One that cannot
-    /// be compared has not. Empty if the process has exited. Reads only files that were replaced.
+    /// The names of the files that a process has loaded, each with whether it still has that
+    /// content. One that cannot be compared has not. Empty if the process has exited. Reads
+    /// only files that were replaced.
     pub(crate) fn compare(&self, process: &ProcessIdentity) -> BTreeMap<String, bool> {
-        let running = proc_path(process.pid, "exe");
+        let running_executable = proc_path(process.pid, "exe");
         let is_same = self.get(&self.executable).is_some_and(|(path, id)| {
-            file_id(&running).is_ok_and(|it| it == *id)
-                || is_same_file(&running, path).unwrap_or(false)
+            file_id(&running_executable).is_ok_and(|it| it == *id)
+                || is_same_file(&running_executable, path).unwrap_or(false)
         });
-        let mut loaded = BTreeMap::from([(self.executable.clone(), is_same)]);
+        let mut is_same_by_name = BTreeMap::from([(self.executable.clone(), is_same)]);
         let mappings = library_mappings(process.pid);
         let linked_names = LazyCell::new(|| self.linked_names(process, &mappings));
 
         for (name, (path, _)) in &self.files {
             if mappings.contains_key(path) {
-                loaded.insert(name.clone(), true);
-            } else if let Some((_, former)) =
+                is_same_by_name.insert(name.clone(), true);
+            } else if let Some((_, segments)) =
                 mappings.iter().find(|(mapped, _)| self.was_at(mapped, name, process))
             {
-                let is_same = is_same_library(process.pid, former, path).unwrap_or(false);
-                *loaded.entry(name.clone()).or_insert(true) &= is_same;
+                let is_same = is_same_library(process.pid, segments, path).unwrap_or(false);
+                *is_same_by_name.entry(name.clone()).or_insert(true) &= is_same;
             } else if self.is_newer_than(name, process) && linked_names.contains(name) {
                 let is_same = self.compare_renamed(name, process, &mappings, &linked_names);
-                loaded.extend(is_same.map(|is_same| (name.clone(), is_same)));
+                is_same_by_name.extend(is_same.map(|is_same| (name.clone(), is_same)));
             }
         }
-        if process::has_exited(process) { BTreeMap::new() } else { loaded }
+        if process::has_exited(process) { BTreeMap::new() } else { is_same_by_name }
     }
 
     pub(crate) fn replaced_under(&self, process: &ProcessIdentity) -> BTreeSet<String> {
         self.compare(process).into_iter().filter(|(_, is_same)| !is_same).map(|it| it.0).collect()
     }
 
-    /// Whether a mapped file is the one that had this name: it was deleted, or moved aside as in `libx.so.bak`.
+    /// Whether a mapped file is the one that had this name: it was deleted, or moved aside as in
+    /// `libx.so.bak`.
     fn was_at(&self, mapped: &Path, name: &str, process: &ProcessIdentity) -> bool {
-        let deleted = mapped.to_str().and_then(|it| it.strip_suffix(DELETED)).map(Path::new);
-        deleted.is_some_and(|it| self.get(name).is_some_and(|(path, _)| path == it))
+        let deleted_path = mapped.to_str().and_then(|it| it.strip_suffix(DELETED)).map(Path::new);
+        deleted_path.is_some_and(|it| self.get(name).is_some_and(|(path, _)| path == it))
             || mapped.file_name().is_some_and(|it| it.to_string_lossy().starts_with(name))
                 && may_be_own(mapped)
                 && self.is_newer_than(name, process)
@@ -117,25 +124,27 @@ impl InstalledFiles {
         changed_ms.ok() > started_ms(process)
     }
 
-    /// The installed libraries that the loaded files name: as their dependency, or as their own name.
+    /// The installed libraries that the loaded files name: as their dependency, or as their own
+    /// name.
     fn linked_names(&self, process: &ProcessIdentity, mappings: &Mappings) -> BTreeSet<String> {
         let libraries = mappings.keys().filter(|it| may_be_own(it)).cloned();
         let files = libraries.chain([proc_path(process.pid, "exe")]);
 
-        let mut linked = BTreeSet::new();
+        let mut linked_names = BTreeSet::new();
         for table in files.filter_map(|path| read_dynstr(&mut File::open(path).ok()?)) {
             let names = table.split(|byte| *byte == 0).filter_map(|it| str::from_utf8(it).ok());
-            linked.extend(
+            linked_names.extend(
                 names
                     .filter(|it| *it != self.executable && self.files.contains_key(*it))
                     .map(str::to_owned),
             );
         }
-        linked
+        linked_names
     }
 
-    /// Compares a linked library that is not mapped under its name with the mapped files that no name accounts for, such
-    /// as `libx_old.so` or `.nfs0001`. `None` if it was loaded from elsewhere.
+    /// Compares a linked library that is not mapped under its name with the mapped files that no
+    /// name accounts for, such as `libx_old.so` or `.nfs0001`. `None` if it was loaded from
+    /// elsewhere.
     fn compare_renamed(
         &self,
         name: &str,
@@ -150,13 +159,16 @@ impl InstalledFiles {
         {
             return None;
         }
+
         let is_linked = |mapped: &Path| {
             linked_names.iter().filter_map(|it| self.get(it)).any(|(path, _)| path == mapped)
         };
         let (path, _) = self.get(name)?;
         let renamed =
             mappings.iter().filter(|(mapped, _)| may_be_own(mapped) && !is_linked(mapped));
-        renamed.map(|(_, former)| is_same_library(process.pid, former, path).unwrap_or(false)).max()
+        renamed
+            .map(|(_, segments)| is_same_library(process.pid, segments, path).unwrap_or(false))
+            .max()
     }
 }
 
@@ -168,7 +180,8 @@ fn may_be_own(mapped: &Path) -> bool {
 
 type Mappings = BTreeMap<PathBuf, Vec<MemoryMap>>;
 
-/// The files with code that a process has mapped, whatever their names are now, without its executable.
+/// The files with code that a process has mapped, whatever their names are now, without its
+/// executable.
 fn library_mappings(pid: u32) -> Mappings {
     let bytes = fs::read(proc_path(pid, "maps")).unwrap_or_default();
     let text = String::from_utf8_lossy(&bytes);
@@ -182,13 +195,14 @@ fn library_mappings(pid: u32) -> Mappings {
     }
 
     let executable = fs::read_link(proc_path(pid, "exe")).unwrap_or_default();
-    mappings.retain(|path, parts| {
-        *path != executable && parts.iter().any(|it| it.perms.contains(MMPermissions::EXECUTE))
+    mappings.retain(|path, segments| {
+        *path != executable && segments.iter().any(|it| it.perms.contains(MMPermissions::EXECUTE))
     });
     mappings
 }
 
-/// Opening a mapped file needs `CAP_SYS_ADMIN`. Without it, the header and the code are compared in memory.
+/// Opening a mapped file needs `CAP_SYS_ADMIN`. Without it, the header and the code are compared in
+/// memory.
 fn is_same_library(pid: u32, mappings: &[MemoryMap], path: &Path) -> io::Result<bool> {
     let (start, end) = mappings.first().ok_or(io::ErrorKind::NotFound)?.address;
     let mapped = proc_path(pid, "map_files").join(format!("{start:x}-{end:x}"));
@@ -196,33 +210,37 @@ fn is_same_library(pid: u32, mappings: &[MemoryMap], path: &Path) -> io::Result<
 }
 
 fn is_same_in_memory(pid: u32, mappings: &[MemoryMap], path: &Path) -> io::Result<bool> {
-    let (memory, file) = (File::open(proc_path(pid, "mem"))?, File::open(path)?);
+    let memory = File::open(proc_path(pid, "mem"))?;
+    let file = File::open(path)?;
     let size = file.metadata()?.len();
-    for it in
+    for mapping in
         mappings.iter().filter(|it| it.offset == 0 || it.perms.contains(MMPermissions::EXECUTE))
     {
-        let length = (it.address.1 - it.address.0).min(size.saturating_sub(it.offset));
-        if length == 0 || !is_same_range((&memory, it.address.0), (&file, it.offset), length)? {
+        let length =
+            (mapping.address.1 - mapping.address.0).min(size.saturating_sub(mapping.offset));
+        if length == 0
+            || !is_same_range((&memory, mapping.address.0), (&file, mapping.offset), length)?
+        {
             return Ok(false);
         }
     }
     Ok(true)
 }
 
-fn is_same_file(one: &Path, other: &Path) -> io::Result<bool> {
-    let (one, other) = (File::open(one)?, File::open(other)?);
-    let length = one.metadata()?.len();
-    Ok(length == other.metadata()?.len() && is_same_range((&one, 0), (&other, 0), length)?)
+fn is_same_file(first: &Path, second: &Path) -> io::Result<bool> {
+    let (first, second) = (File::open(first)?, File::open(second)?);
+    let length = first.metadata()?.len();
+    Ok(length == second.metadata()?.len() && is_same_range((&first, 0), (&second, 0), length)?)
 }
 
-fn is_same_range(one: (&File, u64), other: (&File, u64), length: u64) -> io::Result<bool> {
-    for at in (0..length).step_by(BLOCK_BYTES) {
-        let size = usize::try_from(length - at).map_or(BLOCK_BYTES, |it| it.min(BLOCK_BYTES));
+fn is_same_range(first: (&File, u64), second: (&File, u64), length: u64) -> io::Result<bool> {
+    for position in (0..length).step_by(BLOCK_BYTES) {
+        let size = usize::try_from(length - position).map_or(BLOCK_BYTES, |it| it.min(BLOCK_BYTES));
         let read = |(file, offset): (&File, u64)| {
             let mut block = vec![0; size];
-            file.read_exact_at(&mut block, offset + at).map(|()| block)
+            file.read_exact_at(&mut block, offset + position).map(|()| block)
         };
-        if read(one)? != read(other)? {
+        if read(first)? != read(second)? {
             return Ok(false);
         }
     }
@@ -283,9 +301,9 @@ mod tests {
                 command
             };
             // The copy gets its file's name as its SONAME.
-            let start = "cp /bin/bash $PROGRAM && \
-                LC_ALL=C sed 's/libgcc_s.so.1/libown.so\\x00\\x00\\x00\\x00/' $LIBRARY > libown.so && \
-                export LD_PRELOAD=$PWD/libown.so && exec ./$PROGRAM -c 'echo; read'";
+            let start = "cp /bin/bash $PROGRAM && LC_ALL=C sed \
+                         's/libgcc_s.so.1/libown.so\\x00\\x00\\x00\\x00/' $LIBRARY > libown.so && \
+                         export LD_PRELOAD=$PWD/libown.so && exec ./$PROGRAM -c 'echo; read'";
             let mut child =
                 shell(start).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
             child.stdout.take().unwrap().read_exact(&mut [0]).unwrap();

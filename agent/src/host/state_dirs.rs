@@ -1,10 +1,11 @@
 //! Where a node stores its state: pure, based on the manual's settings and defaults.
 //!
-//! The usual tutorial copies `dfsMeta` of another host's controller and mixes the labels up. In HA mode a controller's
-//! source of truth is `<home>/<alias>/raft`; a data node's is `<chunkMetaDir>/CHUNK_METADATA`.
+//! The usual tutorial copies `dfsMeta` of another host's controller and mixes the labels up. In HA
+//! mode a controller's source of truth is `<home>/<alias>/raft`; a data node's is
+//! `<chunkMetaDir>/CHUNK_METADATA`.
 //!
-//! Where versions differ, the paths of all of them are listed: those that do not exist are skipped when the backup is
-//! taken. Directories that no setting or default accounts for are found as well.
+//! Where versions differ, the paths of all of them are listed: those that do not exist are skipped
+//! when the backup is taken. Directories that no setting or default accounts for are found as well.
 
 mod strays;
 
@@ -31,8 +32,8 @@ use crate::{
     process::installation::OWN_PREFIX,
 };
 
-/// Measures the current size of each part, for the plan. Parts that are never copied may be of any size, and are not
-/// walked.
+/// Measures the current size of each part, for the plan. Parts that are never copied may be of any
+/// size, and are not walked.
 pub fn measure_sizes(parts: &[BackupSource]) -> Vec<BackupPart> {
     parts
         .iter()
@@ -61,22 +62,23 @@ pub fn measure_sizes(parts: &[BackupSource]) -> Vec<BackupPart> {
 }
 
 /// Sums the file sizes of a part. Nodes modify it meanwhile: a file that disappears is skipped.
-pub(crate) fn tree_size(root: &Path, left_out: &dyn Fn(&Path) -> bool) -> Result<u64, String> {
-    let kept = |entry: &DirEntry| {
+pub(crate) fn tree_size(root: &Path, is_excluded: &dyn Fn(&Path) -> bool) -> Result<u64, String> {
+    let is_included = |entry: &DirEntry| {
         let path = entry.path();
         let relative = path.strip_prefix(root).unwrap_or(path);
-        relative.as_os_str().is_empty() || !left_out(relative)
+        relative.as_os_str().is_empty() || !is_excluded(relative)
     };
+
     let mut bytes = 0_u64;
-    for entry in WalkDir::new(root).follow_root_links(false).into_iter().filter_entry(kept) {
+    for entry in WalkDir::new(root).follow_root_links(false).into_iter().filter_entry(is_included) {
         match entry.and_then(|entry| entry.metadata()) {
-            Ok(found) if found.is_file() => bytes = bytes.saturating_add(found.len()),
+            Ok(metadata) if metadata.is_file() => bytes = bytes.saturating_add(metadata.len()),
             Ok(_) => {}
             Err(error) => match error.io_error() {
-                Some(why) if why.kind() == io::ErrorKind::NotFound => {}
-                Some(why) => {
+                Some(cause) if cause.kind() == io::ErrorKind::NotFound => {}
+                Some(cause) => {
                     let path = error.path().unwrap_or(root).display();
-                    return Err(format!("`{path}` cannot be read: {why}"));
+                    return Err(format!("`{path}` cannot be read: {cause}"));
                 }
                 None => return Err(error.to_string()),
             },
@@ -92,7 +94,8 @@ pub(crate) const CHUNKS: &str = "CHUNKS";
 const NO_STATE: [&str; 7] =
     ["home", "workDir", "pluginDir", "moduleDir", "webRoot", "jiebaDictDir", "marketHolidayDir"];
 
-/// A state directory: part name, class, setting, default paths under the node's home, and description.
+/// A state directory: part name, class, setting, default paths under the node's home, and
+/// description.
 type StateDirSpec =
     (&'static str, BackupClass, &'static str, &'static [&'static str], &'static str);
 
@@ -179,13 +182,15 @@ pub(crate) fn state_locations(node: &NodeSource) -> BTreeMap<String, PathBuf> {
     add_node_parts(node, &mut parts);
     let scripts = start_scripts(node).map(|script| script.id);
     parts.retain(|part| part.class != Optional && !scripts.contains(&part.id));
-    let mut all: BTreeMap<_, _> = parts.iter().map(|part| (part.id.clone(), part.path())).collect();
+
+    let mut locations: BTreeMap<_, _> =
+        parts.iter().map(|part| (part.id.clone(), part.path())).collect();
     if node.spec.role == NodeRole::DataNode {
-        let named = |kind: &'static str| move |(at, path)| (format!("{kind}{at}"), path);
-        all.extend(volumes(node).into_iter().enumerate().map(named("volume")));
-        all.extend(cold_volumes(node).into_iter().enumerate().map(named("coldVolume")));
+        let with_id = |kind: &'static str| move |(index, path)| (format!("{kind}{index}"), path);
+        locations.extend(volumes(node).into_iter().enumerate().map(with_id("volume")));
+        locations.extend(cold_volumes(node).into_iter().enumerate().map(with_id("coldVolume")));
     }
-    all
+    locations
 }
 
 /// Whether a node reports for this key one of the defaults that the manual names.
@@ -205,6 +210,7 @@ pub(crate) fn is_documented_default(node: &NodeSource, key: &str) -> bool {
         "IMOLTPCheckpointFilePath" => is_oltp_file("im_oltp.ckp"),
         _ => false,
     };
+
     let specs = WORKING_NODES.iter().chain(&DATA_NODES).filter(|(_, _, name, ..)| *name == key);
     let bases = [node.home.clone(), node.home.join(node.spec.alias.as_str())];
     is_derived
@@ -215,23 +221,25 @@ pub(crate) fn is_documented_default(node: &NodeSource, key: &str) -> bool {
 
 fn add_controller_parts(node: &NodeSource, parts: &mut Vec<BackupSource>) {
     let alias = node.spec.alias.as_str();
-    let own = node.home.join(alias);
-    let ha = node.config.get("dfsHAMode").is_some_and(|mode| mode.eq_ignore_ascii_case("raft"));
-    let mut add = |id: &str, required, what: &str, path: &Path| {
-        parts.push(BackupSource::new(alias, id, Must, required, what, path));
+    let node_dir = node.home.join(alias);
+    let is_ha = node.config.get("dfsHAMode").is_some_and(|mode| mode.eq_ignore_ascii_case("raft"));
+    let mut add = |id: &str, required, description: &str, path: &Path| {
+        parts.push(BackupSource::new(alias, id, Must, required, description, path));
     };
-    add("raft", ha, "controller Raft log and snapshots", &own.join("raft"));
-    add("sysmgmt", false, "users, rights and jobs", &own.join("sysmgmt"));
-    add("keys", false, "keys of users and scheduled jobs", &own.join("keys"));
+
+    add("raft", is_ha, "controller Raft log and snapshots", &node_dir.join("raft"));
+    add("sysmgmt", false, "users, rights and jobs", &node_dir.join("sysmgmt"));
+    add("keys", false, "keys of users and scheduled jobs", &node_dir.join("keys"));
     add("home-sysmgmt", false, "users, rights and jobs", &node.home.join("sysmgmt"));
     add("home-keys", false, "keys of users and scheduled jobs", &node.home.join("keys"));
-    let default = if ha { own.join("dfsMeta") } else { node.home.clone() };
-    let meta = dir_setting(node, "dfsMetaDir").unwrap_or(default);
-    if ha && meta != own.join("dfsMeta") {
-        add("dfsMeta-default", false, "DFS metadata", &own.join("dfsMeta"));
+
+    let default = if is_ha { node_dir.join("dfsMeta") } else { node.home.clone() };
+    let meta_dir = dir_setting(node, "dfsMetaDir").unwrap_or(default);
+    if is_ha && meta_dir != node_dir.join("dfsMeta") {
+        add("dfsMeta-default", false, "DFS metadata", &node_dir.join("dfsMeta"));
     }
-    let mut part = BackupSource::new(alias, "dfsMeta", Must, !ha, "DFS metadata", &meta);
-    if meta == node.home {
+    let mut part = BackupSource::new(alias, "dfsMeta", Must, !is_ha, "DFS metadata", &meta_dir);
+    if meta_dir == node.home {
         // Without HA the files are stored next to the homes of all nodes.
         part.scope = Scope::FilesOnly;
     }
@@ -241,8 +249,8 @@ fn add_controller_parts(node: &NodeSource, parts: &mut Vec<BackupSource>) {
 
 fn add_agent_parts(node: &NodeSource, parts: &mut Vec<BackupSource>) {
     let alias = node.spec.alias.as_str();
-    let mut add = |id: &str, what: &str, path: PathBuf| {
-        parts.push(BackupSource::new(alias, id, Should, false, what, &path));
+    let mut add = |id: &str, description: &str, path: PathBuf| {
+        parts.push(BackupSource::new(alias, id, Should, false, description, &path));
     };
     add("sysmgmt", "jobs", node.home.join(alias).join("sysmgmt"));
     add("keys", "keys", node.home.join(alias).join("keys"));
@@ -252,41 +260,46 @@ fn add_agent_parts(node: &NodeSource, parts: &mut Vec<BackupSource>) {
 fn add_data_parts(node: &NodeSource, parts: &mut Vec<BackupSource>) {
     let alias = node.spec.alias.as_str();
     let volumes = volumes(node);
-    let first = volumes.first().cloned().unwrap_or_else(|| node.home.join("storage"));
-    let chunk_meta = dir_setting(node, "chunkMetaDir").unwrap_or(first);
-    let mut add = |id: &str, class, required, what: &str, path: PathBuf| {
-        parts.push(BackupSource::new(alias, id, class, required, what, &path));
+    let first_volume = volumes.first().cloned().unwrap_or_else(|| node.home.join("storage"));
+    let chunk_meta = dir_setting(node, "chunkMetaDir").unwrap_or(first_volume);
+    let mut add = |id: &str, class, required, description: &str, path: PathBuf| {
+        parts.push(BackupSource::new(alias, id, class, required, description, &path));
     };
+
     add("chunkMeta", Must, true, "chunk metadata", chunk_meta.join("CHUNK_METADATA"));
     add("chunkLog", Must, false, "transaction log of chunks", chunk_meta.join("LOG"));
     add("database", Should, false, "database descriptions", chunk_meta.join("DATABASE"));
     add("tranType", Should, false, "transaction types", chunk_meta.join("IOTRAN_TYPE"));
-    for (at, volume) in volumes.iter().enumerate().filter(|(_, v)| **v != chunk_meta) {
-        let (meta, log) = (volume.join("CHUNK_METADATA"), volume.join("LOG"));
-        add(&format!("volume{at}-chunkMeta"), Must, false, "chunk metadata", meta);
-        add(&format!("volume{at}-chunkLog"), Must, false, "transaction log of chunks", log);
+    for (index, volume) in volumes.iter().enumerate().filter(|(_, v)| **v != chunk_meta) {
+        let meta = volume.join("CHUNK_METADATA");
+        let log = volume.join("LOG");
+        add(&format!("volume{index}-chunkMeta"), Must, false, "chunk metadata", meta);
+        add(&format!("volume{index}-chunkLog"), Must, false, "transaction log of chunks", log);
     }
-    let tsdb =
+
+    let tsdb_redo =
         dir_setting(node, "TSDBRedoLogDir").unwrap_or_else(|| node.home.join("log/TSDBRedo"));
-    let tsdb_meta = tsdb.parent().unwrap_or(&node.home).join("TSDBMeta");
+    let tsdb_meta = tsdb_redo.parent().unwrap_or(&node.home).join("TSDBMeta");
     add("tsdbMeta", Must, false, "metadata of TSDB level files", tsdb_meta);
+
     add_state_dirs(node, &DATA_NODES, parts);
     add_oltp_parts(node, parts);
     add_worker_parts(node, parts);
 }
 
-/// The OLTP engine keeps its tables in memory: these files are all that is left of them after a stop.
+/// The OLTP engine keeps its tables in memory: these files are all that is left of them after a
+/// stop.
 fn add_oltp_parts(node: &NodeSource, parts: &mut Vec<BackupSource>) {
     let alias = node.spec.alias.as_str();
     let folder = node.home.join("IMOLTP");
     parts.push(BackupSource::new(alias, "oltp", Must, false, "tables of the OLTP engine", &folder));
-    for (id, key, what) in [
+    for (id, key, description) in [
         ("oltpRedo", "IMOLTPRedoFilePath", "redo log of OLTP tables"),
         ("oltpCheckpoint", "IMOLTPCheckpointFilePath", "checkpoint of OLTP tables"),
     ] {
         if let Some(value) = setting(node, key) {
             // Unlike directory settings, these are relative to the engine's own directory.
-            parts.push(BackupSource::new(alias, id, Must, false, what, &folder.join(value)));
+            parts.push(BackupSource::new(alias, id, Must, false, description, &folder.join(value)));
         }
     }
 }
@@ -294,8 +307,8 @@ fn add_oltp_parts(node: &NodeSource, parts: &mut Vec<BackupSource>) {
 /// Jobs, streams and in-memory tables, of data and compute nodes.
 fn add_worker_parts(node: &NodeSource, parts: &mut Vec<BackupSource>) {
     let alias = node.spec.alias.as_str();
-    let mut add = |id: &str, class, what: &str, name: &str| {
-        parts.push(BackupSource::new(alias, id, class, false, what, &node.home.join(name)));
+    let mut add = |id: &str, class, description: &str, name: &str| {
+        parts.push(BackupSource::new(alias, id, class, false, description, &node.home.join(name)));
     };
     add("sysmgmt", Must, "scheduled jobs", "sysmgmt");
     add("keys", Must, "keys of scheduled jobs", "keys");
@@ -306,22 +319,24 @@ fn add_worker_parts(node: &NodeSource, parts: &mut Vec<BackupSource>) {
     add_keys_and_scripts(node, parts);
 }
 
-fn add_state_dirs(node: &NodeSource, all: &[StateDirSpec], parts: &mut Vec<BackupSource>) {
+fn add_state_dirs(node: &NodeSource, specs: &[StateDirSpec], parts: &mut Vec<BackupSource>) {
     let alias = node.spec.alias.as_str();
-    for (id, class, key, defaults, what) in all {
-        let mut places = dir_list_setting(node, key);
-        if places.is_empty() {
-            places.extend(defaults.iter().map(|default| node.home.join(default)));
+    for (id, class, key, defaults, description) in specs {
+        let mut dirs = dir_list_setting(node, key);
+        if dirs.is_empty() {
+            dirs.extend(defaults.iter().map(|default| node.home.join(default)));
         }
+
         // A site may have named the node's home itself, or one above: that is not state as a whole.
-        let shared: Vec<PathBuf> =
-            places.iter().filter(|place| node.home.starts_with(place)).cloned().collect();
+        let shared_dirs: Vec<PathBuf> =
+            dirs.iter().filter(|dir| node.home.starts_with(dir)).cloned().collect();
         let name = defaults.first().and_then(|default| Path::new(default).file_name());
-        places.extend(shared.iter().filter_map(|place| Some(place.join(name?))));
-        for (at, place) in places.iter().enumerate() {
-            let id = if at == 0 { (*id).to_owned() } else { format!("{id}{}", at + 1) };
-            let mut part = BackupSource::new(alias, &id, *class, false, what, place);
-            if shared.contains(place) {
+        dirs.extend(shared_dirs.iter().filter_map(|dir| Some(dir.join(name?))));
+
+        for (index, dir) in dirs.iter().enumerate() {
+            let id = if index == 0 { (*id).to_owned() } else { format!("{id}{}", index + 1) };
+            let mut part = BackupSource::new(alias, &id, *class, false, description, dir);
+            if shared_dirs.contains(dir) {
                 part.scope = Scope::FilesOnly;
             }
             parts.push(part);
@@ -349,8 +364,8 @@ fn start_scripts(node: &NodeSource) -> [BackupSource; 3] {
     let settings =
         [("startup", "startup.dos"), ("postStart", "postStart.dos"), ("init", "dolphindb.dos")];
     settings.map(|(key, default)| {
-        // A relative script may also be in the work directory or next to the executable, which are parts of the
-        // installation.
+        // A relative script may also be in the work directory or next to the executable, which are
+        // parts of the installation.
         let script = dir_setting(node, key).unwrap_or_else(|| node.home.join(default));
         BackupSource::new(
             node.spec.alias.as_str(),
@@ -366,24 +381,25 @@ fn start_scripts(node: &NodeSource) -> [BackupSource; 3] {
 /// Directories that the configuration names for data and state, with their settings.
 fn configured_dirs(node: &NodeSource) -> impl Iterator<Item = (&str, PathBuf)> {
     let keys = node.config.keys().map(String::as_str);
-    let folders = keys.filter(|key| {
+    let dir_keys = keys.filter(|key| {
         !NO_STATE.contains(key) && (key.ends_with("Dir") || key.ends_with("FilePath"))
     });
-    folders.flat_map(|key| dir_list_setting(node, key).into_iter().map(move |folder| (key, folder)))
+    dir_keys
+        .flat_map(|key| dir_list_setting(node, key).into_iter().map(move |folder| (key, folder)))
 }
 
 /// Directories of a node that need no backup.
 fn transient_dirs(node: &NodeSource) -> impl Iterator<Item = PathBuf> {
-    let place = |(key, default): &(&str, &str)| {
+    let resolve = |(key, default): &(&str, &str)| {
         dir_setting(node, key).unwrap_or_else(|| node.home.join(default))
     };
-    PASSING.iter().map(place).chain(cold_volumes(node))
+    PASSING.iter().map(resolve).chain(cold_volumes(node))
 }
 
 /// Where a data node's chunks are stored; at least one.
 pub(crate) fn volumes(node: &NodeSource) -> Vec<PathBuf> {
-    let all = dir_list_setting(node, "volumes");
-    if all.is_empty() { vec![node.home.join("storage")] } else { all }
+    let dirs = dir_list_setting(node, "volumes");
+    if dirs.is_empty() { vec![node.home.join("storage")] } else { dirs }
 }
 
 /// Local directories for cold user data.
@@ -407,14 +423,15 @@ fn dir_setting(node: &NodeSource, key: &str) -> Option<PathBuf> {
 /// The comma-separated directories that a key names.
 fn dir_list_setting(node: &NodeSource, key: &str) -> Vec<PathBuf> {
     let value = setting(node, key).unwrap_or_default();
-    let all = value.split(',').map(str::trim).filter(|folder| !folder.is_empty());
-    all.map(|folder| node.home.join(folder)).collect()
+    let folders = value.split(',').map(str::trim).filter(|folder| !folder.is_empty());
+    folders.map(|folder| node.home.join(folder)).collect()
 }
 
-// What belongs in a backup: pure, from each node's own running configuration. `nodes` says where a node stores its
-// state; here that is combined with the software.
+// What belongs in a backup: pure, from each node's own running configuration. `nodes` says where a
+// node stores its state; here that is combined with the software.
 
-/// Suffixes of the files that capture a node's output, from the vendor's start scripts and from `nohup` itself.
+/// Suffixes of the files that capture a node's output, from the vendor's start scripts and from
+/// `nohup` itself.
 const OUTPUT: [&str; 2] = [".nohup", "nohup.out"];
 
 /// The suffix of logs.
@@ -427,7 +444,8 @@ const EXECUTABLE: &str = "executable";
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeSource {
     pub spec: NodeSpec,
-    /// The result of `getHomeDir()`: `…/data` for a controller or DolphinDB agent, `…/data/<alias>` for the others.
+    /// The result of `getHomeDir()`: `…/data` for a controller or DolphinDB agent,
+    /// `…/data/<alias>` for the others.
     pub home: PathBuf,
     /// Configuration as the running node gave it, or `cluster.cfg` for one that is down.
     pub config: BTreeMap<String, String>,
@@ -453,8 +471,9 @@ pub struct InstallationSource {
 pub enum Scope {
     /// All of it.
     Whole,
-    /// Only the files directly in it, except nodes' output: a start script writes there even while the interlock keeps
-    /// it from starting anything, as after a power loss. Core dumps are excluded too.
+    /// Only the files directly in it, except nodes' output: a start script writes there even while
+    /// the interlock keeps it from starting anything, as after a power loss. Core dumps are
+    /// excluded too.
     FilesOnly,
     /// All of it but these paths, relative and encoded.
     Without(Vec<String>),
@@ -488,7 +507,7 @@ impl BackupSource {
         id: &str,
         class: BackupClass,
         required: bool,
-        what: &str,
+        description: &str,
         path: &Path,
     ) -> Self {
         let id = if node.is_empty() { id.to_owned() } else { format!("{node}-{id}") };
@@ -497,14 +516,14 @@ impl BackupSource {
             node: node.to_owned(),
             class,
             required,
-            what: what.to_owned(),
+            what: description.to_owned(),
             path: encode_path(path),
             scope: Scope::Whole,
         }
     }
 
-    /// Whether the id is a single path component, which cannot escape its directory: it comes from a manifest, and
-    /// parts are restored to it.
+    /// Whether the id is a single path component, which cannot escape its directory: it comes from
+    /// a manifest, and parts are restored to it.
     pub fn has_plain_id(&self) -> bool {
         let mut components = Path::new(&self.id).components();
         let first = components.next();
@@ -518,57 +537,62 @@ impl BackupSource {
 
     /// Returns the filter for excluded paths under this part.
     pub fn exclusions(&self) -> Exclusions {
-        let (path, is_software) = (self.path(), !self.is_metadata());
+        let path = self.path();
+        let is_software = !self.is_metadata();
         // In a node's state directory, a file named like a log may be one that the node needs.
-        let is_for_people = move |relative: &Path| {
-            let is_output = OUTPUT.iter().any(|ending| has_log_suffix(relative, ending));
+        let is_log = move |relative: &Path| {
+            let is_output = OUTPUT.iter().any(|suffix| has_log_suffix(relative, suffix));
             is_output || (is_software && has_log_suffix(relative, LOG))
         };
+
         match &self.scope {
             Scope::Whole => Box::new(|_| false),
             // Only the caller sees the disk; entries under a skipped directory are skipped with it.
             Scope::FilesOnly => Box::new(move |relative| {
                 let file = path.join(relative);
-                is_for_people(relative) || is_core_dump(&file) || file.is_directory()
+                is_log(relative) || is_core_dump(&file) || file.is_directory()
             }),
-            Scope::Without(left_out) => {
-                let left_out: Vec<PathBuf> =
-                    left_out.iter().filter_map(|path| decode_path(path)).collect();
+            Scope::Without(exclusions) => {
+                let exclusions: Vec<PathBuf> =
+                    exclusions.iter().filter_map(|path| decode_path(path)).collect();
                 Box::new(move |relative| {
                     let name = relative.as_os_str().as_encoded_bytes();
                     // Some sites start nodes in the executable's directory.
-                    let is_beside_it = is_software && relative.components().count() == 1;
+                    let is_beside_executable = is_software && relative.components().count() == 1;
                     name.starts_with(OWN_PREFIX.as_bytes())
-                        || left_out.iter().any(|path| path == relative)
-                        || (is_software && is_for_people(relative))
-                        || (is_beside_it && is_core_dump(&path.join(relative)))
+                        || exclusions.iter().any(|path| path == relative)
+                        || (is_software && is_log(relative))
+                        || (is_beside_executable && is_core_dump(&path.join(relative)))
                 })
             }
         }
     }
 
-    /// Excludes user data from a state directory that contains it: a site may use one directory for everything.
+    /// Excludes user data from a state directory that contains it: a site may use one directory for
+    /// everything.
     fn exclude_user_data(&mut self, volumes: &[PathBuf]) {
         let path = self.path();
-        let below = |volume: &PathBuf| {
+        let exclusion_for = |volume: &PathBuf| {
             let volume = volume.strip_prefix(&path).ok()?;
-            let is_all = volume.as_os_str().is_empty();
-            Some(encode_path(if is_all { Path::new(CHUNKS) } else { volume }))
+            let is_whole_part = volume.as_os_str().is_empty();
+            Some(encode_path(if is_whole_part { Path::new(CHUNKS) } else { volume }))
         };
-        let data: Vec<String> = volumes.iter().filter_map(below).collect();
-        if self.scope == Scope::Whole && !data.is_empty() {
-            self.scope = Scope::Without(data);
+        let exclusions: Vec<String> = volumes.iter().filter_map(exclusion_for).collect();
+        if self.scope == Scope::Whole && !exclusions.is_empty() {
+            self.scope = Scope::Without(exclusions);
         }
     }
 
     /// Excludes the given directories that are inside this part, comparing canonical paths.
     fn exclude_dirs(&mut self, folders: &[PathBuf]) {
-        let Ok(own) = self.path().realpath() else { return };
-        if let Scope::Without(left_out) = &mut self.scope {
-            let inside = folders.iter().filter_map(|folder| folder.strip_prefix(&own).ok());
-            left_out.extend(inside.filter(|it| !it.as_os_str().is_empty()).map(encode_path));
-            left_out.sort();
-            left_out.dedup();
+        let Ok(real_path) = self.path().realpath() else { return };
+        if let Scope::Without(exclusions) = &mut self.scope {
+            let relative_paths =
+                folders.iter().filter_map(|folder| folder.strip_prefix(&real_path).ok());
+            exclusions
+                .extend(relative_paths.filter(|it| !it.as_os_str().is_empty()).map(encode_path));
+            exclusions.sort();
+            exclusions.dedup();
         }
     }
 
@@ -579,30 +603,32 @@ impl BackupSource {
         match &self.scope {
             Scope::Whole => true,
             Scope::FilesOnly => false,
-            Scope::Without(left_out) => {
-                let mut left_out = left_out.iter().filter_map(|it| decode_path(it));
-                !left_out.any(|it| relative.starts_with(it))
+            Scope::Without(exclusions) => {
+                let mut exclusions = exclusions.iter().filter_map(|it| decode_path(it));
+                !exclusions.any(|it| relative.starts_with(it))
             }
         }
     }
 
-    /// Whether this part fully contains another that is no more important. Each comes with its path.
-    fn subsumes(&self, own: &Path, other: &Self, its: &Path) -> bool {
+    /// Whether this part fully contains another that is no more important. Each comes with its
+    /// path.
+    fn subsumes(&self, path: &Path, other: &Self, other_path: &Path) -> bool {
         self.scope == Scope::Whole
             && self.class <= other.class
             && self.node == other.node
-            && its.starts_with(own)
-            && own != its
+            && other_path.starts_with(path)
+            && path != other_path
     }
 
-    /// Resolves the part's path if it is a symlink: links are copied as links, but the target is what matters.
+    /// Resolves the part's path if it is a symlink: links are copied as links, but the target is
+    /// what matters.
     fn resolve_symlink(mut self) -> Self {
         let path = self.path();
         if self.id != EXECUTABLE
-            && path.lstat().is_ok_and(|found| found.is_symlink())
-            && let Ok(real) = path.realpath()
+            && path.lstat().is_ok_and(|metadata| metadata.is_symlink())
+            && let Ok(target) = path.realpath()
         {
-            self.path = encode_path(&real);
+            self.path = encode_path(&target);
         }
         self
     }
@@ -624,16 +650,17 @@ impl BackupSource {
     }
 }
 
-/// Whether a file's name has this suffix, or had it before rotation: `n1.log`, `n1.log.1`, `n1.log-20250101.gz`.
-fn has_log_suffix(file: &Path, ending: &str) -> bool {
+/// Whether a file's name has this suffix, or had it before rotation: `n1.log`, `n1.log.1`,
+/// `n1.log-20250101.gz`.
+fn has_log_suffix(file: &Path, suffix: &str) -> bool {
     let name = file.file_name().unwrap_or_default().to_string_lossy();
     let is_number = |c: char| c.is_ascii_digit() || ['.', '-', '_'].contains(&c);
-    name.rsplit_once(ending)
+    name.rsplit_once(suffix)
         .is_some_and(|(_, rest)| rest.trim_end_matches(".gz").chars().all(is_number))
 }
 
-/// Whether a file is a core dump: as large as the process's memory, and in its working directory. Sites choose the
-/// name, but it contains `core`.
+/// Whether a file is a core dump: as large as the process's memory, and in its working directory.
+/// Sites choose the name, but it contains `core`.
 fn is_core_dump(file: &Path) -> bool {
     let name = file.file_name().unwrap_or_default().as_encoded_bytes();
     let mut head = [0_u8; 18];
@@ -643,57 +670,75 @@ fn is_core_dump(file: &Path) -> bool {
         && matches!(head, [0x7f, b'E', b'L', b'F', .., 4, 0] | [0x7f, b'E', b'L', b'F', .., 0, 4])
 }
 
-/// Selects the parts of this host's backup. Parts that do not exist are skipped when it is taken, unless they are
-/// required.
+/// Selects the parts of this host's backup. Parts that do not exist are skipped when it is taken,
+/// unless they are required.
 pub fn select_parts(installation: &InstallationSource, nodes: &[NodeSource]) -> Vec<BackupSource> {
     let mut parts = Vec::new();
     for node in nodes {
         add_node_parts(node, &mut parts);
         if node.spec.role == NodeRole::Controller {
             // A controller may write large metadata to its working directory, whatever its home is.
-            let (alias, folder) = (node.spec.alias.as_str(), dfs_meta_dir(installation));
-            let what = "checkpoint of DFS metadata";
-            parts.push(BackupSource::new(alias, "dfsMeta-checkpoint", Must, false, what, &folder));
+            let alias = node.spec.alias.as_str();
+            let folder = dfs_meta_dir(installation);
+            let description = "checkpoint of DFS metadata";
+            parts.push(BackupSource::new(
+                alias,
+                "dfsMeta-checkpoint",
+                Must,
+                false,
+                description,
+                &folder,
+            ));
         }
     }
+
     let volumes: Vec<PathBuf> = nodes.iter().flat_map(volumes).collect();
     for part in &mut parts {
         part.exclude_user_data(&volumes);
     }
     add_software_parts(installation, nodes, &mut parts);
+
     // Nodes may share a directory (keys of controller and agent, several volumes on one path).
-    let mut unique: Vec<BackupSource> = Vec::new();
+    let mut unique_parts: Vec<BackupSource> = Vec::new();
     for part in parts {
-        match unique.iter_mut().find(|p| p.path == part.path && p.scope == part.scope) {
-            Some(known) => {
-                known.class = known.class.min(part.class);
-                known.required |= part.required;
+        match unique_parts.iter_mut().find(|p| p.path == part.path && p.scope == part.scope) {
+            Some(existing) => {
+                existing.class = existing.class.min(part.class);
+                existing.required |= part.required;
             }
-            None => unique.push(part),
+            None => unique_parts.push(part),
         }
     }
-    let paths: Vec<PathBuf> = unique.iter().map(BackupSource::path).collect();
-    let all = || unique.iter().zip(&paths);
-    let inner = |part: &BackupSource, path: &Path| {
-        !part.required && all().any(|(outer, own)| outer.subsumes(own, part, path))
+
+    let paths: Vec<PathBuf> = unique_parts.iter().map(BackupSource::path).collect();
+    let parts_with_paths = || unique_parts.iter().zip(&paths);
+    let is_subsumed = |part: &BackupSource, path: &Path| {
+        !part.required
+            && parts_with_paths().any(|(outer, outer_path)| outer.subsumes(outer_path, part, path))
     };
-    all().filter(|(part, path)| !inner(part, path)).map(|(part, _)| part.clone()).collect()
+    parts_with_paths()
+        .filter(|(part, path)| !is_subsumed(part, path))
+        .map(|(part, _)| part.clone())
+        .collect()
 }
 
-/// Selects the parts as they are on this host's disks: symlinks to directories are followed, and directories that may
-/// hold state but belong to no part are added. Those are never copied. Blocks for a few dozen path lookups.
+/// Selects the parts as they are on this host's disks: symlinks to directories are followed, and
+/// directories that may hold state but belong to no part are added. Those are never copied. Blocks
+/// for a few dozen path lookups.
 pub fn find_parts(installation: &InstallationSource, nodes: &[NodeSource]) -> Vec<BackupSource> {
     let mut parts: Vec<BackupSource> =
         select_parts(installation, nodes).into_iter().map(BackupSource::resolve_symlink).collect();
+
     // A node may reach its directories by a different path than the one to the software.
-    let own = nodes.iter().flat_map(|node| {
+    let node_dirs = nodes.iter().flat_map(|node| {
         let configured = configured_dirs(node).map(|(_, folder)| folder);
         volumes(node).into_iter().chain([node.home.clone()]).chain(configured)
     });
-    let own: Vec<PathBuf> = own.filter_map(|folder| folder.realpath().ok()).collect();
+    let node_dirs: Vec<PathBuf> = node_dirs.filter_map(|folder| folder.realpath().ok()).collect();
     for part in parts.iter_mut().filter(|part| !part.is_metadata()) {
-        part.exclude_dirs(&own);
+        part.exclude_dirs(&node_dirs);
     }
+
     parts.extend(strays::find_strays(installation, nodes, &parts));
     parts
 }
@@ -711,7 +756,8 @@ fn add_software_parts(
     let server = &installation.server_dir;
     let config = installation.work_dir.join("config");
     parts.push(BackupSource::new("", "config", Must, true, "configuration files", &config));
-    let mut work = BackupSource::new(
+
+    let mut scripts = BackupSource::new(
         "",
         "scripts",
         Should,
@@ -719,38 +765,44 @@ fn add_software_parts(
         "scripts of the work directory",
         &installation.work_dir,
     );
-    work.scope = Scope::FilesOnly;
-    parts.push(work);
-    for (at, file) in installation.unit_files.iter().enumerate() {
+    scripts.scope = Scope::FilesOnly;
+    parts.push(scripts);
+
+    for (index, file) in installation.unit_files.iter().enumerate() {
         parts.push(BackupSource::new(
             "",
-            &format!("unit{at}"),
+            &format!("unit{index}"),
             Should,
             false,
             "systemd unit",
             file,
         ));
     }
+
     let executable = server.join(&installation.executable);
     parts.push(BackupSource::new("", EXECUTABLE, Must, true, "the executable", &executable));
-    let mut left_out = vec![installation.work_dir.clone(), dfs_meta_dir(installation), executable];
-    left_out.extend(installation.apart.iter().cloned());
+
+    let mut excluded_paths =
+        vec![installation.work_dir.clone(), dfs_meta_dir(installation), executable];
+    excluded_paths.extend(installation.apart.iter().cloned());
     for node in nodes {
-        left_out.push(node.home.clone());
-        left_out.extend(volumes(node));
-        left_out.extend(cold_volumes(node));
-        left_out.extend(configured_dirs(node).map(|(_, folder)| folder));
+        excluded_paths.push(node.home.clone());
+        excluded_paths.extend(volumes(node));
+        excluded_paths.extend(cold_volumes(node));
+        excluded_paths.extend(configured_dirs(node).map(|(_, folder)| folder));
     }
-    let mut left_out: Vec<String> = left_out
+
+    let mut exclusions: Vec<String> = excluded_paths
         .iter()
         .filter_map(|path| path.strip_prefix(server).ok())
         .filter(|relative| !relative.as_os_str().is_empty())
         .map(encode_path)
         .collect();
-    left_out.sort();
-    left_out.dedup();
+    exclusions.sort();
+    exclusions.dedup();
+
     let mut part =
         BackupSource::new("", "software", Must, true, "software, licence, plugins", server);
-    part.scope = Scope::Without(left_out);
+    part.scope = Scope::Without(exclusions);
     parts.push(part);
 }

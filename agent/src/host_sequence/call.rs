@@ -1,4 +1,5 @@
-//! One call of the executor: isolated, with a deadline, and without a result while it may still change the host.
+//! One call of the executor: isolated, with a deadline, and without a result while it may still
+//! change the host.
 
 use std::time::Duration;
 
@@ -17,8 +18,8 @@ use crate::{
     threads::allow_blocking,
 };
 
-/// How long a cancelled step may take to notice. It checks often; the longest gap is a system call on a slow disk, or
-/// one probe's own timeout, which are some seconds.
+/// How long a cancelled step may take to notice. It checks often; the longest gap is a system call
+/// on a slow disk, or one probe's own timeout, which are some seconds.
 const GRACE: Duration = Duration::from_secs(20);
 
 /// A disk access that lasts this long is reported, and again at this interval.
@@ -59,6 +60,7 @@ where
         ctx.io_tracker().wait_for_writes().await;
         result.unwrap_or_else(|| Err(abandoned_error(&ctx, pending_io)))
     };
+
     tokio::select! {
         biased;
         result = call_and_drain => result,
@@ -74,14 +76,15 @@ async fn run_with_deadline<T: Send + 'static>(
     is_aborted: impl Fn(&State) -> bool,
     call: impl Future<Output = Result<T, StepError>> + Send + 'static,
 ) -> Option<Result<T, StepError>> {
-    let mut changed = ledger.watch();
-    // A separate task, so that a panic fails the step and not the host agent. A `JoinSet`, so that the task is aborted
-    // at its next await when we return or are dropped.
+    let mut ledger_changes = ledger.watch();
+    // A separate task, so that a panic fails the step and not the host agent. A `JoinSet`, so that
+    // the task is aborted at its next await when we return or are dropped.
     let mut tasks = JoinSet::new();
     let span = tracing::error_span!("step", step = %ctx.step(), undo = ctx.is_undo());
     tasks.spawn(allow_blocking(call.instrument(span)));
+
     let mut abandon_at = ctx.deadline() + GRACE;
-    let joined = loop {
+    let join_result = loop {
         // An undo is not aborted.
         if !ctx.is_undo() && ledger.state(&is_aborted) && canceller.reason().is_none() {
             canceller.cancel(CancelReason::Aborted);
@@ -91,17 +94,18 @@ async fn run_with_deadline<T: Send + 'static>(
             Some(joined) = tasks.join_next() => break joined,
             () = sleep_until(ctx.deadline()), if canceller.reason().is_none() => canceller.cancel(CancelReason::Deadline),
             () = sleep_until(abandon_at) => return None,
-            Ok(()) = changed.changed() => {}
+            Ok(()) = ledger_changes.changed() => {}
         }
     };
-    match joined {
+
+    match join_result {
         Ok(result) => Some(result),
         Err(e) if e.is_panic() => {
-            let why = format!("step `{}` broke off: {e}", ctx.step());
-            Some(Err(StepError::new(Code::Internal, why)))
+            let message = format!("step `{}` broke off: {e}", ctx.step());
+            Some(Err(StepError::new(Code::Internal, message)))
         }
-        // The process is shutting down, and its runtime accepts no more tasks. That says nothing about the step: the
-        // next start of the host agent finds out.
+        // The process is shutting down, and its runtime accepts no more tasks. That says nothing
+        // about the step: the next start of the host agent finds out.
         Err(_) => std::future::pending().await,
     }
 }
@@ -124,13 +128,14 @@ async fn report_hung_io(ctx: &Context) -> std::convert::Infallible {
 }
 
 fn abandoned_error(ctx: &Context, pending_io: Option<PendingIo>) -> StepError {
-    let why = pending_io.map_or_else(
+    let hint = pending_io.map_or_else(
         || "see whether every volume of this host answers".to_owned(),
         |access| format!("the volume of `{}` did not answer", access.path.display()),
     );
     let step = ctx.step();
-    let why = format!("step `{step}` did not end when it was told to, and was given up: {why}");
-    StepError::new(Code::StepTimeout, why)
+    let message =
+        format!("step `{step}` did not end when it was told to, and was given up: {hint}");
+    StepError::new(Code::StepTimeout, message)
 }
 
 #[cfg(test)]
@@ -242,7 +247,8 @@ mod tests {
         assert!(running.await.is_ok());
     }
 
-    /// The host agent is told to end just as a step begins: nothing may be written about the step then.
+    /// The host agent is told to end just as a step begins: nothing may be written about the step
+    /// then.
     #[test]
     fn a_step_that_the_end_of_the_process_cuts_off_is_not_judged() {
         let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -275,7 +281,8 @@ mod tests {
 
     type Never = std::future::Pending<Result<StepSummary, StepError>>;
 
-    /// A call whose thread hangs in an access until the sender is dropped, and then says whether it may continue.
+    /// A call whose thread hangs in an access until the sender is dropped, and then says whether it
+    /// may continue.
     fn hanging(
         is_write: bool,
     ) -> (impl FnOnce(Context) -> Never, mpsc::Sender<()>, mpsc::Receiver<bool>) {

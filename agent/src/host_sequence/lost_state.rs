@@ -1,4 +1,5 @@
-//! Readmission and ledger trust, after a ledger was lost or is older than the coordinators last saw it (S8).
+//! Readmission and ledger trust, after a ledger was lost or is older than the coordinators last saw
+//! it (S8).
 
 use std::time::Duration;
 
@@ -34,71 +35,69 @@ pub struct ReadmissionRequest {
 impl<E: Executor> Runner<E> {
     /// Waits for a readmission that can be recorded now.
     pub(super) async fn wait_for_readmission(&self) {
-        let mut readmission_request = self.shared.readmission_request.clone();
-        let is_recordable = |readmission_request: &Option<ReadmissionRequest>| {
-            readmission_request.as_ref().is_some_and(|readmission_request| {
-                matches!(
-                    self.evaluate_readmission(readmission_request),
-                    ReadmissionVerdict::Record(_)
-                )
+        let mut requests = self.shared.readmission_request.clone();
+        let is_recordable = |request: &Option<ReadmissionRequest>| {
+            request.as_ref().is_some_and(|request| {
+                matches!(self.evaluate_readmission(request), ReadmissionVerdict::Record(_))
             })
         };
-        if readmission_request.wait_for(is_recordable).await.is_err() {
+        if requests.wait_for(is_recordable).await.is_err() {
             // The link has shut down, and this process is about to exit.
             std::future::pending::<()>().await;
         }
     }
 
-    fn evaluate_readmission(&self, readmission_request: &ReadmissionRequest) -> ReadmissionVerdict {
-        self.shared.ledger.state(|state| self.evaluate_readmission_in(state, readmission_request))
+    fn evaluate_readmission(&self, request: &ReadmissionRequest) -> ReadmissionVerdict {
+        self.shared.ledger.state(|state| self.evaluate_readmission_in(state, request))
     }
 
     fn evaluate_readmission_in(
         &self,
         state: &State,
-        readmission_request: &ReadmissionRequest,
+        request: &ReadmissionRequest,
     ) -> ReadmissionVerdict {
         fence::check_readmission(
             state,
-            &readmission_request.by,
-            &readmission_request.readmit,
-            readmission_request.stale_ledger,
+            &request.by,
+            &request.readmit,
+            request.stale_ledger,
             &self.shared.boot_id,
         )
     }
 
-    /// Records a pending readmission, if any. No step runs or begins meanwhile, and leftovers of earlier steps' helpers
-    /// are terminated first.
+    /// Records a pending readmission, if any. No step runs or begins meanwhile, and leftovers of
+    /// earlier steps' helpers are terminated first.
     pub(super) async fn readmit(&self) -> Result<(), FatalError> {
-        let Some(readmission_request) = self.shared.readmission_request.borrow().clone() else {
+        let Some(request) = self.shared.readmission_request.borrow().clone() else {
             return Ok(());
         };
-        if !matches!(self.evaluate_readmission(&readmission_request), ReadmissionVerdict::Record(_))
-        {
+        if !matches!(self.evaluate_readmission(&request), ReadmissionVerdict::Record(_)) {
             return Ok(());
         }
+
         let mut guards = Vec::new();
         for mutex in self.mutexes.values() {
             guards.push(mutex.lock().await);
         }
         for installation in &self.shared.settings.installations {
             let state_dir = &self.shared.settings.state_dir;
-            let settled = allow_blocking(self.shared.executor.settle(state_dir, installation));
-            if let Err(error) = settled.await {
+            let cleanup = allow_blocking(self.shared.executor.settle(state_dir, installation));
+            if let Err(error) = cleanup.await {
                 tracing::error!(%error, "the host is not readmitted: something that was begun here still runs");
                 tokio::time::sleep(RETRY_BACKOFF).await;
                 return Ok(());
             }
         }
-        let appended = self.shared.ledger.decide_and_append(|state| {
-            match self.evaluate_readmission_in(state, &readmission_request) {
+
+        let result = self.shared.ledger.decide_and_append(|state| {
+            match self.evaluate_readmission_in(state, &request) {
                 ReadmissionVerdict::Record(body) => (Some(*body), true),
                 ReadmissionVerdict::Already | ReadmissionVerdict::Refuse(_) => (None, false),
             }
         });
-        match appended {
+        match result {
             Ok((position, true)) => {
-                tracing::warn!(act = readmission_request.readmit.act, floor = %readmission_request.readmit.floor, position, "readmitted");
+                tracing::warn!(act = request.readmit.act, floor = %request.readmit.floor, position, "readmitted");
                 Ok(())
             }
             Ok((_, false)) => Ok(()),
@@ -107,14 +106,15 @@ impl<E: Executor> Runner<E> {
                 tokio::time::sleep(RETRY_BACKOFF).await;
                 Ok(())
             }
-            Err(other) => Err(other.into()),
+            Err(error) => Err(error.into()),
         }
     }
 }
 
-/// How long work that was open when the host agent started waits for a coordinator to confirm that this ledger is
-/// current. It is long enough to find a running coordinator (a connect of 2 s, a redirect, another connect), and short
-/// compared with the minutes that a host needs to start. Without a reply the host is brought up.
+/// How long work that was open when the host agent started waits for a coordinator to confirm that
+/// this ledger is current. It is long enough to find a running coordinator (a connect of 2 s, a
+/// redirect, another connect), and short compared with the minutes that a host needs to start.
+/// Without a reply the host is brought up.
 const RESUME_WAIT: Duration = Duration::from_secs(6);
 
 /// Whether the coordinators have confirmed that this ledger is current (S8).
@@ -131,8 +131,8 @@ pub enum LedgerTrust {
 /// Gives the coordinators a moment to report that this ledger is stale.
 pub(crate) async fn wait_for_trust_verdict(trust: &watch::Receiver<LedgerTrust>) {
     let mut trust = trust.clone();
-    let known = trust.wait_for(|trust| *trust != LedgerTrust::Unknown);
-    if tokio::time::timeout(RESUME_WAIT, known).await.is_err() {
+    let verdict = trust.wait_for(|trust| *trust != LedgerTrust::Unknown);
+    if tokio::time::timeout(RESUME_WAIT, verdict).await.is_err() {
         tracing::warn!("no coordinator answers: the host agent finishes alone what it has begun");
     }
 }

@@ -1,8 +1,9 @@
 //! Executes what the core decides: writes the intent, calls the step, writes the outcome.
 //!
-//! One loop for the host sequence (there is at most one lock on a machine) and one per installation for staging. The
-//! loops hold no essential state: after a kill at any point, the next process reads the ledger and resumes. Stopping
-//! the host agent neither stops a DolphinDB node nor releases anything.
+//! One loop for the host sequence (there is at most one lock on a machine) and one per installation
+//! for staging. The loops hold no essential state: after a kill at any point, the next process
+//! reads the ledger and resumes. Stopping the host agent neither stops a DolphinDB node nor
+//! releases anything.
 
 mod call;
 pub(crate) mod lost_state;
@@ -61,7 +62,8 @@ pub enum FatalError {
     },
     /// A lock is open for an installation that the configuration lacks.
     #[error(
-        "lock {token} is open for cluster `{cluster}`, which the configuration file does not have: put its `[[installation]]` back"
+        "lock {token} is open for cluster `{cluster}`, which the configuration file does not \
+         have: put its `[[installation]]` back"
     )]
     Unconfigured {
         /// The lock's fencing token.
@@ -115,8 +117,8 @@ enum LoopOutcome {
 }
 
 impl<E> RunnerContext<E> {
-    /// Builds the step context of a lock, or of a staging, which has token 0. `None` if the plan has no part for this
-    /// host.
+    /// Builds the step context of a lock, or of a staging, which has token 0. `None` if the plan
+    /// has no part for this host.
     fn build_context(
         &self,
         coordination: &Arc<dyn Coordination>,
@@ -132,9 +134,11 @@ impl<E> RunnerContext<E> {
             Some(cluster) => format!("stage-{cluster}"),
             None => staging::lock_dir_name(token),
         };
-        let others = settings.installations.iter().filter(|it| it.cluster != installation.cluster);
+
+        let other_installations =
+            settings.installations.iter().filter(|it| it.cluster != installation.cluster);
         let input = StepInput {
-            beside: others.cloned().collect(),
+            beside: other_installations.cloned().collect(),
             host: settings.host.clone(),
             installation: Arc::clone(installation),
             rollout: rollout.clone(),
@@ -144,6 +148,7 @@ impl<E> RunnerContext<E> {
             state_dir: settings.state_dir.clone(),
             work_dir: staging::create_work_dir(settings, &dir_name)?,
         };
+
         let records = LockRecords { ledger: Arc::clone(&self.ledger), token };
         let reporter = ProgressReporter::new(
             settings.host.clone(),
@@ -171,6 +176,7 @@ impl<E: Executor> Runner<E> {
         {
             return Err(FatalError::Unconfigured { token, cluster });
         }
+
         let clusters = shared.settings.installations.iter().map(|i| i.cluster.clone());
         let mutexes = clusters.map(|cluster| (cluster, Arc::default())).collect();
         Ok(Self { shared: Arc::new(shared), coordination, mutexes })
@@ -189,6 +195,7 @@ impl<E: Executor> Runner<E> {
             loops.spawn(staging.run());
         }
         loops.spawn(self.run_sequence());
+
         match loops.join_next().await {
             Some(Ok(result)) => result,
             Some(Err(e)) if e.is_panic() => std::panic::resume_unwind(e.into_panic()),
@@ -201,31 +208,34 @@ impl<E: Executor> Runner<E> {
     }
 
     async fn run_sequence(self) -> Result<(), FatalError> {
-        let mut changed = self.shared.ledger.watch();
-        let mut current: Option<Context> = None;
+        let mut ledger_changes = self.shared.ledger.watch();
+        let mut current_ctx: Option<Context> = None;
         let mut outcome = None;
-        let mut swept = false;
+        let mut has_swept = false;
         if self.shared.ledger.state(|state| state.lock.is_some()) {
             lost_state::wait_for_trust_verdict(&self.shared.trust).await;
         }
+
         loop {
-            changed.borrow_and_update();
+            ledger_changes.borrow_and_update();
             self.readmit().await?;
             tokio::select! {
                 () = lost_state::wait_while_stale(&self.shared.trust) => {}
                 () = self.wait_for_readmission() => continue,
             }
-            if let Some(closed) = self.take_closed_context(&mut current) {
-                staging::remove_work_dir(closed.work_dir());
+
+            if let Some(closed_ctx) = self.take_closed_context(&mut current_ctx) {
+                staging::remove_work_dir(closed_ctx.work_dir());
             }
-            let Some(lock_ctx) = self.ensure_context(&mut current)? else {
-                if !std::mem::replace(&mut swept, true) {
+            let Some(lock_ctx) = self.ensure_context(&mut current_ctx)? else {
+                if !std::mem::replace(&mut has_swept, true) {
                     // An earlier process may have exited just after closing a lock.
                     staging::sweep_work_dirs(&self.shared.settings, &self.shared.ledger);
                 }
-                self.wait_for_change(&mut changed).await;
+                self.wait_for_change(&mut ledger_changes).await;
                 continue;
             };
+
             let mutex = self.installation_mutex(&lock_ctx.installation().cluster);
             let guard = mutex.lock_owned().await;
             match self.run_next_action(lock_ctx, outcome.take()).instrument(lock_ctx.span()).await?
@@ -233,15 +243,15 @@ impl<E: Executor> Runner<E> {
                 LoopOutcome::Progress(next) => outcome = next,
                 LoopOutcome::Idle => {
                     drop(guard);
-                    self.wait_for_change(&mut changed).await;
+                    self.wait_for_change(&mut ledger_changes).await;
                 }
             }
         }
     }
 
-    async fn wait_for_change(&self, changed: &mut watch::Receiver<u64>) {
+    async fn wait_for_change(&self, ledger_changes: &mut watch::Receiver<u64>) {
         let result = tokio::select! {
-            result = changed.changed() => result,
+            result = ledger_changes.changed() => result,
             () = self.wait_for_readmission() => return,
         };
         if result.is_err() {
@@ -274,7 +284,8 @@ impl<E: Executor> Runner<E> {
             || FatalError::Unconfigured { token: lock.token, cluster: lock.cluster.clone() };
         let installation = self.shared.settings.installation(&lock.cluster);
         let installation = installation.ok_or_else(unconfigured)?;
-        let (rollout, coordination) = (&lock.rollout, &self.coordination);
+        let rollout = &lock.rollout;
+        let coordination = &self.coordination;
         let ctx = self.shared.build_context(
             coordination,
             installation,
@@ -295,6 +306,7 @@ impl<E: Executor> Runner<E> {
             let lock = state.lock.as_ref().filter(|lock| lock.token == lock_ctx.token());
             lock.map_or(NextAction::Idle, |lock| host_sequence::next_action(lock, &input))
         });
+
         let outcome = match action {
             NextAction::Idle => return Ok(LoopOutcome::Idle),
             NextAction::Write(event) => {
@@ -305,8 +317,8 @@ impl<E: Executor> Runner<E> {
                 self.release(lock_ctx).await.map_err(|error| error.message),
             )),
             NextAction::Check(step) => {
-                let checked = self.run_precheck(lock_ctx, step).await;
-                Some(ActionOutcome::Checked(step, checked))
+                let result = self.run_precheck(lock_ctx, step).await;
+                Some(ActionOutcome::Checked(step, result))
             }
             NextAction::Run { intents, step, already, attempt } => {
                 for intent in intents {
@@ -329,8 +341,8 @@ impl<E: Executor> Runner<E> {
         Ok(LoopOutcome::Progress(outcome))
     }
 
-    /// Appends a ledger entry. Returns false if it is no longer valid because an order changed the state meanwhile; the
-    /// core then decides again.
+    /// Appends a ledger entry. Returns false if it is no longer valid because an order changed the
+    /// state meanwhile; the core then decides again.
     fn append_event(&self, lock_ctx: &Context, event: Event) -> Result<bool, FatalError> {
         log_event(lock_ctx.token(), &event);
         match self.shared.ledger.append(EntryBody::Sequence { token: lock_ctx.token(), event }) {
@@ -339,7 +351,7 @@ impl<E: Executor> Runner<E> {
                 tracing::info!(token = %lock_ctx.token(), %why, "an order came in between");
                 Ok(false)
             }
-            Err(other) => Err(other.into()),
+            Err(error) => Err(error.into()),
         }
     }
 
@@ -368,6 +380,7 @@ impl<E: Executor> Runner<E> {
     ) -> Result<StepSuccess, StepFailure> {
         let started_at = std::time::Instant::now();
         let (ctx, canceller) = step_context(lock_ctx, step, false, attempt);
+
         let mut execute_summary = StepSummary::default();
         if !already_done {
             let execution =
@@ -379,11 +392,13 @@ impl<E: Executor> Runner<E> {
                 });
             execute_summary = execution.await.map_err(|e| step_failure(step, e))?;
         }
+
         let verification =
             self.call_executor("verify", &ctx, &canceller, move |executor, ctx| async move {
                 executor.verify(step, &ctx).await
             });
         let verify_summary = verification.await.map_err(|e| step_failure(step, e))?;
+
         let cleanup_summary = if step == Step::Join && lock_ctx.plan().kind().controls_nodes() {
             self.clean_up(lock_ctx).await
         } else {
@@ -401,11 +416,10 @@ impl<E: Executor> Runner<E> {
         let started_at = std::time::Instant::now();
         let (ctx, canceller) = step_context(lock_ctx, step, true, attempt);
         self.settle_leftovers(&ctx, &canceller).await.map_err(|e| step_failure(step, e))?;
-        let undone =
-            self.call_executor("undo", &ctx, &canceller, move |executor, ctx| async move {
-                executor.undo(step, &ctx).await
-            });
-        let summary = undone.await.map_err(|e| step_failure(step, e))?;
+        let undo = self.call_executor("undo", &ctx, &canceller, move |executor, ctx| async move {
+            executor.undo(step, &ctx).await
+        });
+        let summary = undo.await.map_err(|e| step_failure(step, e))?;
         Ok(step_success(&[&summary.0], started_at))
     }
 
@@ -423,13 +437,14 @@ impl<E: Executor> Runner<E> {
         ctx: &Context,
         canceller: &Canceller,
     ) -> Result<(), StepError> {
-        let settled = self.call_executor("settle", ctx, canceller, |executor, ctx| async move {
+        let call = self.call_executor("settle", ctx, canceller, |executor, ctx| async move {
             executor.settle(&ctx.input().state_dir, ctx.installation()).await
         });
-        settled.await
+        call.await
     }
 
-    /// Runs one call of the executor, within its deadline. An operator's rollback request ends it early.
+    /// Runs one call of the executor, within its deadline. An operator's rollback request ends it
+    /// early.
     async fn call_executor<
         T: Send + 'static,
         F: Future<Output = Result<T, StepError>> + Send + 'static,
@@ -449,8 +464,9 @@ impl<E: Executor> Runner<E> {
         result
     }
 
-    /// Runs while the lock is open, so that no other host is down: a service that watches the installation's directory
-    /// may restart nodes because of it. If nothing was upgraded, the next upgrade cleans up.
+    /// Runs while the lock is open, so that no other host is down: a service that watches the
+    /// installation's directory may restart nodes because of it. If nothing was upgraded, the
+    /// next upgrade cleans up.
     async fn clean_up(&self, lock_ctx: &Context) -> StepSummary {
         failpoint::hit_fail_point(&["act.tidy.before"]);
         let summary = staging::clean_up(&self.shared, lock_ctx).await;
@@ -461,13 +477,14 @@ impl<E: Executor> Runner<E> {
 
 /// Derives the context and the canceller for one call of a step.
 fn step_context(lock_ctx: &Context, step: Step, undo: bool, attempt: u32) -> (Context, Canceller) {
-    let (timeout, canceller) =
-        (Duration::from_millis(step_timeout_ms(lock_ctx, step, undo)), Canceller::default());
+    let timeout = Duration::from_millis(step_timeout_ms(lock_ctx, step, undo));
+    let canceller = Canceller::default();
     (lock_ctx.for_step(step, undo, timeout, canceller.clone()).with_attempt(attempt), canceller)
 }
 
-/// The total timeout of a step. After a failed undo, `upgrade` first backs up what has changed since: with the upgrade
-/// timeout alone, large metadata would never finish, however often it is retried.
+/// The total timeout of a step. After a failed undo, `upgrade` first backs up what has changed
+/// since: with the upgrade timeout alone, large metadata would never finish, however often it is
+/// retried.
 fn step_timeout_ms(ctx: &Context, step: Step, undo: bool) -> u64 {
     let policy = &ctx.plan().policy;
     let base_ms = ctx.plan().step_timeout_ms(step, undo, ctx.host_plan().nodes.len());
@@ -494,7 +511,7 @@ fn transient_report(
     token: Token,
     step: Step,
     undo: bool,
-    happened: ReportKind,
+    kind: ReportKind,
 ) -> Report {
     Report {
         host: host.clone(),
@@ -502,7 +519,7 @@ fn transient_report(
         cluster: None,
         step,
         undo,
-        happened,
+        happened: kind,
         seen: String::new(),
         position: 0,
         chain: String::new(),
@@ -567,7 +584,8 @@ impl StepLedger for LockRecords {
     }
 }
 
-/// Forwards transient reports to the coordinator client, rate-limited. It drops them when the queue is full.
+/// Forwards transient reports to the coordinator client, rate-limited. It drops them when the queue
+/// is full.
 #[derive(Debug)]
 struct ProgressReporter {
     host: HostId,

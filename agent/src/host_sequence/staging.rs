@@ -41,20 +41,22 @@ type StagingResult = (OrderNumber, Result<StepSuccess, StepFailure>);
 
 impl<E: Executor> StagingLoop<E> {
     pub(super) async fn run(self) -> Result<(), FatalError> {
-        let mut changed = self.shared.ledger.watch();
+        let mut ledger_changes = self.shared.ledger.watch();
         let mut last_result: Option<StagingResult> = None;
         if self.next_action(None).is_some_and(|(_, action)| action != StagingAction::Idle) {
             lost_state::wait_for_trust_verdict(&self.shared.trust).await;
         }
+
         loop {
-            changed.borrow_and_update();
+            ledger_changes.borrow_and_update();
             lost_state::wait_while_stale(&self.shared.trust).await;
             let Some((current, action)) = self.next_action(last_result.take()) else {
-                wait_for_change(&mut changed).await;
+                wait_for_change(&mut ledger_changes).await;
                 continue;
             };
+
             match action {
-                StagingAction::Idle => wait_for_change(&mut changed).await,
+                StagingAction::Idle => wait_for_change(&mut ledger_changes).await,
                 StagingAction::Write(event) => {
                     self.append_event(&current, event)?;
                 }
@@ -87,14 +89,16 @@ impl<E: Executor> StagingLoop<E> {
         event: grayfin_agent_core::entries::StagingEvent,
     ) -> Result<bool, FatalError> {
         let cluster = self.installation.cluster.clone();
-        let (number, rollout, host) =
-            (staging.number, &staging.rollout, &self.shared.settings.host);
+        let number = staging.number;
+        let rollout = &staging.rollout;
+        let host = &self.shared.settings.host;
         let _span = tracing::error_span!("rollout", %rollout, %cluster, %host).entered();
         tracing::info!(%cluster, %number, ?event, "staging");
+
         match self.shared.ledger.append(EntryBody::Staging { cluster, number, event }) {
             Ok(_) => Ok(true),
             Err(ledger::Error::Illegal(_)) => Ok(false),
-            Err(other) => Err(other.into()),
+            Err(error) => Err(error.into()),
         }
     }
 
@@ -104,7 +108,8 @@ impl<E: Executor> StagingLoop<E> {
         attempt: u32,
     ) -> Result<Result<StepSuccess, StepFailure>, FatalError> {
         let started_at = Instant::now();
-        let (shared, installation) = (&self.shared, &self.installation);
+        let shared = &self.shared;
+        let installation = &self.installation;
         let base_ctx = shared.build_context(
             &self.coordination,
             installation,
@@ -116,6 +121,7 @@ impl<E: Executor> StagingLoop<E> {
             let message = format!("host `{}` has no part in the plan", shared.settings.host);
             return Ok(Err(step_failure(Step::Stage, StepError::new(Code::BadRequest, message))));
         };
+
         let node_count = base_ctx.host_plan().nodes.len();
         let timeout_ms =
             plan::step_timeout_ms(Step::Stage, false, &base_ctx.plan().policy, node_count);
@@ -123,6 +129,7 @@ impl<E: Executor> StagingLoop<E> {
         let timeout = Duration::from_millis(timeout_ms);
         let ctx =
             base_ctx.for_step(Step::Stage, false, timeout, canceller.clone()).with_attempt(attempt);
+
         let cluster = self.installation.cluster.clone();
         let number = current.number;
         let is_replaced = move |state: &State| {
@@ -131,11 +138,13 @@ impl<E: Executor> StagingLoop<E> {
         };
         let executor = Arc::clone(&self.shared.executor);
         let run_step = |ctx| async move { run_stage_step(&*executor, &ctx).await };
+
         failpoint::hit_fail_point(&["act.execute.stage.before"]);
         let result = call::run(&self.shared.ledger, &ctx, &canceller, is_replaced, run_step)
             .instrument(ctx.span())
             .await;
         failpoint::hit_fail_point(&["act.execute.stage.after"]);
+
         Ok(match result {
             Ok(summary) => Ok(step_success(&[&summary.0], started_at)),
             Err(e) => {
@@ -160,8 +169,8 @@ async fn run_stage_step<E: Executor>(
     executor.verify(Step::Stage, ctx).await
 }
 
-async fn wait_for_change(changed: &mut watch::Receiver<u64>) {
-    if changed.changed().await.is_err() {
+async fn wait_for_change(ledger_changes: &mut watch::Receiver<u64>) {
+    if ledger_changes.changed().await.is_err() {
         // Unreachable: the shared ledger holds the sender.
         std::future::pending::<()>().await;
     }
@@ -178,7 +187,8 @@ const CLEANUP_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Cleans up after an upgrade or a failed staging. Errors are only logged.
 pub(super) async fn clean_up<E: Executor>(shared: &RunnerContext<E>, ctx: &Context) -> StepSummary {
-    let (executor, canceller) = (Arc::clone(&shared.executor), Canceller::default());
+    let executor = Arc::clone(&shared.executor);
+    let canceller = Canceller::default();
     let ctx = ctx.for_step(Step::Join, false, CLEANUP_TIMEOUT, canceller.clone());
     let cleanup = |ctx| async move { executor.clean_up(&ctx).await };
     let result = call::run(&shared.ledger, &ctx, &canceller, |_| false, cleanup).await;
@@ -204,12 +214,13 @@ pub(super) fn create_work_dir(settings: &AgentConfig, name: &str) -> Result<Path
     }
 }
 
-/// Removes the leftovers of locks that were closed just before an earlier process exited: their work directories and
-/// their backup precopies.
+/// Removes the leftovers of locks that were closed just before an earlier process exited: their
+/// work directories and their backup precopies.
 pub(super) fn sweep_work_dirs(settings: &AgentConfig, ledger: &Ledger) {
     let open_token = ledger.state(State::open_token);
     for installation in &settings.installations {
-        let (host, installation) = (settings.host.clone(), Arc::clone(installation));
+        let host = settings.host.clone();
+        let installation = Arc::clone(installation);
         tokio::task::spawn_blocking(move || {
             let owner = (&host, &installation.cluster);
             if let Err(error) =
@@ -219,6 +230,7 @@ pub(super) fn sweep_work_dirs(settings: &AgentConfig, ledger: &Ledger) {
             }
         });
     }
+
     let open_lock_dir = open_token.map(|token| lock_dir_name(token).into());
     let list = || std::fs::read_dir(settings.state_dir.join(WORK_DIR)).map(Vec::from_iter);
     for entry in run_blocking(list).unwrap_or_default().into_iter().flatten() {

@@ -19,19 +19,21 @@ pub(super) fn shares_controller(controllers: &BTreeSet<String>, cluster: &KnownC
 pub(super) fn ensure_same_cluster(
     name: &ClusterId,
     controllers: &BTreeSet<String>,
-    known: &[KnownCluster],
+    clusters: &[KnownCluster],
 ) -> Result<(), CliError> {
-    let Some(cluster) = known.iter().find(|it| it.name == name.as_str()) else { return Ok(()) };
+    let Some(cluster) = clusters.iter().find(|it| it.name == name.as_str()) else { return Ok(()) };
     let ours = join_names(identifying(controllers));
     let theirs = join_names(identifying(&cluster.controllers));
     if ours.is_empty() || theirs.is_empty() || shares_controller(controllers, cluster) {
         return Ok(());
     }
 
-    let words = format!(
-        "`{name}` is another cluster: it has the DolphinDB controllers `{theirs}`, and this host has `{ours}`. Nothing was changed. Give this cluster a name of its own. Only if it is the same one under other addresses, add `--same-cluster`"
+    let message = format!(
+        "`{name}` is another cluster: it has the DolphinDB controllers `{theirs}`, and this host \
+         has `{ours}`. Nothing was changed. Give this cluster a name of its own. Only if it is \
+         the same one under other addresses, add `--same-cluster`"
     );
-    Err(CliError { exit: 1, code: Some(Code::JoinRefused), words })
+    Err(CliError { exit: 1, code: Some(Code::JoinRefused), message })
 }
 
 /// Says what a changed name loses. A script is only warned.
@@ -46,7 +48,7 @@ pub(super) fn confirm_rename(
     {
         return Ok(());
     }
-    Err(CliError { exit: 1, code: None, words: "nothing was changed".to_owned() })
+    Err(CliError { exit: 1, code: None, message: "nothing was changed".to_owned() })
 }
 
 fn identifying<'a>(
@@ -55,29 +57,29 @@ fn identifying<'a>(
     controllers.into_iter().filter(|it| !is_example_controller(it))
 }
 
-/// Whether a controller, as `host:port:alias`, is that of the vendor's example files. Any machine may have one, so it
-/// does not identify a cluster.
+/// Whether a controller, as `host:port:alias`, is that of the vendor's example files. Any machine
+/// may have one, so it does not identify a cluster.
 fn is_example_controller(controller: &str) -> bool {
     let address = controller.split(':').next().unwrap_or_default();
     address.eq_ignore_ascii_case("localhost") || address == "127.0.0.1"
 }
 
-/// Whether two controllers, as `host:port:alias`, are the same. `agent.cfg` may have a host name where `cluster.nodes`
-/// has an IP address.
-fn is_same_controller(one: &str, other: &str) -> bool {
-    let split = one.rsplit_once(':').zip(other.rsplit_once(':'));
-    one == other
-        || split.is_some_and(|((at, alias), (other_at, other_alias))| {
+/// Whether two controllers, as `host:port:alias`, are the same. `agent.cfg` may have a host name
+/// where `cluster.nodes` has an IP address.
+fn is_same_controller(first: &str, second: &str) -> bool {
+    let parts = first.rsplit_once(':').zip(second.rsplit_once(':'));
+    first == second
+        || parts.is_some_and(|((address, alias), (other_address, other_alias))| {
             alias == other_alias
-                && !resolve_non_loopback(at).is_disjoint(&resolve_non_loopback(other_at))
+                && !resolve_non_loopback(address).is_disjoint(&resolve_non_loopback(other_address))
         })
 }
 
-/// Resolves `host:port`, without loopback addresses: a machine may resolve its own name to one, which means a different
-/// machine elsewhere.
+/// Resolves `host:port`, without loopback addresses: a machine may resolve its own name to one,
+/// which means a different machine elsewhere.
 fn resolve_non_loopback(address: &str) -> BTreeSet<SocketAddr> {
-    let found = address.to_socket_addrs().into_iter().flatten();
-    found.filter(|place| !place.ip().is_loopback()).collect()
+    let addresses = address.to_socket_addrs().into_iter().flatten();
+    addresses.filter(|socket_address| !socket_address.ip().is_loopback()).collect()
 }
 
 #[cfg(test)]

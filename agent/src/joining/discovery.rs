@@ -1,8 +1,8 @@
 //! Discovers this machine's DolphinDB installations from its processes and directories.
 //!
-//! It reads the running processes, searches for server directories where sites put them, and reads which unit or script
-//! starts what. Nothing is changed, and no node is queried. A directory's cluster information comes from its own files,
-//! as [`crate::host::config_files`] reads them.
+//! It reads the running processes, searches for server directories where sites put them, and reads
+//! which unit or script starts what. Nothing is changed, and no node is queried. A directory's
+//! cluster information comes from its own files, as [`crate::host::config_files`] reads them.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -92,7 +92,7 @@ pub struct DiscoveredInstallation {
     /// Every node that its files name.
     pub nodes: Vec<NodeSpec>,
     /// The nodes of this machine.
-    pub own: Vec<NodeSpec>,
+    pub local_nodes: Vec<NodeSpec>,
     /// The name that the site gave the cluster, if DolphinDB's own files have one.
     pub cluster: Option<String>,
     /// Hints for the operator.
@@ -108,24 +108,26 @@ pub struct Discovery {
     pub notes: Vec<String>,
 }
 
-/// Searches a machine. `named` are server directories that the user specified.
-pub fn discover(machine: &Machine, named: &[PathBuf]) -> Discovery {
+/// Searches a machine. `server_dirs` are server directories that the user specified.
+pub fn discover(machine: &Machine, server_dirs: &[PathBuf]) -> Discovery {
     let (processes, mut notes) = scan_processes(&machine.proc);
     let mut by_folder: BTreeMap<PathBuf, Vec<Process>> = BTreeMap::new();
     for process in processes {
         by_folder.entry(process.server_dir.clone()).or_default().push(process);
     }
-    for folder in named.iter().cloned().chain(find_server_dirs(&machine.disk)) {
-        let real = folder.canonicalize().unwrap_or(folder);
-        by_folder.entry(real).or_default();
+    for folder in server_dirs.iter().cloned().chain(find_server_dirs(&machine.disk)) {
+        let real_path = folder.canonicalize().unwrap_or(folder);
+        by_folder.entry(real_path).or_default();
     }
+
     let units = read_units(&machine.units);
-    let found = by_folder
+    let installations = by_folder
         .into_iter()
         .map(|(folder, running)| inspect_installation(&folder, &running, &units));
-    let mut installations: Vec<DiscoveredInstallation> = found.collect();
+    let mut installations: Vec<DiscoveredInstallation> = installations.collect();
     // Running ones are the site's; others may be old copies.
     installations.sort_by_key(|it| (it.running.is_empty(), it.server_dir.clone()));
+
     notes.sort();
     notes.dedup();
     Discovery { installations, notes }
@@ -136,58 +138,68 @@ fn inspect_installation(
     processes: &[Process],
     units: &[Unit],
 ) -> DiscoveredInstallation {
-    let of_role = |role| processes.iter().find(|it| it.node.role == Some(role));
-    let leading = of_role(NodeRole::Controller).or_else(|| of_role(NodeRole::DdbAgent));
-    let first = leading.or_else(|| processes.first());
-    let work_dir = first.map_or_else(|| folder.join("clusterDemo"), |it| it.work_dir.clone());
-    let executable = first.map_or_else(|| EXECUTABLE.to_owned(), |it| it.executable.clone());
-    let mut places = ConfigPaths::for_work_dir(&work_dir);
-    processes.iter().for_each(|it| places.update_from_process(&it.node));
-    let mut configured = DdbConfig::load(&places);
-    let roles = processes.iter().filter_map(|it| Some((it.node.role?, it.node.site.clone())));
-    configured.reconcile_with_processes(&places, &roles.collect(), &is_local_address);
-    let nodes = configured.all_nodes();
-    let runs =
+    let find_by_role = |role| processes.iter().find(|it| it.node.role == Some(role));
+    let controller_or_agent =
+        find_by_role(NodeRole::Controller).or_else(|| find_by_role(NodeRole::DdbAgent));
+    let main_process = controller_or_agent.or_else(|| processes.first());
+    let work_dir =
+        main_process.map_or_else(|| folder.join("clusterDemo"), |it| it.work_dir.clone());
+    let executable = main_process.map_or_else(|| EXECUTABLE.to_owned(), |it| it.executable.clone());
+
+    let mut paths = ConfigPaths::for_work_dir(&work_dir);
+    processes.iter().for_each(|it| paths.update_from_process(&it.node));
+    let mut config = DdbConfig::load(&paths);
+    let process_sites =
+        processes.iter().filter_map(|it| Some((it.node.role?, it.node.site.clone())));
+    config.reconcile_with_processes(&paths, &process_sites.collect(), &is_local_address);
+
+    let nodes = config.all_nodes();
+    let is_running =
         |node: &NodeSpec| processes.iter().any(|it| it.node.alias.as_ref() == Some(&node.alias));
-    let own: Vec<NodeSpec> = nodes
+    let local_nodes: Vec<NodeSpec> = nodes
         .iter()
-        .filter(|node| configured.is_local(&nodes, node) || runs(node))
+        .filter(|node| config.is_local(&nodes, node) || is_running(node))
         .cloned()
         .collect();
+
     let running: Vec<DiscoveredNode> = processes.iter().map(Process::to_discovered_node).collect();
-    let of_units = find_start_units(units, folder, &running);
-    let started = |role, key: &str, script: &str| {
-        let by_script = find_start_command(role, script, &work_dir);
-        let has_way = of_units.contains_key(key) || work_dir.join(script).is_file();
-        by_script.or_else(|| {
-            let typed = of_role(role).filter(|_| !has_way)?;
+    let start_units = find_start_units(units, folder, &running);
+    let start_command_for = |role, key: &str, script: &str| {
+        let script_command = find_start_command(role, script, &work_dir);
+        let has_start_method = start_units.contains_key(key) || work_dir.join(script).is_file();
+        script_command.or_else(|| {
+            let process = find_by_role(role).filter(|_| !has_start_method)?;
             start_command::reconstruct_command(
-                &typed.arguments,
-                &folder.join(&typed.executable),
+                &process.arguments,
+                &folder.join(&process.executable),
                 &work_dir,
             )
         })
     };
-    let mut notes: Vec<String> = configured.problems.iter().map(ToString::to_string).collect();
+
+    let mut notes: Vec<String> = config.problems.iter().map(ToString::to_string).collect();
     notes.extend(processes.iter().filter_map(|it| it.note.clone()));
-    notes.extend(
-        configured.copied.as_ref().map(|copied| {
-            format!("{copied}: it is not used. Correct its `localSite`, or remove it")
-        }),
-    );
-    let said = [&configured.controller_cfg, &configured.cluster_cfg, &configured.agent_cfg];
-    let cluster = said.iter().find_map(|cfg| cfg.get("clusterName")).map(str::to_owned);
+    notes.extend(config.copied.as_ref().map(|foreign_config| {
+        format!("{foreign_config}: it is not used. Correct its `localSite`, or remove it")
+    }));
+
+    let cfg_files = [&config.controller_cfg, &config.cluster_cfg, &config.agent_cfg];
+    let cluster = cfg_files.iter().find_map(|cfg| cfg.get("clusterName")).map(str::to_owned);
     DiscoveredInstallation {
         server_dir: folder.to_owned(),
         executable: executable.clone(),
         owner: installation_owner(&running, &folder.join(&executable)),
-        start_controller: started(NodeRole::Controller, "controller", "startController.sh"),
-        start_ddb_agent: started(NodeRole::DdbAgent, "ddb_agent", "startAgent.sh"),
-        units: of_units,
+        start_controller: start_command_for(
+            NodeRole::Controller,
+            "controller",
+            "startController.sh",
+        ),
+        start_ddb_agent: start_command_for(NodeRole::DdbAgent, "ddb_agent", "startAgent.sh"),
+        units: start_units,
         work_dir,
         running,
         nodes,
-        own,
+        local_nodes,
         cluster,
         notes,
     }
@@ -196,23 +208,24 @@ fn inspect_installation(
 /// The account of the processes; where none runs, that of the executable.
 fn installation_owner(running: &[DiscoveredNode], executable: &Path) -> String {
     use std::os::unix::fs::MetadataExt;
-    let of_file = || fs::metadata(executable).map(|it| it.uid()).ok();
-    let uid = running.first().map(|it| it.uid).or_else(of_file);
+    let file_owner = || fs::metadata(executable).map(|it| it.uid()).ok();
+    let uid = running.first().map(|it| it.uid).or_else(file_owner);
     uid.map(|uid| user_name(uid).unwrap_or_else(|| uid.to_string())).unwrap_or_default()
 }
 
 impl DiscoveredInstallation {
     /// The addresses of the other machines that its files name.
     pub fn peer_addresses(&self) -> BTreeSet<&str> {
-        let own: BTreeSet<&str> = self.own.iter().map(|node| node.address.as_str()).collect();
-        let all = self.nodes.iter().map(|node| node.address.as_str());
-        all.filter(|address| !own.contains(address)).collect()
+        let local_addresses: BTreeSet<&str> =
+            self.local_nodes.iter().map(|node| node.address.as_str()).collect();
+        let addresses = self.nodes.iter().map(|node| node.address.as_str());
+        addresses.filter(|address| !local_addresses.contains(address)).collect()
     }
 
     /// `host:port:alias` of each controller, which identifies the cluster.
     pub fn controller_sites(&self) -> BTreeSet<String> {
-        let all = self.nodes.iter().filter(|node| node.role == NodeRole::Controller);
-        all.map(|node| format!("{}:{}:{}", node.address, node.port, node.alias)).collect()
+        let controllers = self.nodes.iter().filter(|node| node.role == NodeRole::Controller);
+        controllers.map(|node| format!("{}:{}:{}", node.address, node.port, node.alias)).collect()
     }
 }
 
@@ -251,14 +264,16 @@ impl Process {
 
 /// Lists the running nodes, with notes on what could not be inspected.
 fn scan_processes(proc: &Path) -> (Vec<Process>, Vec<String>) {
-    let (mut found, mut notes) = (Vec::new(), Vec::new());
+    let mut processes = Vec::new();
+    let mut notes = Vec::new();
     let entries = match fs::read_dir(proc) {
         Ok(entries) => entries,
         Err(error) => {
-            return (found, vec![format!("`{}` cannot be read: {error}", proc.display())]);
+            return (processes, vec![format!("`{}` cannot be read: {error}", proc.display())]);
         }
     };
-    let own = CallerContext {
+
+    let caller = CallerContext {
         namespace: fs::read_link(proc.join("self/ns/mnt")).ok(),
         root: root_inode(&proc.join("self")),
         unit: read_service_unit(&proc.join("self")),
@@ -267,13 +282,14 @@ fn scan_processes(proc: &Path) -> (Vec<Process>, Vec<String>) {
         let Some(pid) = entry.file_name().to_str().and_then(|name| name.parse().ok()) else {
             continue;
         };
-        match read_process(&entry.path(), pid, &own) {
-            Ok(process) => found.extend(process),
+        match read_process(&entry.path(), pid, &caller) {
+            Ok(process) => processes.extend(process),
             Err(note) => notes.push(note),
         }
     }
-    found.sort_by_key(|it| it.node.identity.pid);
-    (found, notes)
+
+    processes.sort_by_key(|it| it.node.identity.pid);
+    (processes, notes)
 }
 
 /// The namespace, root and unit of the searching process, to tell them from a node's.
@@ -284,20 +300,24 @@ struct CallerContext {
 }
 
 /// The service that a process runs in; a user's login session does not count.
-fn read_service_unit(place: &Path) -> String {
-    let groups = fs::read_to_string(place.join("cgroup")).unwrap_or_default();
-    let service = service_name(&groups).filter(|unit| !unit.starts_with("user@"));
+fn read_service_unit(proc_dir: &Path) -> String {
+    let cgroups = fs::read_to_string(proc_dir.join("cgroup")).unwrap_or_default();
+    let service = service_name(&cgroups).filter(|unit| !unit.starts_with("user@"));
     service.unwrap_or_default().to_owned()
 }
 
 /// Reads a process; `None` if it is not a node. An error explains why a possible node is skipped.
-fn read_process(place: &Path, pid: u32, looker: &CallerContext) -> Result<Option<Process>, String> {
-    let arguments = read_cmdline(place);
-    let named = arguments.first().map(Path::new).and_then(Path::file_name);
-    let looks_so = named.is_some_and(|name| name == EXECUTABLE);
-    let (executable, replaced) = match read_executable(place) {
-        Ok(found) => found,
-        Err(e) if e.kind() == io::ErrorKind::PermissionDenied && looks_so => {
+fn read_process(
+    proc_dir: &Path,
+    pid: u32,
+    caller: &CallerContext,
+) -> Result<Option<Process>, String> {
+    let arguments = read_cmdline(proc_dir);
+    let program_name = arguments.first().map(Path::new).and_then(Path::file_name);
+    let has_node_name = program_name.is_some_and(|name| name == EXECUTABLE);
+    let (executable, is_replaced) = match read_executable(proc_dir) {
+        Ok(executable) => executable,
+        Err(e) if e.kind() == io::ErrorKind::PermissionDenied && has_node_name => {
             return Err(format!(
                 "process {pid} is a node of another account: run this as root to see it"
             ));
@@ -305,37 +325,46 @@ fn read_process(place: &Path, pid: u32, looker: &CallerContext) -> Result<Option
         // A kernel thread, another account's process, or one that has exited.
         Err(_) => return Ok(None),
     };
-    let theirs = fs::read_link(place.join("ns/mnt")).ok();
-    let apart = looker.namespace.is_some() && theirs.is_some() && theirs != looker.namespace;
-    // A service with a private `/tmp` has its own mount namespace too. A container also has a different root directory.
-    let elsewhere = apart && (looker.root.is_none() || root_inode(place) != looker.root);
-    if elsewhere {
-        let container =
+
+    let namespace = fs::read_link(proc_dir.join("ns/mnt")).ok();
+    let has_other_namespace =
+        caller.namespace.is_some() && namespace.is_some() && namespace != caller.namespace;
+    // A service with a private `/tmp` has its own mount namespace too. A container also has a
+    // different root directory.
+    let is_in_container =
+        has_other_namespace && (caller.root.is_none() || root_inode(proc_dir) != caller.root);
+    if is_in_container {
+        let note =
             format!("process {pid} is a node in a container, which Grayfin does not upgrade");
-        return if looks_so { Err(container) } else { Ok(None) };
+        return if has_node_name { Err(note) } else { Ok(None) };
     }
+
     let Some(folder) = executable.parent() else { return Ok(None) };
-    let (name, own) = (executable.file_name().unwrap_or_default(), folder.file_name());
+    let name = executable.file_name().unwrap_or_default();
+    let dir_name = folder.file_name();
     let is_node = name == EXECUTABLE || folder.join(INIT_SCRIPT).is_file();
     // Grayfin's copy of an old version is not an installation.
-    let kept = own.is_some_and(|own| own.as_bytes().starts_with(OWN_PREFIX.as_bytes()));
-    if !is_node || kept {
+    let is_saved_copy =
+        dir_name.is_some_and(|dir_name| dir_name.as_bytes().starts_with(OWN_PREFIX.as_bytes()));
+    if !is_node || is_saved_copy {
         return Ok(None);
     }
-    let work_dir = fs::read_link(place.join("cwd")).unwrap_or_else(|_| folder.to_owned());
+
+    let work_dir = fs::read_link(proc_dir.join("cwd")).unwrap_or_else(|_| folder.to_owned());
     let identity = ProcessIdentity {
         pid,
         start_ticks: 0,
         executable: executable.display().to_string(),
-        executable_deleted: replaced,
+        executable_deleted: is_replaced,
         working_directory: work_dir.display().to_string(),
     };
-    let member = InstallationProcess { identity, arguments: arguments.clone() };
-    let mode = member.argument("-mode").map(str::to_owned);
-    let node = NodeProcess::from_process(member);
+    let process = InstallationProcess { identity, arguments: arguments.clone() };
+    let mode = process.argument("-mode").map(str::to_owned);
+    let node = NodeProcess::from_process(process);
+
     // An earlier host agent process may have started it: that unit is not DolphinDB's.
-    let mut unit = read_service_unit(place);
-    if unit == OWN_UNIT || unit == looker.unit {
+    let mut unit = read_service_unit(proc_dir);
+    if unit == OWN_UNIT || unit == caller.unit {
         unit.clear();
     }
     if node.role.is_none() {
@@ -345,22 +374,23 @@ fn read_process(place: &Path, pid: u32, looker: &CallerContext) -> Result<Option
             "process {pid} runs {mode}: it does not belong to a cluster, and is left out"
         ));
     }
+
     let note =
-        replaced.then(|| format!("process {pid} runs an executable that was replaced since"));
+        is_replaced.then(|| format!("process {pid} runs an executable that was replaced since"));
     let server_dir = folder.canonicalize().unwrap_or_else(|_| folder.to_owned());
     let executable = name.to_string_lossy().into_owned();
     // It has exited meanwhile.
-    let Some(uid) = read_uid(place) else { return Ok(None) };
+    let Some(uid) = read_uid(proc_dir) else { return Ok(None) };
     Ok(Some(Process { server_dir, executable, work_dir, node, arguments, unit, uid, note }))
 }
 
 /// Device and inode of a process's root directory.
-fn root_inode(place: &Path) -> Option<(u64, u64)> {
-    fs::metadata(place.join("root")).ok().map(|found| (found.dev(), found.ino()))
+fn root_inode(proc_dir: &Path) -> Option<(u64, u64)> {
+    fs::metadata(proc_dir.join("root")).ok().map(|metadata| (metadata.dev(), metadata.ino()))
 }
 
-fn read_executable(place: &Path) -> io::Result<(PathBuf, bool)> {
-    let target = fs::read_link(place.join("exe"))?;
+fn read_executable(proc_dir: &Path) -> io::Result<(PathBuf, bool)> {
+    let target = fs::read_link(proc_dir.join("exe"))?;
     let stripped = target.as_os_str().as_bytes().strip_suffix(DELETED);
     Ok(match stripped {
         Some(path) => (PathBuf::from(std::ffi::OsStr::from_bytes(path)), true),
@@ -368,13 +398,13 @@ fn read_executable(place: &Path) -> io::Result<(PathBuf, bool)> {
     })
 }
 
-fn read_cmdline(place: &Path) -> Vec<String> {
-    let bytes = fs::read(place.join("cmdline")).unwrap_or_default();
+fn read_cmdline(proc_dir: &Path) -> Vec<String> {
+    let bytes = fs::read(proc_dir.join("cmdline")).unwrap_or_default();
     crate::process::split_nul(&bytes).into_iter().filter(|part| !part.is_empty()).collect()
 }
 
-fn read_uid(place: &Path) -> Option<u32> {
-    Some(crate::process::read_status(place).ok()?.ruid)
+fn read_uid(proc_dir: &Path) -> Option<u32> {
+    Some(crate::process::read_status(proc_dir).ok()?.ruid)
 }
 
 /// The size limit for a unit or start script.
@@ -396,20 +426,21 @@ fn read_units(folders: &[PathBuf]) -> Vec<Unit> {
     for folder in folders {
         for file in files_with_extension(folder, "service") {
             let name = file.file_name().unwrap_or_default().to_string_lossy().into_owned();
-            let Ok(Some(found)) = files::read_text(&file, SCRIPT_MAX) else { continue };
-            let starts = found.text.lines().any(|line| line.trim_start().starts_with("ExecStart="));
+            let Ok(Some(content)) = files::read_text(&file, SCRIPT_MAX) else { continue };
+            let has_exec_start =
+                content.text.lines().any(|line| line.trim_start().starts_with("ExecStart="));
             // The first directory wins, as for systemd.
-            if starts && units.iter().all(|unit| unit.name != name) {
-                units.push(Unit { name, text: found.text });
+            if has_exec_start && units.iter().all(|unit| unit.name != name) {
+                units.push(Unit { name, text: content.text });
             }
         }
     }
     units
 }
 
-/// Finds the units that start an installation's controller and DolphinDB agent. The service that a node runs in counts
-/// only if it names the node or its directory: otherwise it is `crond.service`, `sshd.service` or another one that an
-/// upgrade must never stop.
+/// Finds the units that start an installation's controller and DolphinDB agent. The service that a
+/// node runs in counts only if it names the node or its directory: otherwise it is `crond.service`,
+/// `sshd.service` or another one that an upgrade must never stop.
 fn find_start_units(
     units: &[Unit],
     server_dir: &Path,
@@ -417,9 +448,9 @@ fn find_start_units(
 ) -> BTreeMap<String, String> {
     let folder = server_dir.display().to_string();
     let roles = [(NodeRole::Controller, "controller"), (NodeRole::DdbAgent, "ddb_agent")];
-    let of_role = |(role, key): (NodeRole, &str)| {
+    let unit_for_role = |(role, key): (NodeRole, &str)| {
         let process = running.iter().find(|it| it.role == Some(role));
-        let is_its_own = |unit: &&Unit| {
+        let is_start_unit = |unit: &&Unit| {
             let names_folder = unit.text.contains(&folder);
             let names_node = unit.text.lines().any(|line| is_start_line(line, role));
             match process {
@@ -430,11 +461,13 @@ fn find_start_units(
                 None => names_folder && names_node,
             }
         };
-        let found = units.iter().find(is_its_own)?;
-        let name = process.map_or(&found.name, |process| &process.unit);
+
+        let unit = units.iter().find(is_start_unit)?;
+        let name = process.map_or(&unit.name, |process| &process.unit);
         Some((key.to_owned(), name.clone()))
     };
-    roles.into_iter().filter_map(of_role).collect()
+
+    roles.into_iter().filter_map(unit_for_role).collect()
 }
 
 /// Whether a file defines a unit. `ddb@.service` also defines `ddb@trade.service`.
@@ -448,30 +481,34 @@ fn has_path_into(text: &str, folder: &Path) -> bool {
     let words = text.split(|c: char| c.is_whitespace() || ['=', ':', ';', '"', '\''].contains(&c));
     // `WorkingDirectory=-/srv` may be missing.
     let mut paths = words.map(|word| word.trim_start_matches('-')).filter(|it| it.starts_with('/'));
-    paths.any(|path| Path::new(path).canonicalize().is_ok_and(|real| real.starts_with(folder)))
+    paths.any(|path| {
+        Path::new(path).canonicalize().is_ok_and(|real_path| real_path.starts_with(folder))
+    })
 }
 
-/// Finds the command that starts a controller or a DolphinDB agent, where it is not the vendor's script.
-fn find_start_command(role: NodeRole, vendors: &str, work_dir: &Path) -> Option<Vec<String>> {
-    if work_dir.join(vendors).is_file() {
+/// Finds the command that starts a controller or a DolphinDB agent, where it is not the vendor's
+/// script.
+fn find_start_command(role: NodeRole, vendor_script: &str, work_dir: &Path) -> Option<Vec<String>> {
+    if work_dir.join(vendor_script).is_file() {
         return None;
     }
-    let starts = |file: &PathBuf| {
-        let found = files::read_text(file, SCRIPT_MAX).ok().flatten().unwrap_or_default();
-        shell::parse_script(&found.text)
+    let starts_node = |file: &PathBuf| {
+        let content = files::read_text(file, SCRIPT_MAX).ok().flatten().unwrap_or_default();
+        shell::parse_script(&content.text)
             .commands
             .iter()
             .any(|command| is_start_command(command, role))
     };
-    let script = files_with_extension(work_dir, "sh").into_iter().take(SCRIPTS_MAX).find(starts)?;
+    let script =
+        files_with_extension(work_dir, "sh").into_iter().take(SCRIPTS_MAX).find(starts_node)?;
     Some(vec!["bash".to_owned(), script.file_name()?.to_str()?.to_owned()])
 }
 
 /// Whether a script's command starts a node of this role. Some only mention it, or search for it.
 fn is_start_command(command: &ShellCommand, role: NodeRole) -> bool {
-    let only_speaks = ["echo", "printf", "grep", "egrep", "logger"];
+    let text_commands = ["echo", "printf", "grep", "egrep", "logger"];
     let words: Vec<String> = command.words.iter().map(Word::render).collect();
-    !command.name().is_some_and(|name| only_speaks.contains(&&*name))
+    !command.name().is_some_and(|name| text_commands.contains(&&*name))
         && is_start_line(&words.join(" "), role)
 }
 
@@ -484,14 +521,14 @@ fn is_start_line(line: &str, role: NodeRole) -> bool {
     };
     let line = line.trim_start();
     let words: Vec<&str> = line.split_ascii_whitespace().collect();
-    let by_mode = words.windows(2).any(|pair| pair == ["-mode", mode]);
-    !line.starts_with('#') && (by_mode || line.contains(script))
+    let has_mode = words.windows(2).any(|pair| pair == ["-mode", mode]);
+    !line.starts_with('#') && (has_mode || line.contains(script))
 }
 
 fn files_with_extension(folder: &Path, extension: &str) -> Vec<PathBuf> {
     let entries = fs::read_dir(folder).into_iter().flatten().flatten().map(|it| it.path());
     let mut files: Vec<PathBuf> =
-        entries.filter(|it| it.extension().is_some_and(|found| found == extension)).collect();
+        entries.filter(|path| path.extension().is_some_and(|actual| actual == extension)).collect();
     files.sort();
     files
 }
@@ -525,41 +562,45 @@ const DEPTH_MAX: usize = 5;
 /// The most directories searched. On a busy disk that takes a few seconds at worst.
 const FOLDERS_MAX: usize = 5_000;
 
-/// The directories directly under the root, and `/usr/local`. None of them is accessed yet: a network file system may
-/// hang.
+/// The directories directly under the root, and `/usr/local`. None of them is accessed yet: a
+/// network file system may hang.
 fn default_search_roots() -> Vec<PathBuf> {
     let entries = fs::read_dir("/").into_iter().flatten().flatten();
-    let named = |name: &str| !SYSTEM.contains(&name) && !name.starts_with('.');
-    let found = entries.filter(|it| it.file_name().to_str().is_some_and(named)).map(|it| it.path());
-    found.chain([PathBuf::from("/usr/local")]).collect()
+    let is_searchable = |name: &str| !SYSTEM.contains(&name) && !name.starts_with('.');
+    let roots =
+        entries.filter(|it| it.file_name().to_str().is_some_and(is_searchable)).map(|it| it.path());
+    roots.chain([PathBuf::from("/usr/local")]).collect()
 }
 
 /// Finds directories with a server's executable.
-fn find_server_dirs(places: &[PathBuf]) -> Vec<PathBuf> {
-    let remote = remote_mount_points();
-    let mut queue: VecDeque<(PathBuf, usize)> = places.iter().cloned().map(|it| (it, 1)).collect();
-    let (mut found, mut seen) = (Vec::new(), 0);
+fn find_server_dirs(roots: &[PathBuf]) -> Vec<PathBuf> {
+    let remote_mounts = remote_mount_points();
+    let mut queue: VecDeque<(PathBuf, usize)> = roots.iter().cloned().map(|it| (it, 1)).collect();
+    let mut server_dirs = Vec::new();
+    let mut visited_count = 0;
+
     while let Some((folder, depth)) = queue.pop_front() {
-        seen += 1;
-        if seen > FOLDERS_MAX {
+        visited_count += 1;
+        if visited_count > FOLDERS_MAX {
             break;
         }
-        if remote.contains(&folder) {
+        if remote_mounts.contains(&folder) {
             continue;
         }
+
         if folder.join(EXECUTABLE).is_file() && folder.join(INIT_SCRIPT).is_file() {
-            found.push(folder);
+            server_dirs.push(folder);
             continue;
         }
         if depth < DEPTH_MAX {
             queue.extend(searchable_subdirs(&folder).into_iter().map(|it| (it, depth + 1)));
         }
     }
-    found
+    server_dirs
 }
 
 fn searchable_subdirs(folder: &Path) -> Vec<PathBuf> {
-    let wanted = |entry: &fs::DirEntry| {
+    let is_searchable = |entry: &fs::DirEntry| {
         // Symlinks lead to what is found elsewhere, or into loops.
         let is_folder = entry.file_type().is_ok_and(|kind| kind.is_dir());
         let name = entry.file_name();
@@ -567,9 +608,10 @@ fn searchable_subdirs(folder: &Path) -> Vec<PathBuf> {
         is_folder && !name.starts_with('.') && !DATA.contains(&&*name)
     };
     let entries = fs::read_dir(folder).into_iter().flatten().flatten();
-    let mut all: Vec<PathBuf> = entries.filter(wanted).map(|entry| entry.path()).collect();
-    all.sort();
-    all
+    let mut subdirs: Vec<PathBuf> =
+        entries.filter(is_searchable).map(|entry| entry.path()).collect();
+    subdirs.sort();
+    subdirs
 }
 
 #[cfg(test)]

@@ -1,4 +1,5 @@
-//! The files that joining writes: the configuration, certificates and credentials, for this process's user alone.
+//! The files that joining writes: the configuration, certificates and credentials, for this
+//! process's user alone.
 
 use std::{
     fs, io,
@@ -28,9 +29,10 @@ pub(super) const MADE_BY: &str = "# Made by `grayfin-agent join`";
 pub(super) const BACKUPS: &str = "grayfin-backups";
 
 /// The coordinators that a host connects to: the one that was given by hand, and all others.
-pub(super) fn merge_coordinators(first: Option<&str>, all: &[String]) -> Vec<String> {
-    let first = first.map(str::to_owned).filter(|first| !all.contains(first));
-    first.into_iter().chain(all.iter().cloned()).collect()
+pub(super) fn merge_coordinators(preferred: Option<&str>, coordinators: &[String]) -> Vec<String> {
+    let preferred =
+        preferred.map(str::to_owned).filter(|preferred| !coordinators.contains(preferred));
+    preferred.into_iter().chain(coordinators.iter().cloned()).collect()
 }
 
 /// Where packages and backups go, if the user specified it.
@@ -50,20 +52,20 @@ pub(crate) fn absolute_path(path: Option<&Path>) -> Result<Option<PathBuf>, CliE
 /// More than a certificate, its key and a configuration need.
 const ROOM_BYTES: usize = 128 << 10;
 
-/// Reserves disk space for what the coordinators will issue, until the result is dropped. They issue it only once, so a
-/// full disk has to be detected first.
+/// Reserves disk space for what the coordinators will issue, until the result is dropped. They
+/// issue it only once, so a full disk has to be detected first.
 pub(super) fn reserve_space(settings: &AgentConfig) -> Result<FileTransaction, CliError> {
-    let mut room = FileTransaction::default();
+    let mut reservation = FileTransaction::default();
     for file in [&settings.tls.cert, &settings.tls.key] {
         let file = file.with_extension("room");
         // An earlier process may have left it behind.
         fs::remove_file(&file).ok();
-        room.write_secret(&file, &"-".repeat(ROOM_BYTES))?;
+        reservation.write_secret(&file, &"-".repeat(ROOM_BYTES))?;
     }
-    Ok(room)
+    Ok(reservation)
 }
 
-/// Files that were written. They are rolled back on drop, unless they are [committed](Self::keep).
+/// Files that were written. They are rolled back on drop, unless they are [committed](Self::commit).
 #[derive(Debug, Default)]
 pub(crate) struct FileTransaction {
     files: Vec<(PathBuf, Option<OriginalFile>)>,
@@ -80,7 +82,7 @@ impl FileTransaction {
 
     /// Writes a world-readable file, unless it already has this content.
     pub(super) fn write_public(&mut self, file: &Path, text: &str) -> Result<(), CliError> {
-        if fs::read_to_string(file).is_ok_and(|known| known == text) {
+        if fs::read_to_string(file).is_ok_and(|existing| existing == text) {
             return Ok(());
         }
         self.write(file, text, 0o644)
@@ -88,17 +90,19 @@ impl FileTransaction {
 
     fn write(&mut self, file: &Path, text: &str, mode: u32) -> Result<(), CliError> {
         let folder = file.parent().unwrap_or_else(|| Path::new("/"));
-        let failed = |e: crate::files::Error| CliError::usage(None, error_chain(&e));
+        let usage_error = |e: crate::files::Error| CliError::usage(None, error_chain(&e));
         if !folder.is_dir() {
-            create_dirs_durably(&RealDisk, folder, 0o700).map_err(failed)?;
+            create_dirs_durably(&RealDisk, folder, 0o700).map_err(usage_error)?;
         }
-        let before = fs::metadata(file).ok();
-        if self.files.iter().all(|(known, _)| known != file) {
-            self.files.push((file.to_owned(), fs::read(file).ok().zip(before.clone())));
+
+        let old_metadata = fs::metadata(file).ok();
+        if self.files.iter().all(|(path, _)| path != file) {
+            self.files.push((file.to_owned(), fs::read(file).ok().zip(old_metadata.clone())));
         }
-        write_durably(&RealDisk, file, text.as_bytes(), mode).map_err(failed)?;
-        let given = before.map_or(Ok(()), |before| restore_owner(file, &before));
-        given
+
+        write_durably(&RealDisk, file, text.as_bytes(), mode).map_err(usage_error)?;
+        let chown_result = old_metadata.map_or(Ok(()), |metadata| restore_owner(file, &metadata));
+        chown_result
             .map_err(|e| CliError::internal(format!("give `{}` to its owner: {e}", file.display())))
     }
 
@@ -110,12 +114,12 @@ impl FileTransaction {
 
 impl Drop for FileTransaction {
     fn drop(&mut self) {
-        for (file, before) in &self.files {
+        for (file, original) in &self.files {
             // What cannot be restored now is overwritten by the next attempt.
-            match before {
-                Some((bytes, before)) => {
-                    drop(write_durably(&RealDisk, file, bytes, before.mode() & 0o777));
-                    drop(restore_owner(file, before));
+            match original {
+                Some((bytes, metadata)) => {
+                    drop(write_durably(&RealDisk, file, bytes, metadata.mode() & 0o777));
+                    drop(restore_owner(file, metadata));
                 }
                 None => drop(fs::remove_file(file)),
             }
@@ -123,64 +127,75 @@ impl Drop for FileTransaction {
     }
 }
 
-/// Restores the owner of a replaced file: the host agent, or a coordinator that reads the same CA, may run under its
-/// own account.
-fn restore_owner(file: &Path, before: &fs::Metadata) -> io::Result<()> {
+/// Restores the owner of a replaced file: the host agent, or a coordinator that reads the same CA,
+/// may run under its own account.
+fn restore_owner(file: &Path, old_metadata: &fs::Metadata) -> io::Result<()> {
     if !rustix::process::geteuid().is_root() {
         return Ok(());
     }
-    chown(file, Some(before.uid()), Some(before.gid()))
+    chown(file, Some(old_metadata.uid()), Some(old_metadata.gid()))
 }
 
 /// Renders `agent.toml`.
 pub(super) fn render_config(
-    places: &AgentDirs,
+    dirs: &AgentDirs,
     host: &HostId,
     coordinators: &[String],
-    chosen: &[SelectedInstallation],
+    installations: &[SelectedInstallation],
     storage: &Storage,
 ) -> String {
     let path = |path: &Path| Value::from(path.display().to_string());
-    let list = |words: &[String]| Value::Array(words.iter().cloned().map(Value::from).collect());
+    let list = |items: &[String]| Value::Array(items.iter().cloned().map(Value::from).collect());
+
     let mut text = format!("{MADE_BY}; `grayfin-agent check-config` tries what is said here.\n");
-    let mut line = |key: &str, value: Value| text.push_str(&format!("{key} = {value}\n"));
-    line("host", Value::from(host.as_str()));
-    line("state_dir", path(&places.state_dir()));
-    line("coordinators", list(coordinators));
+    let mut push_setting = |key: &str, value: Value| text.push_str(&format!("{key} = {value}\n"));
+    push_setting("host", Value::from(host.as_str()));
+    push_setting("state_dir", path(&dirs.state_dir()));
+    push_setting("coordinators", list(coordinators));
+
     text.push_str("\n[tls]\n");
     for (key, name) in [("ca", "ca.pem"), ("cert", "agent.pem"), ("key", "agent.key")] {
-        text.push_str(&format!("{key} = {}\n", path(&places.certificate_file(name))));
+        text.push_str(&format!("{key} = {}\n", path(&dirs.certificate_file(name))));
     }
-    for SelectedInstallation { found, cluster } in chosen {
+
+    for SelectedInstallation { discovered: installation, cluster } in installations {
         text.push_str("\n[[installation]]\n");
-        let mut line = |key: &str, value: Value| text.push_str(&format!("{key} = {value}\n"));
-        line("cluster", Value::from(cluster.as_str()));
-        line("server_dir", path(&found.server_dir));
-        line("executable", Value::from(found.executable.as_str()));
-        line("work_dir", path(&found.work_dir));
+        let mut push_setting =
+            |key: &str, value: Value| text.push_str(&format!("{key} = {value}\n"));
+        push_setting("cluster", Value::from(cluster.as_str()));
+        push_setting("server_dir", path(&installation.server_dir));
+        push_setting("executable", Value::from(installation.executable.as_str()));
+        push_setting("work_dir", path(&installation.work_dir));
         let packages = storage.packages.clone();
-        line("package_dir", path(&packages.unwrap_or_else(|| places.data.join("packages"))));
-        line("backup_dir", path(&choose_backup_dir(places, chosen.len(), found, cluster, storage)));
-        line("credentials_file", path(&places.credentials_file(cluster)));
-        // Running every node as root is deliberate; without this setting its scripts would be refused.
-        if !found.running.is_empty() && found.running.iter().all(|node| node.uid == 0) {
-            line("user", Value::from("root"));
+        push_setting("package_dir", path(&packages.unwrap_or_else(|| dirs.data.join("packages"))));
+        push_setting(
+            "backup_dir",
+            path(&choose_backup_dir(dirs, installations.len(), installation, cluster, storage)),
+        );
+        push_setting("credentials_file", path(&dirs.credentials_file(cluster)));
+
+        // Running every node as root is deliberate; without this setting its scripts would be
+        // refused.
+        if !installation.running.is_empty() && installation.running.iter().all(|node| node.uid == 0)
+        {
+            push_setting("user", Value::from("root"));
         }
         for (key, command) in [
-            ("start_controller", &found.start_controller),
-            ("start_ddb_agent", &found.start_ddb_agent),
+            ("start_controller", &installation.start_controller),
+            ("start_ddb_agent", &installation.start_ddb_agent),
         ] {
             if let Some(command) = command {
-                line(key, list(command));
+                push_setting(key, list(command));
             }
         }
+
         if let Some(ca) = &storage.database_ca {
             text.push_str(&format!("\n[installation.database_tls]\nca = {}\n", path(ca)));
         }
-        if !found.units.is_empty() {
+        if !installation.units.is_empty() {
             text.push_str("\n[installation.units]\n");
-            for (whose, unit) in &found.units {
-                text.push_str(&format!("{whose} = {}\n", Value::from(unit.as_str())));
+            for (role, unit) in &installation.units {
+                text.push_str(&format!("{role} = {}\n", Value::from(unit.as_str())));
             }
         }
     }
@@ -189,63 +204,74 @@ pub(super) fn render_config(
 
 /// Where backups go: our volume or the installation's, whichever has more free space.
 fn choose_backup_dir(
-    places: &AgentDirs,
-    installations: usize,
-    found: &crate::joining::discovery::DiscoveredInstallation,
+    dirs: &AgentDirs,
+    installation_count: usize,
+    installation: &crate::joining::discovery::DiscoveredInstallation,
     cluster: &ClusterId,
     storage: &Storage,
 ) -> PathBuf {
-    if let Some(named) = &storage.backups {
-        return if installations == 1 { named.clone() } else { named.join(cluster.as_str()) };
+    if let Some(backup_root) = &storage.backups {
+        return if installation_count == 1 {
+            backup_root.clone()
+        } else {
+            backup_root.join(cluster.as_str())
+        };
     }
-    default_backup_dir(&places.data, &found.server_dir).join(cluster.as_str())
+    default_backup_dir(&dirs.data, &installation.server_dir).join(cluster.as_str())
 }
 
-/// Returns a directory for backups: in our own data directory, or on the installation's volume if that has more free
-/// space and is writable.
+/// Returns a directory for backups: in our own data directory, or on the installation's volume if
+/// that has more free space and is writable.
 pub(crate) fn default_backup_dir(data: &Path, server_dir: &Path) -> PathBuf {
-    let ours = data.join("backups");
-    let beside = adjacent_backup_dir(server_dir)
-        .filter(|beside| writable_bytes(beside) > writable_bytes(&ours));
-    beside.unwrap_or(ours)
+    let in_data_dir = data.join("backups");
+    let adjacent = adjacent_backup_dir(server_dir)
+        .filter(|dir| writable_bytes(dir) > writable_bytes(&in_data_dir));
+    adjacent.unwrap_or(in_data_dir)
 }
 
 fn writable_bytes(path: &Path) -> u64 {
-    let above = nearest_existing_dir(path);
-    let space =
-        access(&above, Access::WRITE_OK).ok().and_then(|()| DiskSpace::for_path(&above).ok());
+    let existing_dir = nearest_existing_dir(path);
+    let space = access(&existing_dir, Access::WRITE_OK)
+        .ok()
+        .and_then(|()| DiskSpace::for_path(&existing_dir).ok());
     space.map_or(0, |space| space.free_bytes)
 }
 
-/// The backup directory next to an installation. It is further up, but on the same volume, if others can modify that
-/// location: it mostly belongs to DolphinDB's account, which could replace a backup with its own files.
+/// The backup directory next to an installation. It is further up, but on the same volume, if
+/// others can modify that location: it mostly belongs to DolphinDB's account, which could replace a
+/// backup with its own files.
 fn adjacent_backup_dir(server_dir: &Path) -> Option<PathBuf> {
-    let device = |folder: &Path| fs::metadata(folder).ok().map(|found| found.dev());
+    let device = |folder: &Path| fs::metadata(folder).ok().map(|metadata| metadata.dev());
     let volume = device(server_dir)?;
-    let same = |folder: &&Path| device(folder) == Some(volume) && folder.parent().is_some();
-    let mut places = server_dir.ancestors().skip(1).take_while(same).map(|it| it.join(BACKUPS));
-    places.find(|place| matches!(find_untrusted_dir(place), Ok(None)))
+    let is_on_volume = |folder: &&Path| device(folder) == Some(volume) && folder.parent().is_some();
+    let mut candidates =
+        server_dir.ancestors().skip(1).take_while(is_on_volume).map(|it| it.join(BACKUPS));
+    candidates.find(|dir| matches!(find_untrusted_dir(dir), Ok(None)))
 }
 
-/// A hint that DolphinDB's volume has more space for backups, but no location there that only root can modify.
-pub(super) fn backup_space_hint(places: &AgentDirs, one: &Installation) -> Option<String> {
+/// A hint that DolphinDB's volume has more space for backups, but no location there that only root
+/// can modify.
+pub(super) fn backup_space_hint(dirs: &AgentDirs, installation: &Installation) -> Option<String> {
     // Otherwise the user has chosen the directory.
-    let is_ours = one.backup_dir.starts_with(&places.data);
-    let is_less = || writable_bytes(&one.server_dir) > writable_bytes(&one.backup_dir);
-    (is_ours && adjacent_backup_dir(&one.server_dir).is_none() && is_less()).then(|| {
-        format!(
-            "there is more free space on the volume of {}, but accounts other than root can change what is there",
-            one.server_dir.display()
-        )
-    })
+    let is_default = installation.backup_dir.starts_with(&dirs.data);
+    let has_less_space =
+        || writable_bytes(&installation.server_dir) > writable_bytes(&installation.backup_dir);
+    (is_default && adjacent_backup_dir(&installation.server_dir).is_none() && has_less_space())
+        .then(|| {
+            format!(
+                "there is more free space on the volume of {}, but accounts other than root can \
+                 change what is there",
+                installation.server_dir.display()
+            )
+        })
 }
 
 /// Creates the directories for packages and backups.
 pub(super) fn create_storage_dirs(settings: &AgentConfig) -> Result<(), CliError> {
-    let failed = |e: crate::files::Error| CliError::usage(None, error_chain(&e));
-    for one in &settings.installations {
-        create_dirs_durably(&RealDisk, &one.package_dir, 0o755).map_err(failed)?;
-        create_dirs_durably(&RealDisk, &one.backup_dir, 0o700).map_err(failed)?;
+    let usage_error = |e: crate::files::Error| CliError::usage(None, error_chain(&e));
+    for installation in &settings.installations {
+        create_dirs_durably(&RealDisk, &installation.package_dir, 0o755).map_err(usage_error)?;
+        create_dirs_durably(&RealDisk, &installation.backup_dir, 0o700).map_err(usage_error)?;
     }
     Ok(())
 }

@@ -47,52 +47,66 @@ pub(crate) fn run(args: &LeaveArgs) -> Result<(), CliError> {
             writeln!(out, "No host agent is set up here: there is no {}", file.display())
         });
     }
+
     let settings = load_config(file)?;
     request::ensure_nothing_open(&settings)?;
-    let running = Some(SERVICE).filter(|service| is_default_config(file) && service.is_active());
-    if running.is_none() {
+    let active_service =
+        Some(SERVICE).filter(|service| is_default_config(file) && service.is_active());
+    if active_service.is_none() {
         request::ensure_not_running(&settings)?;
     }
-    let mut person = Terminal { asks: !args.yes && command_line::is_interactive() };
+
+    let mut prompter = Terminal { asks: !args.yes && command_line::is_interactive() };
     if !args.yes {
-        if !person.is_interactive() {
-            let words = "nobody can be asked here: add `--yes` if you mean it".to_owned();
-            return Err(CliError::usage(None, words));
+        if !prompter.is_interactive() {
+            let message = "nobody can be asked here: add `--yes` if you mean it".to_owned();
+            return Err(CliError::usage(None, message));
         }
         let question =
             format!("Take `{}` out of Grayfin? DolphinDB continues as it is", settings.host);
-        if !confirm(&mut person, &question)? {
-            return Err(CliError { exit: 1, code: None, words: "nothing was changed".to_owned() });
+        if !confirm(&mut prompter, &question)? {
+            return Err(CliError {
+                exit: 1,
+                code: None,
+                message: "nothing was changed".to_owned(),
+            });
         }
     }
-    let failed = |e: grayfin_proto::service::Error| CliError::internal(error_chain(&e));
-    // Stop before the coordinators are notified: otherwise the host agent would reconnect, and be refused.
-    if let Some(service) = running {
-        service.stop().map_err(|e| restart_after_failure(running, failed(e)))?;
+
+    let service_error = |e: grayfin_proto::service::Error| CliError::internal(error_chain(&e));
+    // Stop before the coordinators are notified: otherwise the host agent would reconnect, and be
+    // refused.
+    if let Some(service) = active_service {
+        service.stop().map_err(|e| restart_after_failure(active_service, service_error(e)))?;
     }
     if !args.alone {
         notify_coordinators(&settings)
-            .map_err(|refusal| restart_after_failure(running, refusal))?;
+            .map_err(|refusal| restart_after_failure(active_service, refusal))?;
     }
+
     if is_default_config(file) {
-        // A service that was stopped earlier would start at the next boot, and find no configuration.
-        let rests =
-            SERVICE.if_supported().filter(|it| running.is_none() && it.unit_file().is_some());
-        rests.map_or(Ok(()), |service| service.stop()).map_err(failed)?;
-        SERVICE.remove().map_err(failed)?;
+        // A service that was stopped earlier would start at the next boot, and find no
+        // configuration.
+        let inactive_service = SERVICE
+            .if_supported()
+            .filter(|it| active_service.is_none() && it.unit_file().is_some());
+        inactive_service.map_or(Ok(()), |service| service.stop()).map_err(service_error)?;
+        SERVICE.remove().map_err(service_error)?;
     }
+
     request::ensure_not_running(&settings)?;
-    let kept = remove_files(&settings)?;
+    let leftovers = remove_files(&settings)?;
     print(|out| {
         writeln!(out, "`{}` has left. DolphinDB is as it was, and continues.", settings.host)?;
         // A clone leaves alone, and its original stays.
         if !args.alone {
             writeln!(
                 out,
-                "While DolphinDB lists its nodes, no rollout of its cluster can start until it has joined again."
+                "While DolphinDB lists its nodes, no rollout of its cluster can start until it \
+                 has joined again."
             )?;
         }
-        print_leftovers(out, &settings, &kept, args.alone)
+        print_leftovers(out, &settings, &leftovers, args.alone)
     })
 }
 
@@ -104,97 +118,110 @@ fn is_default_config(file: &Path) -> bool {
 fn notify_coordinators(settings: &AgentConfig) -> Result<(), CliError> {
     let runtime = command_runtime()?;
     let unreachable = |why: String| {
-        let words = format!(
+        let message = format!(
             "cannot reach the leading coordinator: {why}. `--alone` leaves without telling it"
         );
-        CliError { exit: 1, code: Some(Code::Unreachable), words }
+        CliError { exit: 1, code: Some(Code::Unreachable), message }
     };
-    let caller = AgentClient::new(settings);
-    let leader = runtime.block_on(caller.find_leader(&settings.coordinators));
-    let leader = leader.map_err(|troubles| unreachable(troubles.join("; ")))?;
-    let answer = runtime.block_on(caller.leave(&leader));
-    let answer = answer.map_err(|unheard| unreachable(unheard.why))?;
+
+    let client = AgentClient::new(settings);
+    let leader = runtime.block_on(client.find_leader(&settings.coordinators));
+    let leader = leader.map_err(|errors| unreachable(errors.join("; ")))?;
+    let response = runtime.block_on(client.leave(&leader));
+    let response = response.map_err(|error| unreachable(error.why))?;
+
     // The host never connected, or was removed by hand.
-    let code = Code::from_text(&answer.code);
-    if answer.accepted || code == Some(Code::NoSuchObject) {
+    let code = Code::from_text(&response.code);
+    if response.accepted || code == Some(Code::NoSuchObject) {
         return Ok(());
     }
-    Err(CliError { exit: 1, code, words: answer.why })
+    Err(CliError { exit: 1, code, message: response.why })
 }
 
-/// Removes the files that are no longer useful, and returns those that the operator may want to keep.
+/// Removes the files that are no longer useful, and returns those that the operator may want to
+/// keep.
 fn remove_files(settings: &AgentConfig) -> Result<Vec<PathBuf>, CliError> {
-    let failed = |e: crate::files::Error| CliError::internal(error_chain(&e));
-    for one in &settings.installations {
-        for stage in staged_packages(one) {
-            remove_tree(&RealDisk, &stage).map_err(failed)?;
+    let file_error = |e: crate::files::Error| CliError::internal(error_chain(&e));
+    for installation in &settings.installations {
+        for staging_dir in staged_packages(installation) {
+            remove_tree(&RealDisk, &staging_dir).map_err(file_error)?;
         }
     }
+
     let text = fs::read_to_string(&settings.file).unwrap_or_default();
     if !text.starts_with(MADE_BY) {
         // A hand-written configuration may still be needed.
-        let aside = request::archive_ledger(settings)?;
-        return Ok([Some(settings.file.clone()), aside].into_iter().flatten().collect());
+        let archived_ledger = request::archive_ledger(settings)?;
+        return Ok([Some(settings.file.clone()), archived_ledger].into_iter().flatten().collect());
     }
+
     let tls = &settings.tls;
-    let accounts = settings.installations.iter().map(|one| &one.credentials_file);
-    let secrets = [&tls.ca, &tls.cert, &tls.key].into_iter().chain(accounts);
+    let credentials_files = settings.installations.iter().map(|it| &it.credentials_file);
+    let secrets = [&tls.ca, &tls.cert, &tls.key].into_iter().chain(credentials_files);
     let secrets: Vec<&PathBuf> = secrets.collect();
     request::remove_ledger(settings)?;
     for file in secrets.iter().copied().chain([&settings.file]) {
-        remove_tree(&RealDisk, file).map_err(failed)?;
+        remove_tree(&RealDisk, file).map_err(file_error)?;
     }
+
     // Only directories that are empty now; the others hold somebody's files.
     let folders = secrets.iter().filter_map(|file| file.parent());
-    let packages = settings.installations.iter().map(|one| one.package_dir.as_path());
-    let backups = settings.installations.iter().map(|one| one.backup_dir.as_path());
-    let beside = backups.clone().filter_map(Path::parent).filter(|it| it.ends_with(BACKUPS));
-    for folder in folders.chain(packages).chain(backups).chain(beside) {
+    let packages = settings.installations.iter().map(|it| it.package_dir.as_path());
+    let backups = settings.installations.iter().map(|it| it.backup_dir.as_path());
+    let backup_roots = backups.clone().filter_map(Path::parent).filter(|it| it.ends_with(BACKUPS));
+    for folder in folders.chain(packages).chain(backups).chain(backup_roots) {
         fs::remove_dir(folder).ok();
     }
     Ok(request::archived_ledgers(settings))
 }
 
 /// Unpacked packages next to an installation, which were never used.
-fn staged_packages(one: &Installation) -> Vec<PathBuf> {
-    let around = [one.server_dir.parent(), Some(one.server_dir.as_path())];
-    let entries = around.into_iter().flatten().filter_map(|folder| fs::read_dir(folder).ok());
-    let found = entries.flatten().flatten().filter(|entry| {
+fn staged_packages(installation: &Installation) -> Vec<PathBuf> {
+    let search_dirs = [installation.server_dir.parent(), Some(installation.server_dir.as_path())];
+    let entries = search_dirs.into_iter().flatten().filter_map(|folder| fs::read_dir(folder).ok());
+    let staging_dirs = entries.flatten().flatten().filter(|entry| {
         let name = entry.file_name();
         let name = name.to_string_lossy();
-        name.starts_with('.') && is_staging_dir_name(&one.server_dir, one.cluster.as_str(), &name)
+        name.starts_with('.')
+            && is_staging_dir_name(&installation.server_dir, installation.cluster.as_str(), &name)
     });
-    found.map(|entry| entry.path()).collect()
+    staging_dirs.map(|entry| entry.path()).collect()
 }
 
-/// Prints what is left, and who may remove it. `alone` means that the coordinators were not notified.
+/// Prints what is left, and who may remove it. `alone` means that the coordinators were not
+/// notified.
 fn print_leftovers(
     out: &mut impl Write,
     settings: &AgentConfig,
-    kept: &[PathBuf],
+    leftover_files: &[PathBuf],
     alone: bool,
 ) -> io::Result<()> {
     if alone {
         // A cloned host also leaves alone, and then this command would remove the original.
         writeln!(
             out,
-            "The coordinators do not know: `grayfin host remove {0}`. Do not type that if this server is a copy of `{0}`.",
+            "The coordinators do not know: `grayfin host remove {0}`. Do not type that if this \
+             server is a copy of `{0}`.",
             settings.host
         )?;
     }
-    let folders = settings.installations.iter().flat_map(|one| [&one.package_dir, &one.backup_dir]);
-    let mut left: Vec<&PathBuf> = kept.iter().chain(folders).filter(|path| path.exists()).collect();
-    left.sort();
-    left.dedup();
-    if !left.is_empty() {
+
+    let folders = settings.installations.iter().flat_map(|it| [&it.package_dir, &it.backup_dir]);
+    let mut leftovers: Vec<&PathBuf> =
+        leftover_files.iter().chain(folders).filter(|path| path.exists()).collect();
+    leftovers.sort();
+    leftovers.dedup();
+    if !leftovers.is_empty() {
         writeln!(out, "\nKept, for you to remove when nobody needs it:")?;
-        for path in left {
+        for path in leftovers {
             writeln!(out, "    {}", path.display())?;
         }
     }
+
     writeln!(
         out,
-        "\nOnce the last host of a cluster has left, an administrator may remove in DolphinDB what Grayfin had there:"
+        "\nOnce the last host of a cluster has left, an administrator may remove in DolphinDB \
+         what Grayfin had there:"
     )?;
     // Only the databases of the engines in use were ever created.
     for database in own_databases() {
@@ -209,7 +236,11 @@ mod tests {
 
     fn settings(folder: &Path, begins: &str) -> AgentConfig {
         let text = format!(
-            "{begins}\nhost = \"db1\"\nstate_dir = \"{0}/state\"\ncoordinators = [\"c:1\"]\n[tls]\nca = \"{0}/secrets/ca.pem\"\ncert = \"{0}/secrets/agent.pem\"\nkey = \"{0}/secrets/agent.key\"\n[[installation]]\ncluster = \"trade\"\nserver_dir = \"{0}/ddb/server\"\npackage_dir = \"{0}/packages\"\nbackup_dir = \"{0}/backups\"\ncredentials_file = \"{0}/secrets/credentials.toml\"\n",
+            "{begins}\nhost = \"db1\"\nstate_dir = \"{0}/state\"\ncoordinators = \
+             [\"c:1\"]\n[tls]\nca = \"{0}/secrets/ca.pem\"\ncert = \"{0}/secrets/agent.pem\"\nkey \
+             = \"{0}/secrets/agent.key\"\n[[installation]]\ncluster = \"trade\"\nserver_dir = \
+             \"{0}/ddb/server\"\npackage_dir = \"{0}/packages\"\nbackup_dir = \
+             \"{0}/backups\"\ncredentials_file = \"{0}/secrets/credentials.toml\"\n",
             folder.display()
         );
         for name in ["state/ledger", "secrets/ca.pem", "secrets/agent.pem", "secrets/agent.key"]

@@ -1,7 +1,8 @@
 //! `grayfin-agent join`: enrolls a server that runs DolphinDB with Grayfin.
 //!
-//! It discovers what it can, prompts for the rest, verifies the database account, and joins last: until then the token
-//! is not consumed, and nothing is left but empty directories. DolphinDB is neither changed nor restarted.
+//! It discovers what it can, prompts for the rest, verifies the database account, and joins last:
+//! until then the token is not consumed, and nothing is left but empty directories. DolphinDB is
+//! neither changed nor restarted.
 
 mod cluster_names;
 pub mod discovery;
@@ -51,14 +52,15 @@ pub(crate) use files::{FileTransaction, absolute_path, default_backup_dir};
 /// An installation chosen to join, with its cluster name.
 #[derive(Debug, Clone)]
 struct SelectedInstallation {
-    found: DiscoveredInstallation,
+    discovered: DiscoveredInstallation,
     cluster: ClusterId,
 }
 
 /// How a server joins.
 #[derive(Debug, Args)]
 pub(crate) struct JoinArgs {
-    /// A coordinator, as `grayfin setup` has printed it; without one, those that the join token names are called
+    /// A coordinator, as `grayfin setup` has printed it; without one, those that the join token
+    /// names are called
     #[arg(value_name = "HOST:PORT")]
     coordinator: Option<String>,
     /// This host's name; unless the token says it, the machine's own
@@ -70,8 +72,8 @@ pub(crate) struct JoinArgs {
     /// The directory with DolphinDB's executable; without it, every installation that runs joins
     #[arg(long, value_name = "DIR")]
     server_dir: Vec<PathBuf>,
-    /// A file with the database accounts: `[probe]` and `[operate]`, each with `user` and `password`; with several
-    /// clusters it may be given once for each, as `CLUSTER=FILE`
+    /// A file with the database accounts: `[probe]` and `[operate]`, each with `user` and
+    /// `password`; with several clusters it may be given once for each, as `CLUSTER=FILE`
     #[arg(long, value_name = "[CLUSTER=]FILE")]
     credentials: Vec<PathBuf>,
     /// Read the join token from a file. The variable `GRAYFIN_TOKEN` may have it, too
@@ -86,11 +88,12 @@ pub(crate) struct JoinArgs {
     /// The CA of DolphinDB's own certificates, if `enableHTTPS` is on
     #[arg(long, value_name = "FILE")]
     database_ca: Option<PathBuf>,
-    /// Replace the host that has this name, because this machine was installed anew or its certificate is no
-    /// longer valid
+    /// Replace the host that has this name, because this machine was installed anew or its
+    /// certificate is no longer valid
     #[arg(long)]
     replace: bool,
-    /// It is the named cluster, although its other hosts know its DolphinDB controllers under other addresses
+    /// It is the named cluster, although its other hosts know its DolphinDB controllers under
+    /// other addresses
     #[arg(long)]
     same_cluster: bool,
     /// Ask nothing, and fail if something is missing
@@ -104,7 +107,7 @@ pub(crate) struct JoinArgs {
 impl JoinArgs {
     /// Lists the given options that only apply to a host that is not configured yet.
     fn new_host_options(&self) -> Vec<&'static str> {
-        let given = [
+        let options = [
             ("`--host`", self.host.is_some()),
             ("`--cluster`", !self.cluster.is_empty()),
             ("`--server-dir`", !self.server_dir.is_empty()),
@@ -113,7 +116,7 @@ impl JoinArgs {
             ("`--backup-dir`", self.backup_dir.is_some()),
             ("`--database-ca`", self.database_ca.is_some()),
         ];
-        given.into_iter().filter(|(_, is_given)| *is_given).map(|(name, _)| name).collect()
+        options.into_iter().filter(|(_, is_given)| *is_given).map(|(name, _)| name).collect()
     }
 }
 
@@ -123,141 +126,163 @@ struct JoinPlan {
     settings: AgentConfig,
     /// The text of the configuration.
     text: String,
-    chosen: Vec<SelectedInstallation>,
+    installations: Vec<SelectedInstallation>,
 }
 
 /// Joins, or reports the status of a host that has already joined.
 pub(crate) fn run(args: &JoinArgs) -> Result<(), CliError> {
-    let bad = |e: Error| CliError::usage(Some(e.code()), error_chain(&e));
+    let usage_error = |e: Error| CliError::usage(Some(e.code()), error_chain(&e));
     // The long-running process has other arguments.
-    PsIdentity { arguments: Vec::new(), ..PsIdentity::current() }.check().map_err(bad)?;
-    let first = args.coordinator.as_deref().map(parse_address).transpose()?;
+    PsIdentity { arguments: Vec::new(), ..PsIdentity::current() }.check().map_err(usage_error)?;
+    let coordinator = args.coordinator.as_deref().map(parse_address).transpose()?;
     let token_file = args.token_file.as_deref();
     token_file.and_then(Path::to_str).map_or(Ok(()), ensure_no_token)?;
-    let places = AgentDirs::resolve(args.dir.as_deref())?;
-    if places.config.exists() && !args.replace {
-        return report_status(&places);
+
+    let dirs = AgentDirs::resolve(args.dir.as_deref())?;
+    if dirs.config.exists() && !args.replace {
+        return report_status(&dirs);
     }
+
     let is_root = rustix::process::geteuid().is_root();
-    if !is_root && args.dir.is_none() && !places.config.exists() {
+    if !is_root && args.dir.is_none() && !dirs.config.exists() {
         ensure_no_root_agent(Path::new(CONFIG))?;
     }
-    let mut person = Terminal { asks: !args.yes && command_line::is_interactive() };
-    confirm_non_root(is_root, &mut person)?;
+    let mut prompter = Terminal { asks: !args.yes && command_line::is_interactive() };
+    confirm_non_root(is_root, &mut prompter)?;
+
     let token = command_line::read_token(token_file);
     let token = token.map_err(|e| CliError::usage(None, e.to_string()))?;
     let runtime = crate::terminal::command_runtime()?;
-    let asker = JoinClient { runtime: &runtime, token: &token, first: first.as_deref() };
-    if places.config.exists() {
-        let without_effect = args.new_host_options();
-        if !without_effect.is_empty() {
-            let (config, options) = (places.config.display(), without_effect.join(", "));
-            person.print(&format!(
+    let client = JoinClient { runtime: &runtime, token: &token, first: coordinator.as_deref() };
+    if dirs.config.exists() {
+        let ignored_options = args.new_host_options();
+        if !ignored_options.is_empty() {
+            let config = dirs.config.display();
+            let options = ignored_options.join(", ");
+            prompter.print(&format!(
                 "Note: {config} stays as it is, so these change nothing: {options}."
             ));
         }
-        return request::renew_certificate(&places, &asker, args.same_cluster, &mut person);
+        return request::renew_certificate(&dirs, &client, args.same_cluster, &mut prompter);
     }
+
     // Before any prompt.
-    let known = asker.check_token_and_wait(args.host.as_ref(), &mut person)?;
-    if args.host.is_none() && !known.host.is_empty() {
-        person.print(&format!("This host will be called `{}`, as its token says.", known.host));
+    let token_info = client.check_token_and_wait(args.host.as_ref(), &mut prompter)?;
+    if args.host.is_none() && !token_info.host.is_empty() {
+        prompter
+            .print(&format!("This host will be called `{}`, as its token says.", token_info.host));
     }
-    let named = args.server_dir.as_slice();
-    let discovered = discovery::discover(&Machine::local(), named);
-    let wanted = NamedOnCommandLine { clusters: &args.cluster, folders: named };
-    let chosen = prompts::select_installations(discovered, &wanted, &known.clusters, &mut person)?;
-    let host =
-        prompts::resolve_host_name(args.host.as_ref(), &known.host, &machine_name(), &mut person)?;
-    asker.ensure_can_join(&host, args.replace)?;
-    let clusters = chosen.iter().map(|it| (&it.cluster, it.found.controller_sites())).collect();
-    asker.check_cluster_names(&host, &clusters, args.same_cluster, &mut person)?;
-    let coordinators = files::merge_coordinators(first.as_deref(), &known.coordinators);
-    let site = build_join_plan(args, &places, &host, &coordinators, chosen)?;
-    request::ensure_not_running(&site.settings)?;
-    request::ensure_nothing_open(&site.settings)
-        .map_err(|refusal| request::with_recovery_hint(&site.settings, refusal))?;
-    let mut written = FileTransaction::default();
+
+    let server_dirs = args.server_dir.as_slice();
+    let discovered = discovery::discover(&Machine::local(), server_dirs);
+    let selection = NamedOnCommandLine { clusters: &args.cluster, folders: server_dirs };
+    let installations =
+        prompts::select_installations(discovered, &selection, &token_info.clusters, &mut prompter)?;
+    let host = prompts::resolve_host_name(
+        args.host.as_ref(),
+        &token_info.host,
+        &machine_name(),
+        &mut prompter,
+    )?;
+    client.ensure_can_join(&host, args.replace)?;
+    let clusters =
+        installations.iter().map(|it| (&it.cluster, it.discovered.controller_sites())).collect();
+    client.check_cluster_names(&host, &clusters, args.same_cluster, &mut prompter)?;
+
+    let coordinators = files::merge_coordinators(coordinator.as_deref(), &token_info.coordinators);
+    let plan = build_join_plan(args, &dirs, &host, &coordinators, installations)?;
+    request::ensure_not_running(&plan.settings)?;
+    request::ensure_nothing_open(&plan.settings)
+        .map_err(|refusal| request::with_recovery_hint(&plan.settings, refusal))?;
+
+    let mut transaction = FileTransaction::default();
     prompts::set_up_credentials(
-        &site.settings,
+        &plan.settings,
         &args.credentials,
         &runtime,
-        &mut written,
-        &mut person,
+        &mut transaction,
+        &mut prompter,
     )?;
-    files::create_storage_dirs(&site.settings)?;
+    files::create_storage_dirs(&plan.settings)?;
 
-    let asking = certificates::generate_csr().map_err(|e| CliError::internal(error_chain(&e)))?;
-    let room = files::reserve_space(&site.settings)?;
-    let answer =
-        asker.join(&site.settings, local_addresses(&site.chosen), args.replace, &asking)?;
-    drop(room);
-    let given = (&answer, asking.key.as_str());
-    store_enrollment(&site.settings, written, given, Some(&site.text), &mut person)?;
-    start_service(&places, &site.settings, &runtime)?;
-    let found = find_restart_problems(&site.settings, &runtime)?;
+    let csr = certificates::generate_csr().map_err(|e| CliError::internal(error_chain(&e)))?;
+    let reservation = files::reserve_space(&plan.settings)?;
+    let response =
+        client.join(&plan.settings, local_addresses(&plan.installations), args.replace, &csr)?;
+    drop(reservation);
+    let enrollment = (&response, csr.key.as_str());
+    store_enrollment(&plan.settings, transaction, enrollment, Some(&plan.text), &mut prompter)?;
+
+    start_service(&dirs, &plan.settings, &runtime)?;
+    let problems = find_restart_problems(&plan.settings, &runtime)?;
     print(|out| {
-        print_summary(out, &places, &site, &answer.clusters, first.as_deref())?;
-        print_restart_problems(out, &found)
+        print_summary(out, &dirs, &plan, &response.clusters, coordinator.as_deref())?;
+        print_restart_problems(out, &problems)
     })
 }
 
-/// Stores the issued certificate with its key, and starts a new ledger. The certificate cannot be requested again, so
-/// it stays whatever comes next. The configuration is written last: it marks the host as joined.
+/// Stores the issued certificate with its key, and starts a new ledger. The certificate cannot be
+/// requested again, so it stays whatever comes next. The configuration is written last: it marks
+/// the host as joined.
 fn store_enrollment(
     settings: &AgentConfig,
-    mut written: FileTransaction,
-    (answer, key): (&JoinAnswer, &str),
+    mut transaction: FileTransaction,
+    (response, key): (&JoinAnswer, &str),
     config: Option<&str>,
     prompter: &mut impl Prompter,
 ) -> Result<(), CliError> {
     let tls = &settings.tls;
-    written.write_public(&tls.ca, &answer.ca)?;
-    written.write_secret(&tls.cert, &answer.certificate)?;
-    written.write_secret(&tls.key, key)?;
+    transaction.write_public(&tls.ca, &response.ca)?;
+    transaction.write_secret(&tls.cert, &response.certificate)?;
+    transaction.write_secret(&tls.key, key)?;
     if let Some(text) = config {
-        written.write_secret(&settings.file, text)?;
+        transaction.write_secret(&settings.file, text)?;
     }
-    written.commit();
-    let aside = request::archive_ledger(settings).map_err(|mut failure| {
-        failure.words.push_str(
-            ". This host has its certificate. Stop its agent, move that directory away, and start the agent",
+    transaction.commit();
+
+    let archive = request::archive_ledger(settings).map_err(|mut failure| {
+        failure.message.push_str(
+            ". This host has its certificate. Stop its agent, move that directory away, and start \
+             the agent",
         );
         failure
     })?;
-    if let Some(aside) = aside {
-        prompter.print(&format!("The ledger of an earlier life is in `{}` now.", aside.display()));
+    if let Some(archive) = archive {
+        prompter
+            .print(&format!("The ledger of an earlier life is in `{}` now.", archive.display()));
     }
     Ok(())
 }
 
 /// Parses a coordinator's address.
-fn parse_address(typed: &str) -> Result<String, CliError> {
-    ensure_no_token(typed)?;
-    grayfin_proto::client::parse_address(typed).map_err(|e| CliError::usage(None, e.to_string()))
+fn parse_address(argument: &str) -> Result<String, CliError> {
+    ensure_no_token(argument)?;
+    grayfin_proto::client::parse_address(argument).map_err(|e| CliError::usage(None, e.to_string()))
 }
 
 /// Fails if the token itself was typed on the command line, where it is no longer secret.
-fn ensure_no_token(typed: &str) -> Result<(), CliError> {
-    let Ok(token) = typed.parse::<JoinToken>() else { return Ok(()) };
-    let words = format!(
-        "this is a join token, and other users of this machine can read command lines. `grayfin token revoke {}`, and type \
-         the next one when you are asked for it",
+fn ensure_no_token(argument: &str) -> Result<(), CliError> {
+    let Ok(token) = argument.parse::<JoinToken>() else { return Ok(()) };
+    let message = format!(
+        "this is a join token, and other users of this machine can read command lines. `grayfin \
+         token revoke {}`, and type the next one when you are asked for it",
         token.id
     );
-    Err(CliError::usage(None, words))
+    Err(CliError::usage(None, message))
 }
 
-/// Refuses a second host agent next to root's, whose configuration is `of_root`: the user has only forgotten `sudo`.
-fn ensure_no_root_agent(of_root: &Path) -> Result<(), CliError> {
-    if !of_root.exists() {
+/// Refuses a second host agent next to root's, whose configuration is `root_config`: the user has
+/// only forgotten `sudo`.
+fn ensure_no_root_agent(root_config: &Path) -> Result<(), CliError> {
+    if !root_config.exists() {
         return Ok(());
     }
-    let words = format!(
-        "this host has joined already, as root: {}. `sudo grayfin-agent join` says how it stands. Nothing was changed",
-        of_root.display()
+    let message = format!(
+        "this host has joined already, as root: {}. `sudo grayfin-agent join` says how it stands. \
+         Nothing was changed",
+        root_config.display()
     );
-    Err(CliError { exit: 1, code: None, words })
+    Err(CliError { exit: 1, code: None, message })
 }
 
 /// Explains the limitations of running without root, and asks for confirmation.
@@ -267,40 +292,41 @@ fn confirm_non_root(is_root: bool, prompter: &mut impl Prompter) -> Result<(), C
     }
     prompter.print(REDUCED);
     if prompter.is_interactive() && !confirm_default_no(prompter, "Continue without root?")? {
-        let words = "nothing was changed: `sudo grayfin-agent join` does it as root".to_owned();
-        return Err(CliError { exit: 1, code: None, words });
+        let message = "nothing was changed: `sudo grayfin-agent join` does it as root".to_owned();
+        return Err(CliError { exit: 1, code: None, message });
     }
     Ok(())
 }
 
 /// The limitations of an account other than root.
-const REDUCED: &str = "This is not root: the host agent will run as your account. It then cannot stop and start nodes that systemd \
-    or another account runs, cannot give files in backups their owners, and cannot raise the limits of nodes \
-    that it starts. There is no service either: you start it yourself.";
+const REDUCED: &str = "This is not root: the host agent will run as your account. It then cannot \
+                       stop and start nodes that systemd or another account runs, cannot give \
+                       files in backups their owners, and cannot raise the limits of nodes that \
+                       it starts. There is no service either: you start it yourself.";
 
 /// Renders the configuration, and parses it as the host agent will.
 fn build_join_plan(
     args: &JoinArgs,
-    places: &AgentDirs,
+    dirs: &AgentDirs,
     host: &HostId,
     coordinators: &[String],
-    chosen: Vec<SelectedInstallation>,
+    installations: Vec<SelectedInstallation>,
 ) -> Result<JoinPlan, CliError> {
     let storage = Storage {
         packages: absolute_path(args.package_dir.as_deref())?,
         backups: absolute_path(args.backup_dir.as_deref())?,
         database_ca: absolute_path(args.database_ca.as_deref())?,
     };
-    let text = files::render_config(places, host, coordinators, &chosen, &storage);
-    let settings = AgentConfig::parse(&places.config, &text);
+    let text = files::render_config(dirs, host, coordinators, &installations, &storage);
+    let settings = AgentConfig::parse(&dirs.config, &text);
     let settings = settings.map_err(|e| CliError::usage(Some(e.code()), error_chain(&e)))?;
-    Ok(JoinPlan { settings, text, chosen })
+    Ok(JoinPlan { settings, text, installations })
 }
 
 /// The addresses of this host's nodes, as in `cluster.nodes`.
-fn local_addresses(chosen: &[SelectedInstallation]) -> BTreeSet<String> {
-    let own = chosen.iter().flat_map(|it| &it.found.own);
-    own.map(|node| node.address.clone()).collect()
+fn local_addresses(installations: &[SelectedInstallation]) -> BTreeSet<String> {
+    let local_nodes = installations.iter().flat_map(|it| &it.discovered.local_nodes);
+    local_nodes.map(|node| node.address.clone()).collect()
 }
 
 fn machine_name() -> String {
@@ -308,34 +334,42 @@ fn machine_name() -> String {
     if name == "(none)" { String::new() } else { name }
 }
 
-/// A hash that distinguishes this machine from its clones and reveals nothing else; empty if there is no machine id.
-fn machine_id(places: &[&str]) -> String {
-    let read = |place: &&str| {
-        let text = fs::read_to_string(Path::new(place)).ok()?;
+/// A hash that distinguishes this machine from its clones and reveals nothing else; empty if there
+/// is no machine id.
+fn machine_id(paths: &[&str]) -> String {
+    let read = |path: &&str| {
+        let text = fs::read_to_string(Path::new(path)).ok()?;
         let id = text.trim();
         // `uninitialized`, in an image that has not booted yet.
         (id.len() >= 32)
             .then(|| grayfin_proto::joining::hash_secret(format!("grayfin {id}").as_bytes()))
     };
-    places.iter().find_map(read).unwrap_or_default()
+    paths.iter().find_map(read).unwrap_or_default()
 }
 
 /// Other machines of the clusters, which have not joined.
-fn unjoined_hosts(chosen: &[SelectedInstallation], known: &[KnownCluster]) -> BTreeSet<String> {
-    let joined = |cluster: &str, address: &str| {
-        let known = known.iter().find(|it| it.name == cluster);
-        known.is_some_and(|it| it.joined.iter().any(|one| one == address))
+fn unjoined_hosts(
+    installations: &[SelectedInstallation],
+    clusters: &[KnownCluster],
+) -> BTreeSet<String> {
+    let has_joined = |cluster: &str, address: &str| {
+        let entry = clusters.iter().find(|it| it.name == cluster);
+        entry.is_some_and(|it| it.joined.iter().any(|member| member == address))
     };
-    let all = chosen.iter().flat_map(|it| {
-        let cluster = it.cluster.as_str();
-        it.found.peer_addresses().into_iter().filter(move |address| !joined(cluster, address))
+    let addresses = installations.iter().flat_map(|installation| {
+        let cluster = installation.cluster.as_str();
+        installation
+            .discovered
+            .peer_addresses()
+            .into_iter()
+            .filter(move |address| !has_joined(cluster, address))
     });
-    all.map(str::to_owned).collect()
+    addresses.map(str::to_owned).collect()
 }
 
 fn refusal_error(code: &str, why: String) -> CliError {
     let code = Code::from_text(code).unwrap_or(Code::JoinRefused);
-    CliError { exit: 1, code: Some(code), words: why }
+    CliError { exit: 1, code: Some(code), message: why }
 }
 
 /// A host agent that was just started is connected within a second or two.
@@ -356,64 +390,75 @@ enum Membership {
     Away(String),
 }
 
-/// Starts the service, and waits until this host is connected. Without a service the user starts the host agent.
+/// Starts the service, and waits until this host is connected. Without a service the user starts
+/// the host agent.
 fn start_service(
-    places: &AgentDirs,
+    dirs: &AgentDirs,
     settings: &AgentConfig,
     runtime: &Runtime,
 ) -> Result<(), CliError> {
-    let Some(service) = places.service else { return Ok(()) };
+    let Some(service) = dirs.service else { return Ok(()) };
     install_service(service)?;
     // The coordinators remember for some minutes that an earlier certificate was refused.
-    let before = query_membership(settings, runtime);
+    let previous = query_membership(settings, runtime);
     service.start().map_err(|e| {
-        let words = format!(
-            "this host has joined, and its agent could not be started: {}. Once that is fixed: `{}`",
+        let message = format!(
+            "this host has joined, and its agent could not be started: {}. Once that is fixed: \
+             `{}`",
             error_chain(&e),
             service.start_command()
         );
-        CliError { exit: 1, code: None, words }
+        CliError { exit: 1, code: None, message }
     })?;
-    let end = Instant::now() + CONNECTED_WITHIN;
+
+    let deadline = Instant::now() + CONNECTED_WITHIN;
     loop {
-        let now = query_membership(settings, runtime);
-        let is_refused = matches!(now, Membership::Refused(_)) && now != before;
-        let why = match now {
+        let membership = query_membership(settings, runtime);
+        let is_refused = matches!(membership, Membership::Refused(_)) && membership != previous;
+        let why = match membership {
             Membership::Connected => return Ok(()),
-            Membership::Refused(_) | Membership::Away(_) if !is_refused && Instant::now() < end => {
+            Membership::Refused(_) | Membership::Away(_)
+                if !is_refused && Instant::now() < deadline =>
+            {
                 runtime.block_on(async { tokio::time::sleep(PAUSE).await });
                 continue;
             }
             Membership::Refused(why) => why,
             Membership::Away(why) => format!("{why}; {} says more", service.log_location()),
         };
-        let words = format!("this host has joined, and its agent does not get through: {why}");
-        return Err(CliError { exit: 1, code: Some(Code::Unreachable), words });
+        let message = format!("this host has joined, and its agent does not get through: {why}");
+        return Err(CliError { exit: 1, code: Some(Code::Unreachable), message });
     }
 }
 
 /// Installs the service, unless it exists. Returns whether it was installed.
 fn install_service(service: Service) -> Result<bool, CliError> {
-    let failed = |why: String| {
-        let words = format!(
-            "this host has joined, and its service could not be made: {why}. Once that is fixed, type \
-             `sudo grayfin-agent join` again"
+    let install_error = |why: String| {
+        let message = format!(
+            "this host has joined, and its service could not be made: {why}. Once that is fixed, \
+             type `sudo grayfin-agent join` again"
         );
-        CliError { exit: 1, code: None, words }
+        CliError { exit: 1, code: None, message }
     };
-    let before = service.unit_file();
-    let program = env::current_exe().map_err(|e| failed(e.to_string()))?;
-    service.install(&program).map_err(|e| failed(error_chain(&e)))?;
-    Ok(service.unit_file() != before)
+
+    let previous_unit = service.unit_file();
+    let program = env::current_exe().map_err(|e| install_error(e.to_string()))?;
+    service.install(&program).map_err(|e| install_error(error_chain(&e)))?;
+    Ok(service.unit_file() != previous_unit)
 }
 
-/// Restarts a service that was stopped for an operation that then failed. If it stays down, that is added to the error.
-pub(crate) fn restart_after_failure(stopped: Option<Service>, mut failure: CliError) -> CliError {
-    if let Some(service) = stopped
+/// Restarts a service that was stopped for an operation that then failed. If it stays down, that is
+/// added to the error.
+pub(crate) fn restart_after_failure(
+    stopped_service: Option<Service>,
+    mut failure: CliError,
+) -> CliError {
+    if let Some(service) = stopped_service
         && let Err(error) = service.start()
     {
-        failure.words.push_str(&format!(
-            ". The host agent was stopped, and could not be started again: {}. Once that is fixed: `{}`",
+        failure.message.push_str(&format!(
+            ". The host agent was stopped, and could not be started again: {}. Once that is \
+             fixed: `{}`",
             error_chain(&error),
             service.start_command()
         ));
@@ -423,37 +468,40 @@ pub(crate) fn restart_after_failure(stopped: Option<Service>, mut failure: CliEr
 
 /// Queries the coordinators about this host's agent.
 fn query_membership(settings: &AgentConfig, runtime: &Runtime) -> Membership {
-    let caller = AgentClient::new(settings);
-    let leader = runtime.block_on(caller.find_leader(&settings.coordinators));
+    let client = AgentClient::new(settings);
+    let leader = runtime.block_on(client.find_leader(&settings.coordinators));
     let leader = match leader {
         Ok(leader) => leader,
-        Err(troubles) => return Membership::Away(troubles.join("; ")),
+        Err(errors) => return Membership::Away(errors.join("; ")),
     };
-    match runtime.block_on(caller.handshake(&leader)) {
+
+    match runtime.block_on(client.handshake(&leader)) {
         Ok(greeting) if greeting.connected => Membership::Connected,
         Ok(greeting) if !greeting.refused.is_empty() => Membership::Refused(greeting.refused),
         Ok(_) => Membership::Away(format!("it is not connected to `{leader}`")),
-        Err(unheard) => Membership::Away(unheard.why),
+        Err(error) => Membership::Away(error.why),
     }
 }
 
-/// Reports the status of a host that has joined. Changes nothing, except that it installs the service if an earlier
-/// `join` exited before it could.
-fn report_status(places: &AgentDirs) -> Result<(), CliError> {
-    let settings = load_config(&places.config)?;
-    let (host, config) = (&settings.host, places.config.display());
+/// Reports the status of a host that has joined. Changes nothing, except that it installs the
+/// service if an earlier `join` exited before it could.
+fn report_status(dirs: &AgentDirs) -> Result<(), CliError> {
+    let settings = load_config(&dirs.config)?;
+    let host = &settings.host;
+    let config = dirs.config.display();
     print(|out| writeln!(out, "This host has joined as `{host}`: {config}"))?;
     settings.tls.check().map_err(|e| cert_mismatch(&settings.file, &e))?;
-    let mut changed = "Nothing was changed";
+
+    let mut change_note = "Nothing was changed";
     let why = match query_membership(&settings, &crate::terminal::command_runtime()?) {
         Membership::Connected => {
             return print(|out| writeln!(out, "Its agent is connected. Nothing was changed."));
         }
         Membership::Refused(why) => format!("its agent is refused: {why}"),
-        Membership::Away(why) => match places.service {
+        Membership::Away(why) => match dirs.service {
             Some(service) if !service.is_active() => {
                 if install_service(service)? {
-                    changed = "Its service was missing, and was made";
+                    change_note = "Its service was missing, and was made";
                 }
                 format!(
                     "its agent does not run: `{}`. If it does not stay up, {} says why",
@@ -462,22 +510,23 @@ fn report_status(places: &AgentDirs) -> Result<(), CliError> {
                 )
             }
             Some(_) => why,
-            None => format!("{why}; its agent is started with: {}", places.run_command_line()),
+            None => format!("{why}; its agent is started with: {}", dirs.run_command_line()),
         },
     };
-    Err(CliError { exit: 1, code: None, words: format!("{why}. {changed}") })
+    Err(CliError { exit: 1, code: None, message: format!("{why}. {change_note}") })
 }
 
 /// Prints the result of the join, and the next steps.
 fn print_summary(
     out: &mut impl Write,
-    places: &AgentDirs,
-    site: &JoinPlan,
-    known: &[KnownCluster],
+    dirs: &AgentDirs,
+    plan: &JoinPlan,
+    known_clusters: &[KnownCluster],
     coordinator: Option<&str>,
 ) -> io::Result<()> {
-    let settings = &site.settings;
-    let clusters: Vec<String> = site.chosen.iter().map(|it| format!("`{}`", it.cluster)).collect();
+    let settings = &plan.settings;
+    let clusters: Vec<String> =
+        plan.installations.iter().map(|it| format!("`{}`", it.cluster)).collect();
     writeln!(
         out,
         "`{}` has joined, with {}. Nothing was restarted.",
@@ -485,74 +534,87 @@ fn print_summary(
         clusters.join(", ")
     )?;
     writeln!(out, "Its configuration is {}", settings.file.display())?;
-    for one in &settings.installations {
-        writeln!(out, "Backups of `{}` go to {}", one.cluster, one.backup_dir.display())?;
-        if let Some(note) = files::backup_space_hint(places, one) {
+    for installation in &settings.installations {
+        writeln!(
+            out,
+            "Backups of `{}` go to {}",
+            installation.cluster,
+            installation.backup_dir.display()
+        )?;
+        if let Some(note) = files::backup_space_hint(dirs, installation) {
             writeln!(out, "  ({note})")?;
         }
     }
-    if places.service.is_none() {
+
+    if dirs.service.is_none() {
         writeln!(
             out,
             "\nNo service was made. Start the host agent, now and at each boot:\n\n    {}",
-            places.run_command_line()
+            dirs.run_command_line()
         )?;
     }
-    for one in &site.chosen {
-        if let Some(why) = crate::host::config_files::single_controller_warning(&one.found.nodes) {
-            writeln!(out, "\n`{}`: {why}.", one.cluster)?;
+    for installation in &plan.installations {
+        if let Some(warning) =
+            crate::host::config_files::single_controller_warning(&installation.discovered.nodes)
+        {
+            writeln!(out, "\n`{}`: {warning}.", installation.cluster)?;
         }
     }
-    let missing = unjoined_hosts(&site.chosen, known);
-    if !missing.is_empty() {
-        let all: Vec<&str> = missing.iter().map(String::as_str).collect();
+
+    let missing_hosts = unjoined_hosts(&plan.installations, known_clusters);
+    if !missing_hosts.is_empty() {
+        let host_addresses: Vec<&str> = missing_hosts.iter().map(String::as_str).collect();
         let configured = settings.coordinators.iter().map(String::as_str);
-        let called: Vec<&str> = coordinator.into_iter().chain(configured).collect();
+        let coordinators: Vec<&str> = coordinator.into_iter().chain(configured).collect();
         // A user who joins on the coordinator's machine may have typed `localhost`.
-        let elsewhere = called.iter().find(|address| !is_loopback_address(address));
-        let address = elsewhere.or_else(|| called.first()).copied().unwrap_or_default();
+        let non_loopback = coordinators.iter().find(|address| !is_loopback_address(address));
+        let address = non_loopback.or_else(|| coordinators.first()).copied().unwrap_or_default();
         writeln!(
             out,
-            "\nNot joined yet: {}. Type there, each with a join token of its own (`grayfin token create`):\n\n    sudo grayfin-agent join {address}",
-            all.join(", ")
+            "\nNot joined yet: {}. Type there, each with a join token of its own (`grayfin token \
+             create`):\n\n    sudo grayfin-agent join {address}",
+            host_addresses.join(", ")
         )?;
-        if let [only] = settings.installations.as_slice() {
+        if let [installation] = settings.installations.as_slice() {
             writeln!(
                 out,
-                "\nIt asks for the database account. To type that only once, copy {} to these servers, for root alone, and add `--credentials FILE`.",
-                only.credentials_file.display()
+                "\nIt asks for the database account. To type that only once, copy {} to these \
+                 servers, for root alone, and add `--credentials FILE`.",
+                installation.credentials_file.display()
             )?;
         }
-    } else if !site.chosen.is_empty() {
+    } else if !plan.installations.is_empty() {
         writeln!(
             out,
-            "\nNext, where you use `grayfin`:\n\n    grayfin package add FILE\n    grayfin preflight --to VERSION"
+            "\nNext, where you use `grayfin`:\n\n    grayfin package add FILE\n    grayfin \
+             preflight --to VERSION"
         )?;
     }
     Ok(())
 }
 
-/// Finds problems that would keep nodes from restarting. The host still joins: nothing is stopped until they are fixed.
+/// Finds problems that would keep nodes from restarting. The host still joins: nothing is stopped
+/// until they are fixed.
 fn find_restart_problems(
     settings: &AgentConfig,
     runtime: &Runtime,
 ) -> Result<Vec<Problem>, CliError> {
-    let mut found = Vec::new();
+    let mut problems = Vec::new();
     for installation in &settings.installations {
         let prober = build_prober(settings, installation)?;
-        let looked = async { tokio::time::timeout(LOOKED_WITHIN, prober.restart_problems()).await };
-        found.extend(runtime.block_on(looked).unwrap_or_default());
+        let probe = async { tokio::time::timeout(LOOKED_WITHIN, prober.restart_problems()).await };
+        problems.extend(runtime.block_on(probe).unwrap_or_default());
     }
-    Ok(found)
+    Ok(problems)
 }
 
 /// Prints what has to be fixed before the first upgrade.
-fn print_restart_problems(out: &mut impl Write, found: &[Problem]) -> io::Result<()> {
-    if found.is_empty() {
+fn print_restart_problems(out: &mut impl Write, problems: &[Problem]) -> io::Result<()> {
+    if problems.is_empty() {
         return Ok(());
     }
     writeln!(out, "\nMend this before the first upgrade. Until then nothing is stopped here:\n")?;
-    for problem in found {
+    for problem in problems {
         writeln!(out, "    {}: {} ({})", problem.subject, problem.detail, problem.code)?;
     }
     Ok(())

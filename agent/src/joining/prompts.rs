@@ -1,4 +1,5 @@
-//! Chooses the installations that join and their cluster names. It prompts only for what it cannot find out.
+//! Chooses the installations that join and their cluster names. It prompts only for what it cannot
+//! find out.
 
 use std::{
     path::{Path, PathBuf},
@@ -35,24 +36,30 @@ pub(super) struct NamedOnCommandLine<'a> {
 
 /// Chooses installations and their clusters.
 pub(super) fn select_installations(
-    discovered: Discovery,
-    wanted: &NamedOnCommandLine<'_>,
-    known: &[KnownCluster],
+    discovery: Discovery,
+    selection: &NamedOnCommandLine<'_>,
+    known_clusters: &[KnownCluster],
     prompter: &mut impl Prompter,
 ) -> Result<Vec<SelectedInstallation>, CliError> {
-    for note in &discovered.notes {
+    for note in &discovery.notes {
         prompter.print(&format!("Note: {note}."));
     }
-    let all = discovered.installations;
-    let named: Vec<PathBuf> = wanted.folders.iter().map(|it| canonical_or_given(it)).collect();
-    let taken = |found: &DiscoveredInstallation| {
-        if named.is_empty() { !found.running.is_empty() } else { named.contains(&found.server_dir) }
+
+    let candidates = discovery.installations;
+    let server_dirs: Vec<PathBuf> =
+        selection.folders.iter().map(|it| canonical_or_given(it)).collect();
+    let is_selected = |installation: &DiscoveredInstallation| {
+        if server_dirs.is_empty() {
+            !installation.running.is_empty()
+        } else {
+            server_dirs.contains(&installation.server_dir)
+        }
     };
-    let (mut chosen, others): (Vec<DiscoveredInstallation>, Vec<DiscoveredInstallation>) =
-        all.into_iter().partition(taken);
-    if chosen.is_empty() {
-        chosen = select_stopped_installation(others, prompter)?;
-    } else if named.is_empty() {
+    let (mut installations, others): (Vec<DiscoveredInstallation>, Vec<DiscoveredInstallation>) =
+        candidates.into_iter().partition(is_selected);
+    if installations.is_empty() {
+        installations = select_stopped_installation(others, prompter)?;
+    } else if server_dirs.is_empty() {
         for other in &others {
             let folder = other.server_dir.display();
             prompter.print(&format!(
@@ -60,68 +67,88 @@ pub(super) fn select_installations(
             ));
         }
     }
-    for found in &chosen {
-        let program = found.server_dir.join(&found.executable);
-        if found.running.is_empty() && !program.is_regular_file() {
-            let words = format!(
-                "there is no `{}`: `--server-dir` names the directory with DolphinDB's executable. If yours has another name, start DolphinDB first",
+
+    for installation in &installations {
+        let program = installation.server_dir.join(&installation.executable);
+        if installation.running.is_empty() && !program.is_regular_file() {
+            let message = format!(
+                "there is no `{}`: `--server-dir` names the directory with DolphinDB's \
+                 executable. If yours has another name, start DolphinDB first",
                 program.display()
             );
-            return Err(CliError::usage(None, words));
+            return Err(CliError::usage(None, message));
         }
-        prompter.print(&describe_installation(found));
+        prompter.print(&describe_installation(installation));
     }
-    let single = chosen.len() == 1;
-    let name = |found: DiscoveredInstallation| {
-        let cluster = resolve_cluster_name(&found, single, wanted.clusters, known, prompter)?;
-        Ok(SelectedInstallation { found, cluster })
+
+    let is_single = installations.len() == 1;
+    let with_cluster = |installation: DiscoveredInstallation| {
+        let cluster = resolve_cluster_name(
+            &installation,
+            is_single,
+            selection.clusters,
+            known_clusters,
+            prompter,
+        )?;
+        Ok(SelectedInstallation { discovered: installation, cluster })
     };
-    let chosen = chosen.into_iter().map(name).collect::<Result<Vec<_>, CliError>>()?;
-    for (at, one) in chosen.iter().enumerate() {
-        if let Some(other) = chosen.iter().skip(at + 1).find(|it| it.cluster == one.cluster) {
-            let words = format!(
-                "`{}` and `{}` both belong to cluster `{}`: Grayfin does not support several installations of one cluster on one machine. Two clusters need two names",
-                one.found.server_dir.display(),
-                other.found.server_dir.display(),
-                one.cluster
+    let installations =
+        installations.into_iter().map(with_cluster).collect::<Result<Vec<_>, CliError>>()?;
+
+    for (index, installation) in installations.iter().enumerate() {
+        if let Some(other) =
+            installations.iter().skip(index + 1).find(|it| it.cluster == installation.cluster)
+        {
+            let message = format!(
+                "`{}` and `{}` both belong to cluster `{}`: Grayfin does not support several \
+                 installations of one cluster on one machine. Two clusters need two names",
+                installation.discovered.server_dir.display(),
+                other.discovered.server_dir.display(),
+                installation.cluster
             );
-            return Err(CliError::usage(Some(Code::SharedHost), words));
+            return Err(CliError::usage(Some(Code::SharedHost), message));
         }
     }
-    Ok(chosen)
+    Ok(installations)
 }
 
-/// Prompts for an installation when none is running: DolphinDB may be down just now, or was never started.
+/// Prompts for an installation when none is running: DolphinDB may be down just now, or was never
+/// started.
 fn select_stopped_installation(
-    others: Vec<DiscoveredInstallation>,
+    candidates: Vec<DiscoveredInstallation>,
     prompter: &mut impl Prompter,
 ) -> Result<Vec<DiscoveredInstallation>, CliError> {
     let folders: Vec<String> =
-        others.iter().map(|it| it.server_dir.display().to_string()).collect();
-    let Some(first) = folders.first().cloned() else {
+        candidates.iter().map(|it| it.server_dir.display().to_string()).collect();
+    let Some(default_folder) = folders.first().cloned() else {
         return Err(CliError::usage(
             None,
-            "no DolphinDB was found on this machine: `--server-dir DIR` names the directory with its executable".to_owned(),
+            "no DolphinDB was found on this machine: `--server-dir DIR` names the directory with \
+             its executable"
+                .to_owned(),
         ));
     };
+
     if !prompter.is_interactive() {
         let folders = folders.join(", ");
-        let words = format!(
-            "no DolphinDB runs on this machine; `--server-dir` takes one of these all the same: {folders}"
+        let message = format!(
+            "no DolphinDB runs on this machine; `--server-dir` takes one of these all the same: \
+             {folders}"
         );
-        return Err(CliError::usage(None, words));
+        return Err(CliError::usage(None, message));
     }
+
     prompter.print(&format!("No DolphinDB runs here. On the disk: {}", folders.join(", ")));
-    let answer = prompter.prompt("Which directory joins?", &first)?;
-    let chosen: Vec<DiscoveredInstallation> = others
+    let answer = prompter.prompt("Which directory joins?", &default_folder)?;
+    let selection: Vec<DiscoveredInstallation> = candidates
         .into_iter()
         .filter(|it| it.server_dir == canonical_or_given(Path::new(&answer)))
         .collect();
-    if chosen.is_empty() {
-        let words = format!("`{answer}` is none of them: answer with one of these directories");
-        return Err(CliError::usage(None, words));
+    if selection.is_empty() {
+        let message = format!("`{answer}` is none of them: answer with one of these directories");
+        return Err(CliError::usage(None, message));
     }
-    Ok(chosen)
+    Ok(selection)
 }
 
 fn canonical_or_given(folder: &Path) -> PathBuf {
@@ -130,184 +157,215 @@ fn canonical_or_given(folder: &Path) -> PathBuf {
 
 /// Determines the name of an installation's cluster.
 fn resolve_cluster_name(
-    found: &DiscoveredInstallation,
-    single: bool,
-    said: &[String],
-    known: &[KnownCluster],
+    installation: &DiscoveredInstallation,
+    is_single: bool,
+    cluster_args: &[String],
+    known_clusters: &[KnownCluster],
     prompter: &mut impl Prompter,
 ) -> Result<ClusterId, CliError> {
-    let read =
+    let parse =
         |name: &str| ClusterId::new(name.trim()).map_err(|e| CliError::usage(None, e.to_string()));
     // Another host of the cluster has joined: it has the same controllers.
-    let controllers = found.controller_sites();
-    let same = known.iter().find(|it| shares_controller(&controllers, it));
-    for entry in said {
+    let controllers = installation.controller_sites();
+    let joined_cluster = known_clusters.iter().find(|it| shares_controller(&controllers, it));
+
+    for entry in cluster_args {
         let name = match entry.split_once('=') {
-            Some((folder, name)) if canonical_or_given(Path::new(folder)) == found.server_dir => {
+            Some((folder, name))
+                if canonical_or_given(Path::new(folder)) == installation.server_dir =>
+            {
                 name
             }
-            None if single => entry.as_str(),
+            None if is_single => entry.as_str(),
             Some(_) | None => continue,
         };
-        let cluster = read(name)?;
+        let cluster = parse(name)?;
         // Two names would be two clusters, and a host of each could be down at the same time.
-        if let Some(same) = same.filter(|same| same.name != cluster.as_str()) {
-            let words = format!(
-                "`--cluster {entry}` gives this cluster another name: other hosts with the same DolphinDB controllers have joined as `{}`. Leave the option out",
-                same.name
+        if let Some(existing) = joined_cluster.filter(|existing| existing.name != cluster.as_str())
+        {
+            let message = format!(
+                "`--cluster {entry}` gives this cluster another name: other hosts with the same \
+                 DolphinDB controllers have joined as `{}`. Leave the option out",
+                existing.name
             );
-            return Err(CliError::usage(None, words));
+            return Err(CliError::usage(None, message));
         }
         return Ok(cluster);
     }
-    if let Some(same) = same {
+
+    if let Some(existing) = joined_cluster {
         prompter.print(&format!(
             "It is part of cluster `{}`, of which other hosts have joined.",
-            same.name
+            existing.name
         ));
-        return read(&same.name);
+        return parse(&existing.name);
     }
-    let own = found.cluster.clone().filter(|name| ClusterId::new(name.as_str()).is_ok());
-    let offered = own.unwrap_or_else(|| "main".to_owned());
-    let taken = |name: &str| known.iter().any(|it| it.name == name && !it.controllers.is_empty());
+
+    let configured_name =
+        installation.cluster.clone().filter(|name| ClusterId::new(name.as_str()).is_ok());
+    let default_name = configured_name.unwrap_or_else(|| "main".to_owned());
+    let is_taken =
+        |name: &str| known_clusters.iter().any(|it| it.name == name && !it.controllers.is_empty());
     if !prompter.is_interactive() {
-        // The first cluster of a site needs no name. A second one must not be mistaken for it, nor one that was named
-        // together with a different directory.
-        let seen = known.iter().all(|it| !it.controllers.is_empty());
-        if single && said.is_empty() && seen && !taken(&offered) {
+        // The first cluster of a site needs no name. A second one must not be mistaken for it, nor
+        // one that was named together with a different directory.
+        let are_all_identified = known_clusters.iter().all(|it| !it.controllers.is_empty());
+        if is_single && cluster_args.is_empty() && are_all_identified && !is_taken(&default_name) {
             prompter.print(&format!(
-                "The cluster is called `{offered}`: `--cluster` gives another name."
+                "The cluster is called `{default_name}`: `--cluster` gives another name."
             ));
-            return read(&offered);
+            return parse(&default_name);
         }
-        let folder = found.server_dir.display();
-        let option =
-            if single { "--cluster NAME".to_owned() } else { format!("--cluster {folder}=NAME") };
-        let words =
+
+        let folder = installation.server_dir.display();
+        let option = if is_single {
+            "--cluster NAME".to_owned()
+        } else {
+            format!("--cluster {folder}=NAME")
+        };
+        let message =
             format!("what the cluster of `{folder}` is called is not known: `{option}` says it");
-        return Err(CliError::usage(None, words));
+        return Err(CliError::usage(None, message));
     }
+
     loop {
-        let offered = if taken(&offered) { "" } else { &offered };
-        let answer = prompter
-            .prompt("What do you call this cluster? All its hosts need the same name", offered)?;
-        match read(&answer) {
-            Ok(cluster) if taken(cluster.as_str()) => prompter.print(&format!(
-                "`{cluster}` is another cluster: its DolphinDB controllers are others. If it is the same one, add `--cluster {cluster} --same-cluster` to the command."
+        let default_name = if is_taken(&default_name) { "" } else { &default_name };
+        let answer = prompter.prompt(
+            "What do you call this cluster? All its hosts need the same name",
+            default_name,
+        )?;
+        match parse(&answer) {
+            Ok(cluster) if is_taken(cluster.as_str()) => prompter.print(&format!(
+                "`{cluster}` is another cluster: its DolphinDB controllers are others. If it is \
+                 the same one, add `--cluster {cluster} --same-cluster` to the command."
             )),
             Ok(cluster) => return Ok(cluster),
-            Err(failure) => prompter.print(&failure.words),
+            Err(failure) => prompter.print(&failure.message),
         }
     }
 }
 
-/// Determines this host's name. `of_token` is the name that the token gives it, or empty.
+/// Determines this host's name. `token_host` is the name that the token gives it, or empty.
 pub(super) fn resolve_host_name(
-    given: Option<&HostId>,
-    of_token: &str,
-    machine: &str,
+    host_arg: Option<&HostId>,
+    token_host: &str,
+    hostname: &str,
     prompter: &mut impl Prompter,
 ) -> Result<HostId, CliError> {
-    let read = |name: &str| HostId::new(name).map_err(|e| CliError::usage(None, e.to_string()));
-    if !of_token.is_empty() {
-        return match given {
-            Some(given) if given.as_str() != of_token => {
-                let words = format!("the join token is for host `{of_token}`, not for `{given}`");
-                Err(CliError::usage(None, words))
+    let parse = |name: &str| HostId::new(name).map_err(|e| CliError::usage(None, e.to_string()));
+    if !token_host.is_empty() {
+        return match host_arg {
+            Some(host) if host.as_str() != token_host => {
+                let message =
+                    format!("the join token is for host `{token_host}`, not for `{host}`");
+                Err(CliError::usage(None, message))
             }
-            Some(_) | None => read(of_token),
+            Some(_) | None => parse(token_host),
         };
     }
-    if let Some(given) = given {
-        return Ok(given.clone());
+    if let Some(host) = host_arg {
+        return Ok(host.clone());
     }
-    let short = machine.split('.').next().unwrap_or_default();
-    let offered = if short == "localhost" { "" } else { short };
+
+    let short_name = hostname.split('.').next().unwrap_or_default();
+    let default_name = if short_name == "localhost" { "" } else { short_name };
     if !prompter.is_interactive() {
-        let words = || "this machine has no name of its own: `--host NAME` gives it one".to_owned();
-        return read(offered).map_err(|_| CliError::usage(None, words()));
+        let message =
+            || "this machine has no name of its own: `--host NAME` gives it one".to_owned();
+        return parse(default_name).map_err(|_| CliError::usage(None, message()));
     }
+
     loop {
-        let answer = prompter.prompt("What do you call this host?", offered)?;
+        let answer = prompter.prompt("What do you call this host?", default_name)?;
         if answer.parse::<JoinToken>().is_ok() {
             prompter.print("This is a join token. Type a name, such as `db1`.");
             continue;
         }
-        match read(&answer) {
+        match parse(&answer) {
             Ok(host) => return Ok(host),
-            Err(failure) => prompter.print(&failure.words),
+            Err(failure) => prompter.print(&failure.message),
         }
     }
 }
 
 /// Describes an installation for the user to review before anything is written.
-fn describe_installation(found: &DiscoveredInstallation) -> String {
-    let mut text =
-        format!("DolphinDB in {}, account `{}`:", found.server_dir.display(), found.owner);
-    for node in &found.running {
+fn describe_installation(installation: &DiscoveredInstallation) -> String {
+    let mut text = format!(
+        "DolphinDB in {}, account `{}`:",
+        installation.server_dir.display(),
+        installation.owner
+    );
+    for node in &installation.running {
         let role = node.role.map_or_else(|| "node".to_owned(), |role| role.to_string());
         let alias = node.alias.as_ref().map_or("(no alias)", |alias| alias.as_str());
         let unit = if node.unit.is_empty() { String::new() } else { format!(", {}", node.unit) };
         text.push_str(&format!("\n  {role} {alias}, process {}{unit}", node.pid));
     }
-    if found.running.is_empty() {
+    if installation.running.is_empty() {
         text.push_str("\n  nothing runs");
     }
-    let others = found.peer_addresses();
-    if !found.nodes.is_empty() {
-        let (nodes, machines) = (found.nodes.len(), others.len() + 1);
+
+    let peers = installation.peer_addresses();
+    if !installation.nodes.is_empty() {
+        let nodes = installation.nodes.len();
+        let machines = peers.len() + 1;
         text.push_str(&format!("\n  its cluster has {nodes} nodes on {machines} machines"));
     }
-    for note in &found.notes {
+    for note in &installation.notes {
         text.push_str(&format!("\n  Note: {note}"));
     }
     text
 }
 
-/// Each attempt may count as two wrong passwords in DolphinDB, which can lock an account after five.
+/// Each attempt may count as two wrong passwords in DolphinDB, which can lock an account after
+/// five.
 const TRIES_MAX: u32 = 2;
 
 /// The default account name.
 const USER: &str = "grayfin";
 
-/// Obtains and verifies credentials for each installation. `given` has credentials files, each for all clusters or, as
-/// `CLUSTER=FILE`, for one.
+/// Obtains and verifies credentials for each installation. `file_args` has credentials files, each
+/// for all clusters or, as `CLUSTER=FILE`, for one.
 pub(super) fn set_up_credentials(
     settings: &AgentConfig,
-    given: &[PathBuf],
+    file_args: &[PathBuf],
     runtime: &Runtime,
-    written: &mut FileTransaction,
+    transaction: &mut FileTransaction,
     prompter: &mut impl Prompter,
 ) -> Result<(), CliError> {
-    let clusters: Vec<&ClusterId> = settings.installations.iter().map(|one| &one.cluster).collect();
-    let given = clusters
+    let clusters: Vec<&ClusterId> = settings.installations.iter().map(|it| &it.cluster).collect();
+    let contents = clusters
         .iter()
-        .map(|cluster| credentials_file_for(cluster, &clusters, given).map(read_credentials));
-    let given = given.map(Option::transpose).collect::<Result<Vec<_>, _>>()?;
-    for (installation, given) in settings.installations.iter().zip(&given) {
+        .map(|cluster| credentials_file_for(cluster, &clusters, file_args).map(read_credentials));
+    let contents = contents.map(Option::transpose).collect::<Result<Vec<_>, _>>()?;
+
+    for (installation, content) in settings.installations.iter().zip(&contents) {
         let file = &installation.credentials_file;
-        if let Some(text) = given {
-            written.write_secret(file, text)?;
+        if let Some(text) = content {
+            transaction.write_secret(file, text)?;
         }
-        let mut known = file.exists();
-        for left in (0..TRIES_MAX).rev() {
-            if !known {
-                prompt_credentials(installation, written, prompter)?;
+
+        let mut has_credentials = file.exists();
+        for tries_left in (0..TRIES_MAX).rev() {
+            if !has_credentials {
+                prompt_credentials(installation, transaction, prompter)?;
             }
-            let tried = runtime.block_on(build_prober(settings, installation)?.check_accounts());
-            let Some(trouble) = evaluate_credentials(installation, &tried, prompter) else { break };
+            let check = runtime.block_on(build_prober(settings, installation)?.check_accounts());
+            let Some(error) = evaluate_credentials(installation, &check, prompter) else { break };
             if !prompter.is_interactive() {
-                return Err(trouble);
+                return Err(error);
             }
-            prompter.print(&trouble.words);
-            if left > 0 && confirm(prompter, "Try another one?")? {
-                known = false;
+
+            prompter.print(&error.message);
+            if tries_left > 0 && confirm(prompter, "Try another one?")? {
+                has_credentials = false;
                 continue;
             }
+
             let question =
                 "Join without it? Grayfin can do little until there is an account that works";
             if !confirm(prompter, question)? {
-                return Err(CliError { words: "nothing was changed".to_owned(), ..trouble });
+                return Err(CliError { message: "nothing was changed".to_owned(), ..error });
             }
             let file = file.display();
             prompter.print(&format!("Put an account that works into `{file}`: it is read again."));
@@ -320,69 +378,77 @@ pub(super) fn set_up_credentials(
 /// Finds the file that was given for a cluster, or else for all of them.
 fn credentials_file_for<'a>(
     cluster: &ClusterId,
-    all: &[&ClusterId],
-    given: &'a [PathBuf],
+    clusters: &[&ClusterId],
+    file_args: &'a [PathBuf],
 ) -> Option<&'a Path> {
-    let named = |file: &'a PathBuf| {
+    let split_cluster = |file: &'a PathBuf| {
         let (name, file) = file.to_str()?.split_once('=')?;
-        all.iter().any(|it| it.as_str() == name).then_some((name, Path::new(file)))
+        clusters.iter().any(|it| it.as_str() == name).then_some((name, Path::new(file)))
     };
-    let own = given.iter().filter_map(named).find(|(name, _)| *name == cluster.as_str());
-    let of_all = || given.iter().find(|file| named(file).is_none()).map(PathBuf::as_path);
-    own.map(|(_, file)| file).or_else(of_all)
+    let cluster_file =
+        file_args.iter().filter_map(split_cluster).find(|(name, _)| *name == cluster.as_str());
+    let shared_file =
+        || file_args.iter().find(|file| split_cluster(file).is_none()).map(PathBuf::as_path);
+    cluster_file.map(|(_, file)| file).or_else(shared_file)
 }
 
 /// Reads and validates a credentials file.
 fn read_credentials(file: &Path) -> Result<String, CliError> {
     let credentials = Credentials::new(file.to_owned());
     credentials.refresh();
-    if let Some(complaint) = credentials.load_error() {
-        return Err(CliError::usage(Some(Code::ConfigUnreadable), complaint));
+    if let Some(message) = credentials.load_error() {
+        return Err(CliError::usage(Some(Code::ConfigUnreadable), message));
     }
-    let failed = |e: std::io::Error| {
-        let words = format!("`{}` cannot be read: {e}", file.display());
-        CliError::usage(Some(Code::ConfigUnreadable), words)
+    let read_error = |e: std::io::Error| {
+        let message = format!("`{}` cannot be read: {e}", file.display());
+        CliError::usage(Some(Code::ConfigUnreadable), message)
     };
-    documents::read_text_file(file).map_err(failed)
+    documents::read_text_file(file).map_err(read_error)
 }
 
 /// Prompts for one account, which serves for both `probe` and `operate`.
 fn prompt_credentials(
     installation: &Installation,
-    written: &mut FileTransaction,
+    transaction: &mut FileTransaction,
     prompter: &mut impl Prompter,
 ) -> Result<(), CliError> {
     let cluster = &installation.cluster;
     if !prompter.is_interactive() {
-        let words = format!(
-            "Grayfin needs an account of DolphinDB for `{cluster}`: `--credentials FILE` names a file with `[probe]` and `[operate]`, each with `user` and `password`, that only you can read.\n{}",
+        let message = format!(
+            "Grayfin needs an account of DolphinDB for `{cluster}`: `--credentials FILE` names a \
+             file with `[probe]` and `[operate]`, each with `user` and `password`, that only you \
+             can read.\n{}",
             create_user_instructions(&[])
         );
-        return Err(CliError::usage(Some(Code::CredentialsRefused), words));
+        return Err(CliError::usage(Some(Code::CredentialsRefused), message));
     }
+
     prompter.print(&format!(
         "Grayfin needs an administrator's account in DolphinDB, best one of its own. {}",
         create_user_instructions(&[])
     ));
     let user = prompter.prompt(&format!("Account for `{cluster}`"), USER)?;
     let password = prompter.prompt_password("Its password (it is not shown): ")?;
+
     let (user, password) = (Value::from(user), Value::from(password));
-    let one = |name: &str| format!("[{name}]\nuser = {user}\npassword = {password}\n");
-    let text = format!("{}\n{}", one("probe"), one("operate"));
-    written.write_secret(&installation.credentials_file, &text)
+    let section = |name: &str| format!("[{name}]\nuser = {user}\npassword = {password}\n");
+    let text = format!("{}\n{}", section("probe"), section("operate"));
+    transaction.write_secret(&installation.credentials_file, &text)
 }
 
-/// The statements that an administrator types into DolphinDB, as in its documentation. `users` are those of the
-/// credentials file: the last one operates, and another one before it only probes.
+/// The statements that an administrator types into DolphinDB, as in its documentation. `users` are
+/// those of the credentials file: the last one operates, and another one before it only probes.
 fn create_user_instructions(users: &[String]) -> String {
-    let quoted = |user: &str| user.replace('\\', "\\\\").replace('"', "\\\"");
-    let acts = users.last().map_or(USER, String::as_str);
-    let looks = users.first().filter(|looks| *looks != acts);
-    let looks = looks.map(|user| format!("    createUser(\"{}\", \"PASSWORD\")\n", quoted(user)));
+    let escape = |user: &str| user.replace('\\', "\\\\").replace('"', "\\\"");
+    let operate_user = users.last().map_or(USER, String::as_str);
+    let probe_user = users.first().filter(|probe_user| *probe_user != operate_user);
+    let probe_statement =
+        probe_user.map(|user| format!("    createUser(\"{}\", \"PASSWORD\")\n", escape(user)));
     format!(
-        "If there is none yet, type this into DolphinDB as an administrator, with a password of your own:\n\n{}{}",
-        looks.unwrap_or_default(),
-        create_admin_statements(&quoted(acts))
+        "If there is none yet, type this into DolphinDB as an administrator, with a password of \
+         your own:\n\n{}{}",
+        probe_statement.unwrap_or_default(),
+        create_admin_statements(&escape(operate_user))
     )
 }
 
@@ -391,12 +457,15 @@ fn create_admin_statements(name: &str) -> String {
     format!("    createUser(\"{name}\", \"PASSWORD\", , true)\n    grant(\"{name}\", DB_OWNER)\n")
 }
 
-/// The remedy if the operate account exists but is not an administrator: only a new account can be one. Only Grayfin's
-/// default account is deleted, as people may use any other.
+/// The remedy if the operate account exists but is not an administrator: only a new account can be
+/// one. Only Grayfin's default account is deleted, as people may use any other.
 fn recreate_admin_instructions(user: &str) -> String {
-    let gone = if user == USER { format!("    deleteUser(\"{USER}\")\n") } else { String::new() };
+    let delete_statement =
+        if user == USER { format!("    deleteUser(\"{USER}\")\n") } else { String::new() };
     format!(
-        "DolphinDB makes nobody an administrator later. Give Grayfin an account of its own: type this into DolphinDB as an administrator, with a password of your own:\n\n{gone}{}",
+        "DolphinDB makes nobody an administrator later. Give Grayfin an account of its own: type \
+         this into DolphinDB as an administrator, with a password of your \
+         own:\n\n{delete_statement}{}",
         create_admin_statements(USER)
     )
 }
@@ -404,44 +473,48 @@ fn recreate_admin_instructions(user: &str) -> String {
 /// Reports the result of the credentials check; returns what has to be fixed.
 fn evaluate_credentials(
     installation: &Arc<Installation>,
-    tried: &AccountCheck,
+    check: &AccountCheck,
     prompter: &mut impl Prompter,
 ) -> Option<CliError> {
     let cluster = &installation.cluster;
-    let (mut serious, mut passing) = (Vec::new(), tried.silent.clone());
-    for problem in &tried.problems {
-        let whose = if problem.code == Code::FactUnknown { &mut passing } else { &mut serious };
-        whose.push(problem.detail.clone());
+    let mut errors = Vec::new();
+    let mut notes = check.silent.clone();
+    for problem in &check.problems {
+        let messages = if problem.code == Code::FactUnknown { &mut notes } else { &mut errors };
+        messages.push(problem.detail.clone());
     }
-    let Some(first) = tried.problems.iter().find(|problem| problem.code != Code::FactUnknown)
+
+    let Some(first_error) = check.problems.iter().find(|problem| problem.code != Code::FactUnknown)
     else {
-        if tried.asked.is_empty() {
+        if check.queried_nodes.is_empty() {
             prompter.print(&format!(
-                "No controller of `{cluster}` answers, so the account was not tried: {}. `grayfin-agent doctor` tries it later.",
-                passing.join("; ")
+                "No controller of `{cluster}` answers, so the account was not tried: {}. \
+                 `grayfin-agent doctor` tries it later.",
+                notes.join("; ")
             ));
         } else {
             prompter.print(&format!(
                 "The account of `{cluster}` works, and may do what Grayfin needs."
             ));
-            for unknown in passing {
-                prompter.print(&format!("Note: {unknown}"));
+            for note in notes {
+                prompter.print(&format!("Note: {note}"));
             }
         }
         return None;
     };
+
     let credentials = Credentials::new(installation.credentials_file.clone());
     credentials.refresh();
     let users = credentials.users();
-    let no_administrator =
+    let is_not_admin =
         |it: &Problem| it.code == Code::RightMissing && it.subject == START_DATA_NODE.name;
-    let remedy = if tried.problems.iter().any(no_administrator) {
+    let remedy = if check.problems.iter().any(is_not_admin) {
         recreate_admin_instructions(users.last().map_or(USER, String::as_str))
     } else {
         create_user_instructions(&users)
     };
-    let words = format!("{}\n{remedy}", serious.join("\n"));
-    Some(CliError { exit: 1, code: Some(first.code), words })
+    let message = format!("{}\n{remedy}", errors.join("\n"));
+    Some(CliError { exit: 1, code: Some(first_error.code), message })
 }
 
 #[cfg(test)]
@@ -483,7 +556,7 @@ pub(crate) mod tests {
             start_ddb_agent: None,
             units: BTreeMap::new(),
             nodes: vec![controller.clone()],
-            own: vec![controller],
+            local_nodes: vec![controller],
             cluster: None,
             notes: Vec::new(),
         }
@@ -502,9 +575,9 @@ pub(crate) mod tests {
         let clusters: Vec<String> = clusters.iter().map(|it| (*it).to_owned()).collect();
         let wanted = NamedOnCommandLine { clusters: &clusters, folders: &[] };
         let chosen = select_installations(discovery_with(found), &wanted, known, prompter)
-            .map_err(|e| e.words)?;
+            .map_err(|e| e.message)?;
         let pair = |it: SelectedInstallation| {
-            (it.found.server_dir.display().to_string(), it.cluster.to_string())
+            (it.discovered.server_dir.display().to_string(), it.cluster.to_string())
         };
         Ok(chosen.into_iter().map(pair).collect())
     }
@@ -615,7 +688,7 @@ pub(crate) mod tests {
         let found = discovery_with(vec![discovered_installation("/no/such/server", false)]);
         let refused = select_installations(found, &wanted, &[], &mut ScriptedPrompter::default())
             .unwrap_err();
-        assert!(refused.words.contains("no `/no/such/server/dolphindb`"), "{}", refused.words);
+        assert!(refused.message.contains("no `/no/such/server/dolphindb`"), "{}", refused.message);
     }
 
     #[test]
@@ -649,7 +722,7 @@ pub(crate) mod tests {
         let name = |given, token: &str, machine: &str, prompter: &mut ScriptedPrompter| {
             resolve_host_name(given, token, machine, prompter)
                 .map(|it| it.to_string())
-                .map_err(|e| e.words)
+                .map_err(|e| e.message)
         };
         assert_eq!(name(None, "db1", "x", &mut nobody).unwrap(), "db1");
         assert!(
@@ -695,7 +768,7 @@ pub(crate) mod tests {
             &mut ScriptedPrompter::default(),
         )
         .unwrap_err();
-        assert!(refused.words.contains("`--credentials FILE`"), "{}", refused.words);
+        assert!(refused.message.contains("`--credentials FILE`"), "{}", refused.message);
     }
 
     #[test]
@@ -709,7 +782,7 @@ pub(crate) mod tests {
             detail: detail.to_owned(),
         };
         let tried = |asked: &[&str], problems: &[Problem]| AccountCheck {
-            asked: asked.iter().map(|it| it.parse().unwrap()).collect(),
+            queried_nodes: asked.iter().map(|it| it.parse().unwrap()).collect(),
             silent: Vec::new(),
             problems: problems.to_vec(),
         };
@@ -722,14 +795,16 @@ pub(crate) mod tests {
         let failure =
             evaluate_credentials(&one, &tried(&["ctl1"], &[refused]), &mut prompter).unwrap();
         assert_eq!((failure.exit, failure.code), (1, Some(Code::CredentialsRefused)));
-        assert!(failure.words.contains("wrong password") && failure.words.contains("createUser("));
+        assert!(
+            failure.message.contains("wrong password") && failure.message.contains("createUser(")
+        );
         let plain = Problem {
             subject: START_DATA_NODE.name.to_owned(),
             ..problem(Code::RightMissing, "it is no administrator")
         };
         let failure =
             evaluate_credentials(&one, &tried(&["ctl1"], &[plain]), &mut prompter).unwrap();
-        assert!(failure.words.contains("deleteUser(\"grayfin\")"), "{}", failure.words);
+        assert!(failure.message.contains("deleteUser(\"grayfin\")"), "{}", failure.message);
         assert!(
             !recreate_admin_instructions("ann").contains("deleteUser"),
             "others may use that account"

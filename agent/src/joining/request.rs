@@ -64,27 +64,31 @@ pub(crate) struct JoinClient<'a> {
 }
 
 impl JoinClient<'_> {
-    /// Checks the token with a dry run, and returns what the coordinators know. The token is not consumed.
+    /// Checks the token with a dry run, and returns what the coordinators know. The token is not
+    /// consumed.
     fn check_token(&self, host: Option<&HostId>) -> Result<JoinAnswer, CliError> {
         let name = host.map(ToString::to_string).unwrap_or_default();
         self.send(true, HostJoins { name, ..HostJoins::default() })
     }
 
-    /// Checks the token, and waits for hosts that have just joined to report their cluster's DolphinDB controllers,
-    /// which takes seconds. The next host recognizes its cluster by those.
+    /// Checks the token, and waits for hosts that have just joined to report their cluster's
+    /// DolphinDB controllers, which takes seconds. The next host recognizes its cluster by
+    /// those.
     pub(super) fn check_token_and_wait(
         &self,
         host: Option<&HostId>,
         prompter: &mut impl Prompter,
     ) -> Result<JoinAnswer, CliError> {
-        let (end, mut told) = (Instant::now() + SEEN_WITHIN, false);
+        let deadline = Instant::now() + SEEN_WITHIN;
+        let mut has_announced = false;
         loop {
-            let answer = self.check_token(host)?;
-            let seen = answer.clusters.iter().all(|it| !it.controllers.is_empty());
-            if seen || Instant::now() >= end {
-                return Ok(answer);
+            let response = self.check_token(host)?;
+            let are_all_identified = response.clusters.iter().all(|it| !it.controllers.is_empty());
+            if are_all_identified || Instant::now() >= deadline {
+                return Ok(response);
             }
-            if !std::mem::replace(&mut told, true) {
+
+            if !std::mem::replace(&mut has_announced, true) {
                 prompter.print(
                     "Waiting a few seconds for other hosts to say which cluster they are part of.",
                 );
@@ -93,13 +97,16 @@ impl JoinClient<'_> {
         }
     }
 
-    /// Checks that this machine can join under a name, before anybody types a password. The token is not consumed.
+    /// Checks that this machine can join under a name, before anybody types a password. The token
+    /// is not consumed.
     pub(super) fn ensure_can_join(&self, host: &HostId, replace: bool) -> Result<(), CliError> {
-        let (name, machine) = (host.to_string(), machine_id(&MACHINE_IDS));
+        let name = host.to_string();
+        let machine = machine_id(&MACHINE_IDS);
         self.send(true, HostJoins { name, machine, replace, ..HostJoins::default() }).map(drop)
     }
 
-    /// Checks the names of this host's clusters, each with its controllers. The token is not consumed.
+    /// Checks the names of this host's clusters, each with its controllers. The token is not
+    /// consumed.
     pub(super) fn check_cluster_names(
         &self,
         host: &HostId,
@@ -125,9 +132,9 @@ impl JoinClient<'_> {
         settings: &AgentConfig,
         addresses: BTreeSet<String>,
         replace: bool,
-        asking: &certificates::KeyAndCsr,
+        csr: &certificates::KeyAndCsr,
     ) -> Result<JoinAnswer, CliError> {
-        let clusters = settings.installations.iter().map(|one| one.cluster.to_string());
+        let clusters = settings.installations.iter().map(|it| it.cluster.to_string());
         self.send(
             false,
             HostJoins {
@@ -136,31 +143,37 @@ impl JoinClient<'_> {
                 machine: machine_id(&MACHINE_IDS),
                 addresses: addresses.into_iter().collect(),
                 replace,
-                request: asking.request.clone(),
+                request: csr.request.clone(),
             },
         )
     }
 
-    fn send(&self, trial: bool, host: HostJoins) -> Result<JoinAnswer, CliError> {
+    fn send(&self, is_dry_run: bool, host: HostJoins) -> Result<JoinAnswer, CliError> {
         let request = JoinRequest {
             wire: WIRE,
             token: self.token.id.clone(),
             secret: self.token.secret().to_vec(),
-            trial,
+            trial: is_dry_run,
             who: Some(Who::Host(host)),
         };
-        let answer = self.runtime.block_on(joining::request_join(self.token, self.first, &request));
-        let answer = answer.map_err(|e| {
-            let way = firewalled_port(&e.0).map(firewall_hint).unwrap_or_default();
-            let words = format!("cannot reach the leading coordinator: {e}{way}");
-            CliError { exit: 1, code: Some(Code::Unreachable), words }
+
+        let response =
+            self.runtime.block_on(joining::request_join(self.token, self.first, &request));
+        let response = response.map_err(|e| {
+            let hint = firewalled_port(&e.0).map(firewall_hint).unwrap_or_default();
+            let message = format!("cannot reach the leading coordinator: {e}{hint}");
+            CliError { exit: 1, code: Some(Code::Unreachable), message }
         })?;
-        if answer.accepted { Ok(answer) } else { Err(refusal_error(&answer.code, answer.why)) }
+        if response.accepted {
+            Ok(response)
+        } else {
+            Err(refusal_error(&response.code, response.why))
+        }
     }
 }
 
-/// Returns the port of a coordinator that a firewall may block: a rejected connection looks like a missing route, a
-/// dropped one like a timeout.
+/// Returns the port of a coordinator that a firewall may block: a rejected connection looks like a
+/// missing route, a dropped one like a timeout.
 fn firewalled_port(errors: &[JoinError]) -> Option<&str> {
     errors.iter().find_map(|error| {
         let JoinError::Connect(ConnectError::Timeout {
@@ -179,70 +192,86 @@ fn firewalled_port(errors: &[JoinError]) -> Option<&str> {
 /// Explains how to open a port on a coordinator's machine.
 fn firewall_hint(port: &str) -> String {
     format!(
-        "\nIf it runs, the firewall of its machine may be closed. Type there:\n\n    \
-         sudo firewall-cmd --permanent --add-port={port}/tcp\n    sudo firewall-cmd --reload\n"
+        "\nIf it runs, the firewall of its machine may be closed. Type there:\n\n    sudo \
+         firewall-cmd --permanent --add-port={port}/tcp\n    sudo firewall-cmd --reload\n"
     )
 }
 
-// A configured host whose certificate is no longer usable gets a new one, and keeps its configuration.
+// A configured host whose certificate is no longer usable gets a new one, and keeps its
+// configuration.
 
 /// Gets a certificate for the host that the configuration names.
 pub(super) fn renew_certificate(
-    places: &AgentDirs,
-    asker: &JoinClient<'_>,
+    dirs: &AgentDirs,
+    client: &JoinClient<'_>,
     is_same_cluster: bool,
     prompter: &mut impl Prompter,
 ) -> Result<(), CliError> {
-    let settings = load_config(&places.config)?;
-    let (host, config) = (&settings.host, places.config.display());
-    let known = asker.check_token(Some(host))?;
-    if known.host != host.as_str() {
-        let words =
-            format!("the join token is for host `{}`, and `{config}` says `{host}`", known.host);
-        return Err(CliError::usage(None, words));
-    }
-    ensure_nothing_open(&settings).map_err(|refusal| with_recovery_hint(&settings, refusal))?;
-    let running = places.service.filter(grayfin_proto::service::Service::is_active);
-    if running.is_none() {
-        ensure_not_running(&settings)?;
-    } else if crate::joining::query_membership(&settings, asker.runtime) == Membership::Connected {
-        let words = format!(
-            "the agent of `{host}` is connected, so its certificate is good: nothing was changed. To replace it all the same, stop that agent first"
+    let settings = load_config(&dirs.config)?;
+    let host = &settings.host;
+    let config = dirs.config.display();
+    let token_info = client.check_token(Some(host))?;
+    if token_info.host != host.as_str() {
+        let message = format!(
+            "the join token is for host `{}`, and `{config}` says `{host}`",
+            token_info.host
         );
-        return Err(CliError { exit: 1, code: None, words });
+        return Err(CliError::usage(None, message));
     }
-    let asking = certificates::generate_csr().map_err(|e| CliError::internal(error_chain(&e)))?;
+
+    ensure_nothing_open(&settings).map_err(|refusal| with_recovery_hint(&settings, refusal))?;
+    let active_service = dirs.service.filter(grayfin_proto::service::Service::is_active);
+    if active_service.is_none() {
+        ensure_not_running(&settings)?;
+    } else if crate::joining::query_membership(&settings, client.runtime) == Membership::Connected {
+        let message = format!(
+            "the agent of `{host}` is connected, so its certificate is good: nothing was changed. \
+             To replace it all the same, stop that agent first"
+        );
+        return Err(CliError { exit: 1, code: None, message });
+    }
+    let csr = certificates::generate_csr().map_err(|e| CliError::internal(error_chain(&e)))?;
 
     let installations = discover_configured(&settings);
-    let controllers = installations.iter().map(|(cluster, it)| {
-        (*cluster, it.iter().flat_map(DiscoveredInstallation::controller_sites).collect())
+    let controllers = installations.iter().map(|(cluster, installation)| {
+        (*cluster, installation.iter().flat_map(DiscoveredInstallation::controller_sites).collect())
     });
-    asker.check_cluster_names(host, &controllers.collect(), is_same_cluster, prompter)?;
-    let nodes = installations.into_values().flatten().flat_map(|it| it.own);
+    client.check_cluster_names(host, &controllers.collect(), is_same_cluster, prompter)?;
+    let nodes = installations.into_values().flatten().flat_map(|it| it.local_nodes);
     let addresses = nodes.map(|node| node.address).collect();
 
-    let room = reserve_space(&settings)?;
-    // Stop first, because a token works once: a certificate that could not be used after all would be lost.
-    let stopped = running.map_or(Ok(()), |service| service.stop());
-    let answer = stopped
+    let reservation = reserve_space(&settings)?;
+    // Stop first, because a token works once: a certificate that could not be used after all would
+    // be lost.
+    let stop_result = active_service.map_or(Ok(()), |service| service.stop());
+    let response = stop_result
         .map_err(|e| CliError::internal(error_chain(&e)))
-        .and_then(|()| asker.join(&settings, addresses, true, &asking))
-        .map_err(|failure| restart_after_failure(running, failure))?;
-    drop(room);
-    let coordinators = merge_coordinators(asker.first, &answer.coordinators);
-    let text = documents::read_text_file(&places.config).ok();
-    let text = text.and_then(|text| replace_coordinators(&text, &coordinators));
-    let given = (&answer, asking.key.as_str());
-    store_enrollment(&settings, FileTransaction::default(), given, text.as_deref(), prompter)
-        .map_err(|failure| restart_after_failure(running, failure))?;
-    crate::joining::start_service(places, &load_config(&places.config)?, asker.runtime)?;
+        .and_then(|()| client.join(&settings, addresses, true, &csr))
+        .map_err(|failure| restart_after_failure(active_service, failure))?;
+    drop(reservation);
+
+    let coordinators = merge_coordinators(client.first, &response.coordinators);
+    let config_text = documents::read_text_file(&dirs.config).ok();
+    let config_text =
+        config_text.and_then(|config_text| replace_coordinators(&config_text, &coordinators));
+    let enrollment = (&response, csr.key.as_str());
+    store_enrollment(
+        &settings,
+        FileTransaction::default(),
+        enrollment,
+        config_text.as_deref(),
+        prompter,
+    )
+    .map_err(|failure| restart_after_failure(active_service, failure))?;
+
+    crate::joining::start_service(dirs, &load_config(&dirs.config)?, client.runtime)?;
     print(|out| {
         writeln!(out, "`{host}` has a new certificate. No DolphinDB node was restarted.")?;
-        if text.is_some() {
+        if config_text.is_some() {
             writeln!(out, "{config} names other coordinators now: {}", coordinators.join(", "))?;
         }
-        if places.service.is_none() {
-            writeln!(out, "Start its agent again: {}", places.run_command_line())?;
+        if dirs.service.is_none() {
+            writeln!(out, "Start its agent again: {}", dirs.run_command_line())?;
         }
         Ok(())
     })
@@ -269,17 +298,17 @@ struct CoordinatorList {
     coordinators: Spanned<Vec<String>>,
 }
 
-/// Replaces the coordinators in a configuration, and preserves the rest of the text. `None` if it already names one of
-/// them.
+/// Replaces the coordinators in a configuration, and preserves the rest of the text. `None` if it
+/// already names one of them.
 fn replace_coordinators(text: &str, coordinators: &[String]) -> Option<String> {
-    let named: CoordinatorList = toml::from_str(text).ok()?;
-    if named.coordinators.get_ref().iter().any(|known| coordinators.contains(known)) {
+    let config: CoordinatorList = toml::from_str(text).ok()?;
+    if config.coordinators.get_ref().iter().any(|address| coordinators.contains(address)) {
         return None;
     }
-    let Range { start, end } = named.coordinators.span();
+    let Range { start, end } = config.coordinators.span();
     let (before, after) = (text.get(..start)?, text.get(end..)?);
-    let all = Value::Array(coordinators.iter().cloned().map(Value::from).collect());
-    Some(format!("{before}{all}{after}"))
+    let list = Value::Array(coordinators.iter().cloned().map(Value::from).collect());
+    Some(format!("{before}{list}{after}"))
 }
 
 /// The timeout for a reply that needs no quorum, including a slow DNS lookup.
@@ -302,19 +331,20 @@ impl GreetingError {
     }
 
     fn from_status(address: &str, status: &Status) -> Self {
-        let Some(trouble) = ConnectError::find_in_chain(status) else {
+        let Some(error) = ConnectError::find_in_chain(status) else {
             return Self::transient(format!("`{address}`: {}", status.message()));
         };
-        let mut why = trouble.to_string();
-        if needs_new_certificate(trouble) {
+        let mut why = error.to_string();
+        if needs_new_certificate(error) {
             why.push_str(&format!("; {} gets one that they accept", renew_command()));
         }
-        Self { why, refusal: trouble.is_refusal() }
+        Self { why, refusal: error.is_refusal() }
     }
 }
 
-/// The command that gets this host a new certificate. Only the host agent's account can read the current one, so the
-/// command is for this account: as root, `join` would set up a second host agent next to that of another account.
+/// The command that gets this host a new certificate. Only the host agent's account can read the
+/// current one, so the command is for this account: as root, `join` would set up a second host
+/// agent next to that of another account.
 pub(crate) fn renew_command() -> &'static str {
     if rustix::process::geteuid().is_root() {
         "`sudo grayfin-agent join --replace`"
@@ -324,9 +354,9 @@ pub(crate) fn renew_command() -> &'static str {
 }
 
 /// Whether a new certificate fixes the error.
-const fn needs_new_certificate(trouble: &ConnectError) -> bool {
+const fn needs_new_certificate(error: &ConnectError) -> bool {
     matches!(
-        trouble,
+        error,
         ConnectError::OtherCa { .. }
             | ConnectError::Refused {
                 why: CertRejection::Expired(_) | CertRejection::Revoked | CertRejection::OtherCa,
@@ -363,41 +393,44 @@ impl<'a> AgentClient<'a> {
     pub(crate) async fn handshake(&self, address: &str) -> Result<Greeting, GreetingError> {
         let mut client = self.client(address)?;
         match timeout(GREETING_MAX, client.greet(Empty {})).await {
-            Ok(Ok(answer)) => Ok(answer.into_inner()),
+            Ok(Ok(response)) => Ok(response.into_inner()),
             Ok(Err(status)) => legacy::implied_greeting(&status)
                 .ok_or_else(|| GreetingError::from_status(address, &status)),
             Err(_) => Err(GreetingError::transient(format!("`{address}` does not answer"))),
         }
     }
 
-    /// Finds the leader among these coordinators and those that they redirect to; otherwise returns the errors.
+    /// Finds the leader among these coordinators and those that they redirect to; otherwise returns
+    /// the errors.
     pub(super) async fn find_leader(&self, addresses: &[String]) -> Result<String, Vec<String>> {
-        let (mut queue, mut asked, mut troubles) = (addresses.to_vec(), Vec::new(), Vec::new());
+        let mut queue = addresses.to_vec();
+        let mut visited = Vec::new();
+        let mut errors = Vec::new();
         while !queue.is_empty() {
             let address = queue.remove(0);
-            if asked.contains(&address) {
+            if visited.contains(&address) {
                 continue;
             }
             match self.handshake(&address).await {
                 Ok(greeting) if greeting.leads => return Ok(address),
                 Ok(greeting) => {
-                    troubles.push(format!("`{address}` does not lead"));
+                    errors.push(format!("`{address}` does not lead"));
                     if !greeting.leader_address.is_empty() {
                         queue.insert(0, greeting.leader_address);
                     }
                 }
-                Err(unheard) => troubles.push(unheard.why),
+                Err(error) => errors.push(error.why),
             }
-            asked.push(address);
+            visited.push(address);
         }
-        Err(troubles)
+        Err(errors)
     }
 
     /// Asks the coordinators to remove this host.
     pub(super) async fn leave(&self, leader: &str) -> Result<ControlAnswer, GreetingError> {
         let mut client = self.client(leader)?;
         match timeout(CHANGE_MAX, client.leave(Empty {})).await {
-            Ok(answer) => answer
+            Ok(response) => response
                 .map(Response::into_inner)
                 .map_err(|status| GreetingError::from_status(leader, &status)),
             Err(_) => Err(GreetingError::transient(format!("`{leader}` does not answer"))),
@@ -405,110 +438,122 @@ impl<'a> AgentClient<'a> {
     }
 }
 
-// The host agent's unfinished work. None may be open when the host rejoins or leaves, or when Grayfin is removed.
+// The host agent's unfinished work. None may be open when the host rejoins or leaves, or when
+// Grayfin is removed.
 
 /// Refuses while another host agent works with these files.
 pub(super) fn ensure_not_running(settings: &AgentConfig) -> Result<(), CliError> {
     if !settings.state_dir.is_dir() {
         return Ok(());
     }
-    let taken = Locks::acquire(&settings.state_dir, []);
-    taken.map(drop).map_err(|e| {
-        let words = format!("{}: stop that host agent first", error_chain(&e));
-        CliError { exit: 1, code: Some(e.code()), words }
+    let locks = Locks::acquire(&settings.state_dir, []);
+    locks.map(drop).map_err(|e| {
+        let message = format!("{}: stop that host agent first", error_chain(&e));
+        CliError { exit: 1, code: Some(e.code()), message }
     })
 }
 
-/// Refuses while a rollout works on this host, or a setting of its cluster is still to be restored: without the host
-/// agent nothing would finish that.
+/// Refuses while a rollout works on this host, or a setting of its cluster is still to be restored:
+/// without the host agent nothing would finish that.
 pub(crate) fn ensure_nothing_open(settings: &AgentConfig) -> Result<(), CliError> {
     let host = &settings.host;
     // A damaged ledger is ignored; the disk and the coordinators' knowledge must suffice then.
-    let known = ledger::peek(&settings.state_dir).unwrap_or_default();
-    let mut held = settings.installations.iter().map(|one| one.server_dir.join(HELD));
-    let held = held.find(|held| held.exists());
-    let (code, words) = match (&known.lock, held, known.unrestored_cluster()) {
+    let state = ledger::peek(&settings.state_dir).unwrap_or_default();
+    let mut interlock_dirs = settings.installations.iter().map(|it| it.server_dir.join(HELD));
+    let interlock_dir = interlock_dirs.find(|interlock_dir| interlock_dir.exists());
+
+    let (code, message) = match (&state.lock, interlock_dir, state.unrestored_cluster()) {
         (Some(lock), _, _) => (
             Code::LockOpen,
             format!(
-                "rollout {0} upgrades {host} now: wait until this host is done, or end the rollout with \
-                 `grayfin rollout abort {0}`",
+                "rollout {0} upgrades {host} now: wait until this host is done, or end the \
+                 rollout with `grayfin rollout abort {0}`",
                 lock.rollout
             ),
         ),
-        (None, Some(held), _) => (
+        (None, Some(interlock_dir), _) => (
             Code::LockOpen,
             format!(
-                "an upgrade of {host} has not ended: DolphinDB's executable is still in `{}`. Start the host \
-                 agent, and do what `grayfin explain` says",
-                held.display()
+                "an upgrade of {host} has not ended: DolphinDB's executable is still in `{}`. \
+                 Start the host agent, and do what `grayfin explain` says",
+                interlock_dir.display()
             ),
         ),
         (None, None, Some(cluster)) => (
             Code::DebtOpen,
             format!(
-                "a temporary setting of the DolphinDB controller of {cluster} is not restored yet: wait, and \
-                 try again when `grayfin explain` shows no {} any more",
+                "a temporary setting of the DolphinDB controller of {cluster} is not restored \
+                 yet: wait, and try again when `grayfin explain` shows no {} any more",
                 Code::DebtOpen
             ),
         ),
         (None, None, None) => return Ok(()),
     };
-    Err(CliError { exit: 1, code: Some(code), words })
+    Err(CliError { exit: 1, code: Some(code), message })
 }
 
-/// Adds recovery instructions for a host that joins because all coordinators were lost: the new ones know nothing of
-/// the open work here, and would never finish it.
+/// Adds recovery instructions for a host that joins because all coordinators were lost: the new
+/// ones know nothing of the open work here, and would never finish it.
 pub(super) fn with_recovery_hint(settings: &AgentConfig, mut refusal: CliError) -> CliError {
-    let known = ledger::peek(&settings.state_dir).unwrap_or_default();
-    let changed =
-        known.unrestored_cluster().map(|cluster| known.recorded_settings(cluster).changed);
-    let undone = changed.unwrap_or_default();
-    let undone: Vec<String> = undone
+    let state = ledger::peek(&settings.state_dir).unwrap_or_default();
+    let changes =
+        state.unrestored_cluster().map(|cluster| state.recorded_settings(cluster).changed);
+    let changes = changes.unwrap_or_default();
+    let undo_instructions: Vec<String> = changes
         .iter()
         .map(|it| format!(", type `{}` on its controller", it.undo_script()))
         .collect();
-    refusal.words.push_str(&format!(
-        ". If the coordinators of that time are gone for good: put this host in order (`grayfin help GF0604`, \
-         \"A read-only host agent\", step 3){}, rename `{}`, and type this command again",
-        undone.concat(),
+
+    refusal.message.push_str(&format!(
+        ". If the coordinators of that time are gone for good: put this host in order (`grayfin \
+         help GF0604`, \"A read-only host agent\", step 3){}, rename `{}`, and type this command \
+         again",
+        undo_instructions.concat(),
         settings.state_dir.display()
     ));
     refusal
 }
 
-/// `grayfin-agent idle`: refuses where Grayfin may not be removed now. A host that was never set up is idle.
+/// `grayfin-agent idle`: refuses where Grayfin may not be removed now. A host that was never set up
+/// is idle.
 pub(crate) fn ensure_idle(config: &Path) -> Result<(), CliError> {
     if !config.exists() {
         return Ok(());
     }
-    let settings = load_config(config).map_err(|mut bad| {
-        bad.words.push_str(". Correct it, or move the file away if this host has left");
-        bad
+    let settings = load_config(config).map_err(|mut error| {
+        error.message.push_str(". Correct it, or move the file away if this host has left");
+        error
     })?;
     // If the ledger cannot be read, its open work is unknown.
     ledger::peek(&settings.state_dir).map_err(|e| CliError::refused(e.code(), &e))?;
     ensure_nothing_open(&settings)
 }
 
-/// Renames the ledger of an earlier enrollment, if there is one: its promises are void. Returns its new path.
+/// Renames the ledger of an earlier enrollment, if there is one: its promises are void. Returns its
+/// new path.
 pub(super) fn archive_ledger(settings: &AgentConfig) -> Result<Option<PathBuf>, CliError> {
-    let failed = |e: std::io::Error| {
+    let rename_error = |e: std::io::Error| {
         CliError::internal(format!("rename `{}`: {e}", settings.state_dir.display()))
     };
-    let folders = settings.installations.iter().map(|one| one.backup_dir.as_path());
-    ledger::archive_marks(&settings.host, folders).map_err(failed)?;
+    let folders = settings.installations.iter().map(|it| it.backup_dir.as_path());
+    ledger::archive_marks(&settings.host, folders).map_err(rename_error)?;
     if !settings.state_dir.join(ledger::FILE).exists() {
         return Ok(None);
     }
+
     // The nodes' environments may hold secrets.
     remove_tree(&RealDisk, &settings.state_dir.join(crate::steps::support::inheritance::DIR))
         .map_err(|error| CliError::internal(error_chain(&error)))?;
+
     let prefix = archive_prefix(settings);
-    let beside = |number: u32| settings.state_dir.with_file_name(format!("{prefix}{number}"));
-    let free = (1..=u32::MAX).map(beside).find(|it| !it.exists()).unwrap_or_else(|| beside(0));
-    fs::rename(&settings.state_dir, &free).map_err(failed)?;
-    Ok(Some(free))
+    let numbered_path =
+        |number: u32| settings.state_dir.with_file_name(format!("{prefix}{number}"));
+    let archive = (1..=u32::MAX)
+        .map(numbered_path)
+        .find(|it| !it.exists())
+        .unwrap_or_else(|| numbered_path(0));
+    fs::rename(&settings.state_dir, &archive).map_err(rename_error)?;
+    Ok(Some(archive))
 }
 
 /// The name prefix of archived ledgers.
@@ -518,22 +563,23 @@ fn archive_prefix(settings: &AgentConfig) -> String {
 }
 
 pub(super) fn archived_ledgers(settings: &AgentConfig) -> Vec<PathBuf> {
-    let (prefix, folder) = (archive_prefix(settings), settings.state_dir.parent());
+    let prefix = archive_prefix(settings);
+    let folder = settings.state_dir.parent();
     let entries =
         folder.and_then(|folder| fs::read_dir(folder).ok()).into_iter().flatten().flatten();
-    let ours = entries.filter(|it| it.file_name().to_string_lossy().starts_with(&prefix));
-    ours.map(|it| it.path()).collect()
+    let archives = entries.filter(|it| it.file_name().to_string_lossy().starts_with(&prefix));
+    archives.map(|it| it.path()).collect()
 }
 
 /// Removes the ledger and its marks: the host has left.
 pub(super) fn remove_ledger(settings: &AgentConfig) -> Result<(), CliError> {
-    let failed = |e: crate::files::Error| CliError::internal(error_chain(&e));
-    for one in &settings.installations {
-        for mark in ledger::mark_paths(&settings.host, &one.backup_dir) {
-            remove_tree(&RealDisk, &mark).map_err(failed)?;
+    let file_error = |e: crate::files::Error| CliError::internal(error_chain(&e));
+    for installation in &settings.installations {
+        for mark in ledger::mark_paths(&settings.host, &installation.backup_dir) {
+            remove_tree(&RealDisk, &mark).map_err(file_error)?;
         }
     }
-    remove_tree(&RealDisk, &settings.state_dir).map_err(failed)
+    remove_tree(&RealDisk, &settings.state_dir).map_err(file_error)
 }
 
 #[cfg(test)]
@@ -589,7 +635,7 @@ mod tests {
         drop(ledger);
         let refusal = ensure_nothing_open(&settings).unwrap_err();
         assert_eq!(refusal.code, Some(Code::DebtOpen));
-        let words = with_recovery_hint(&settings, refusal).words;
+        let words = with_recovery_hint(&settings, refusal).message;
         assert!(words.contains("`resumeRecovery()`") && words.contains("/state`"), "{words}");
         // An executable that is held back, or a masked unit, would stand in the way again.
         assert!(words.contains("`grayfin help GF0604`"), "{words}");

@@ -1,4 +1,5 @@
-//! What joining writes, what it tells the coordinators, and what others have read that one should type.
+//! What joining writes, what it tells the coordinators, and what others have read that one should
+//! type.
 
 use std::os::unix::fs::PermissionsExt;
 
@@ -60,7 +61,8 @@ const KNOWN_TO_219: [&str; 22] = [
     "Wants",
 ];
 
-/// What it passes over. Both services do without: packages make the state directories, and nothing limits tasks there.
+/// What it passes over. Both services do without: packages make the state directories, and nothing
+/// limits tasks there.
 const NEWER: [&str; 4] = ["ReadWritePaths", "StateDirectory", "StateDirectoryMode", "TasksMax"];
 
 fn found(folder: &str) -> DiscoveredInstallation {
@@ -78,7 +80,7 @@ fn what_is_written_is_a_configuration_that_says_what_was_found() {
     let folder = tempfile::tempdir().unwrap();
     let places = AgentDirs::resolve(Some(folder.path())).unwrap();
     let one = |cluster: &str, folder: &str| SelectedInstallation {
-        found: found(folder),
+        discovered: found(folder),
         cluster: cluster.parse().unwrap(),
     };
     let chosen = [one("trade", "/a/server"), one("risk", "/b/server")];
@@ -106,7 +108,7 @@ fn what_is_written_is_a_configuration_that_says_what_was_found() {
     for (running, user) in
         [(vec![], None), (vec![node(0), node(0)], Some("root")), (vec![node(0), node(4321)], None)]
     {
-        as_root.found.running = running;
+        as_root.discovered.running = running;
         let settings = read(&Storage::default(), std::slice::from_ref(&as_root));
         assert_eq!(settings.installations[0].user.as_deref(), user);
     }
@@ -162,8 +164,10 @@ fn a_strict_umask_does_not_close_them_either() {
 fn nobody_is_asked_for_what_could_not_be_written() {
     let folder = tempfile::tempdir().unwrap();
     let places = AgentDirs::resolve(Some(folder.path())).unwrap();
-    let chosen =
-        [SelectedInstallation { found: found("/a/server"), cluster: "trade".parse().unwrap() }];
+    let chosen = [SelectedInstallation {
+        discovered: found("/a/server"),
+        cluster: "trade".parse().unwrap(),
+    }];
     let (host, coordinators) = ("db1".parse().unwrap(), ["c1:7430".to_owned()]);
     let text = render_config(&places, &host, &coordinators, &chosen, &Storage::default());
     let settings = AgentConfig::parse(&places.config, &text).unwrap();
@@ -200,7 +204,8 @@ fn the_coordinator_that_was_typed_is_called_as_it_was_typed() {
     assert_eq!(merge_coordinators(None, &all), all);
 }
 
-/// The command lines in the code of a page. A command that is only mentioned may lack what it needs.
+/// The command lines in the code of a page. A command that is only mentioned may lack what it
+/// needs.
 fn typed(page: &'static str) -> Vec<Vec<&'static str>> {
     let blocks = page.lines().filter(|line| line.starts_with("    "));
     let blocks = blocks.filter_map(|line| line.split("  #").next());
@@ -249,7 +254,8 @@ fn the_units_say_nothing_that_an_old_systemd_would_miss() {
     }
 }
 
-/// With version 1 of control groups a delegated controller is turned on for every other service, too.
+/// With version 1 of control groups a delegated controller is turned on for every other service,
+/// too.
 #[test]
 fn the_units_delegate_no_controller() {
     let lines = UNITS.iter().flat_map(|unit| unit.lines());
@@ -261,12 +267,12 @@ fn the_units_delegate_no_controller() {
 fn a_token_that_was_typed_as_an_address_is_refused_and_not_shown() {
     let ca = Fingerprint::from_certificate(&vec![1_u8, 2, 3].into());
     let token = JoinToken::generate(ca, vec!["db1:7430".to_owned()], None).unwrap();
-    let refused = parse_address(&token.encode()).unwrap_err().words;
+    let refused = parse_address(&token.encode()).unwrap_err().message;
     assert!(refused.contains(&format!("`grayfin token revoke {}`", token.id)), "{refused}");
     assert!(!refused.contains(&token.encode()), "{refused}");
     assert_eq!(parse_address("db1").unwrap(), "db1:7430");
     // The same behind `--token-file`.
-    assert!(!ensure_no_token(&token.encode()).unwrap_err().words.contains(&token.encode()));
+    assert!(!ensure_no_token(&token.encode()).unwrap_err().message.contains(&token.encode()));
     ensure_no_token("/root/token").unwrap();
 }
 
@@ -277,7 +283,7 @@ fn whoever_forgets_sudo_on_a_host_that_has_joined_makes_no_second_host_agent() {
     ensure_no_root_agent(&of_root).unwrap();
     fs::write(&of_root, "").unwrap();
     let refused = ensure_no_root_agent(&of_root).unwrap_err();
-    assert!(refused.words.contains("`sudo grayfin-agent join`"), "{}", refused.words);
+    assert!(refused.message.contains("`sudo grayfin-agent join`"), "{}", refused.message);
 }
 
 #[test]
@@ -286,7 +292,7 @@ fn without_root_one_reads_what_is_reduced_and_may_say_no() {
     for answer in ["no", ""] {
         let mut prompter = ScriptedPrompter::with_answers(&[answer]);
         let refused = confirm_non_root(false, &mut prompter).unwrap_err();
-        assert!(refused.words.contains("nothing was changed"), "{}", refused.words);
+        assert!(refused.message.contains("nothing was changed"), "{}", refused.message);
         assert_eq!(prompter.heard[0], REDUCED);
     }
     confirm_non_root(false, &mut ScriptedPrompter::with_answers(&["yes"])).unwrap();
@@ -316,16 +322,17 @@ fn hosts_that_have_not_joined_are_named_with_the_line_to_type_there() {
     let nodes = vec![one.clone(), two, three];
     let found = DiscoveredInstallation {
         nodes,
-        own: vec![one],
+        local_nodes: vec![one],
         ..prompts::tests::discovered_installation("/opt/ddb/server", false)
     };
-    let chosen = vec![SelectedInstallation { found, cluster: "trade".parse().unwrap() }];
+    let chosen =
+        vec![SelectedInstallation { discovered: found, cluster: "trade".parse().unwrap() }];
     let coordinators = ["c1:7430".to_owned()];
     let host = "db1".parse().unwrap();
     let storage = Storage::default();
     let text = render_config(&places, &host, &coordinators, &chosen, &storage);
     let settings = AgentConfig::parse(Path::new("agent.toml"), &text).unwrap();
-    let site = JoinPlan { settings, text, chosen };
+    let site = JoinPlan { settings, text, installations: chosen };
     let joined = |address: &str| KnownCluster {
         name: "trade".to_owned(),
         controllers: Vec::new(),

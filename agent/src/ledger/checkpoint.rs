@@ -1,7 +1,7 @@
 //! Compaction: a checkpoint replaces all entries so far.
 //!
-//! It takes no position of its own, and changes no running hash. So neither coordinators nor high-water marks notice
-//! it.
+//! It takes no position of its own, and changes no running hash. So neither coordinators nor
+//! high-water marks notice it.
 
 use std::collections::BTreeSet;
 
@@ -15,8 +15,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::ledger::hash_chain::HashChain;
 
-/// Reports that a checkpoint keeps: those of several locks. Coordinators have all reports of a lock before they close
-/// it, and ask again only if their state was restored.
+/// Reports that a checkpoint keeps: those of several locks. Coordinators have all reports of a lock
+/// before they close it, and ask again only if their state was restored.
 pub(super) const REPORTS_KEPT: usize = 256;
 
 /// All that is still needed of the entries up to a position at which no lock was open.
@@ -24,10 +24,11 @@ pub(super) const REPORTS_KEPT: usize = 256;
 pub(super) struct Checkpoint {
     /// The state folded from those entries.
     pub(super) state: State,
-    /// The running hash at every position (S8). Coordinators that were restored from a backup, however old, ask for the
-    /// last one that they knew.
+    /// The running hash at every position (S8). Coordinators that were restored from a backup,
+    /// however old, ask for the last one that they knew.
     pub(super) chain: HashChain,
-    /// The digests that steps have recorded, which distinguish this host's own backups from others.
+    /// The digests that steps have recorded, which distinguish this host's own backups from
+    /// others.
     digests: BTreeSet<String>,
     /// The newest reports of those entries.
     reports: Vec<Report>,
@@ -48,20 +49,21 @@ impl Contents {
     }
 
     pub(super) fn digests(&self) -> impl Iterator<Item = &str> {
-        let noted = self.entries.iter().filter_map(|entry| {
+        let journal_digests = self.entries.iter().filter_map(|entry| {
             let EntryBody::Sequence { event: Event::Journal { value, .. }, .. } = &entry.body
             else {
                 return None;
             };
             value.get("digest")?.as_str()
         });
-        self.checkpoint.digests.iter().map(String::as_str).chain(noted)
+        self.checkpoint.digests.iter().map(String::as_str).chain(journal_digests)
     }
 
     /// Lists the reports, oldest first.
     pub(super) fn reports(&self, host: &HostId, chain: &HashChain) -> impl Iterator<Item = Report> {
         let positions = self.checkpoint.state.position.saturating_add(1)..;
-        let report = |(at, entry)| entries::entry_report(host, at, &chain.at(at), entry);
+        let report =
+            |(position, entry)| entries::entry_report(host, position, &chain.at(position), entry);
         self.checkpoint
             .reports
             .iter()

@@ -1,8 +1,9 @@
-//! The host agent's named fail points. The available actions are described in `grayfin_proto::failpoint`.
+//! The host agent's named fail points. The available actions are described in
+//! `grayfin_proto::failpoint`.
 //!
-//! There is one before and after each durable write and each action, and a `.torn` one in the middle of a write. The
-//! list is built from the core's own list of steps, so that a new step cannot be forgotten; `grayfin-agent fail-points`
-//! prints it.
+//! There is one before and after each durable write and each action, and a `.torn` one in the
+//! middle of a write. The list is built from the core's own list of steps, so that a new step
+//! cannot be forgotten; `grayfin-agent fail-points` prints it.
 
 use grayfin_agent_core::{
     EntryBody,
@@ -104,25 +105,28 @@ pub fn fail_points() -> Vec<String> {
             .chain(["ended.up", "ended.refused", "ended.undone", "ended.failed", "ended.lent"])
             .map(str::to_owned)
             .collect();
-    let mut acts = vec!["fetch_package".to_owned(), "tidy".to_owned(), "release.start".to_owned()];
+    let mut actions =
+        vec!["fetch_package".to_owned(), "tidy".to_owned(), "release.start".to_owned()];
+
     for step in Step::ALL {
         for kind in ["started", "finished", "failed", "journal"] {
             kinds.push(format!("{kind}.{step}"));
         }
-        acts.extend(ACTS.iter().map(|act| format!("{act}.{step}")));
+        actions.extend(ACTS.iter().map(|act| format!("{act}.{step}")));
         if step.spec().rollback != Rollback::None {
             for kind in ["undo_started", "undone", "undo_failed"] {
                 kinds.push(format!("{kind}.{step}"));
             }
-            acts.push(format!("undo.{step}"));
+            actions.push(format!("undo.{step}"));
         }
     }
+
     let mut names = Vec::new();
     for kind in kinds {
         names.extend(["before", "torn", "after"].map(|place| format!("ledger.{kind}.{place}")));
     }
-    for act in acts {
-        names.extend(["before", "after"].map(|place| format!("act.{act}.{place}")));
+    for action in actions {
+        names.extend(["before", "after"].map(|place| format!("act.{action}.{place}")));
     }
     names
 }

@@ -22,7 +22,7 @@ impl TryFrom<String> for HashChain {
 
     fn try_from(text: String) -> Result<Self, Self::Error> {
         match BASE64.decode(text.as_bytes()).as_deref().map(<[u8]>::as_chunks) {
-            Ok((sums, [])) => Ok(Self(sums.to_vec())),
+            Ok((hashes, [])) => Ok(Self(hashes.to_vec())),
             Ok(_) | Err(_) => Err("it is not a list of hashes"),
         }
     }
@@ -31,8 +31,11 @@ impl TryFrom<String> for HashChain {
 impl HashChain {
     /// Returns the hash at a position in hex; empty where there is none.
     pub(super) fn at(&self, position: u64) -> String {
-        let at = usize::try_from(position).ok().and_then(|position| position.checked_sub(1));
-        at.and_then(|at| self.0.get(at)).map(|sum| HEXLOWER.encode(sum)).unwrap_or_default()
+        let index = usize::try_from(position).ok().and_then(|position| position.checked_sub(1));
+        index
+            .and_then(|index| self.0.get(index))
+            .map(|hash| HEXLOWER.encode(hash))
+            .unwrap_or_default()
     }
 
     /// Appends the hashes that a longer chain has beyond this one.

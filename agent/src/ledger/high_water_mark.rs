@@ -1,17 +1,20 @@
-//! High-water marks outside the state directory, which expose a ledger restored from an older copy (S8).
+//! High-water marks outside the state directory, which expose a ledger restored from an older copy
+//! (S8).
 //!
-//! The coordinators know how long each ledger is. So they notice one that was removed, or replaced by an older copy.
-//! But their state can be restored together with the ledger, for example if both are on one machine. Other host agents
-//! still know of a lock that both have forgotten, because they promised its fencing token. Nobody else knows of later
-//! steps under a lock that both still have, and the host agent would repeat them.
+//! The coordinators know how long each ledger is. So they notice one that was removed, or replaced
+//! by an older copy. But their state can be restored together with the ledger, for example if both
+//! are on one machine. Other host agents still know of a lock that both have forgotten, because
+//! they promised its fencing token. Nobody else knows of later steps under a lock that both still
+//! have, and the host agent would repeat them.
 //!
-//! So after each durable entry the host agent writes a small mark into the backup directory of every installation. A
-//! restore of the state directory alone does not touch that directory, which is best on another disk. A ledger that
-//! lacks what a mark records is stale.
+//! So after each durable entry the host agent writes a small mark into the backup directory of
+//! every installation. A restore of the state directory alone does not touch that directory, which
+//! is best on another disk. A ledger that lacks what a mark records is stale.
 //!
-//! A mark is written after its entry is durable, so it is never ahead of the ledger. It is fsynced only with entries
-//! that promise something or take something down, because the extra fsync doubles the cost of an entry. So it may lag
-//! after a power loss, or while its directory is unresponsive. Otherwise it is exact.
+//! A mark is written after its entry is durable, so it is never ahead of the ledger. It is fsynced
+//! only with entries that promise something or take something down, because the extra fsync doubles
+//! the cost of an entry. So it may lag after a power loss, or while its directory is unresponsive.
+//! Otherwise it is exact.
 
 use std::{
     fs::File,
@@ -32,14 +35,15 @@ const MAGIC: &str = "GFMARK1";
 /// One sector, which a disk writes atomically.
 const LENGTH: usize = 512;
 
-/// The timeout for one access to a backup directory. A network volume may hang for hours, and a host that is down must
-/// not wait for it.
+/// The timeout for one access to a backup directory. A network volume may hang for hours, and a
+/// host that is down must not wait for it.
 const PATIENCE: Duration = Duration::from_secs(5);
 
 /// The backoff for a directory that timed out. Otherwise each ledger entry would wait for it.
 const REST: Duration = Duration::from_secs(600);
 
-/// The furthest position that a ledger has reached. It exposes a ledger that was restored from an older copy (S8).
+/// The furthest position that a ledger has reached. It exposes a ledger that was restored from an
+/// older copy (S8).
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct HighWaterMark {
     /// The ledger's id.
@@ -48,7 +52,8 @@ struct HighWaterMark {
     pub(super) position: u64,
     /// The running hash at that position.
     pub(super) chain: String,
-    /// The generation of the certificate under which it was written: a newer one begins a new ledger.
+    /// The generation of the certificate under which it was written: a newer one begins a new
+    /// ledger.
     generation: Generation,
 }
 
@@ -60,18 +65,19 @@ fn mark_path(host: &HostId, folder: &Path) -> PathBuf {
 /// Returns the paths of a host's marks in a directory: the current one, and the archived one.
 pub fn mark_paths(host: &HostId, folder: &Path) -> [PathBuf; 2] {
     let mark = mark_path(host, folder);
-    let before = folder.join(format!("ledger-{host}.mark-before"));
-    [mark, before]
+    let archived_mark = folder.join(format!("ledger-{host}.mark-before"));
+    [mark, archived_mark]
 }
 
-/// Renames the marks of a ledger that is archived for good, so that the next ledger begins without them.
+/// Renames the marks of a ledger that is archived for good, so that the next ledger begins without
+/// them.
 pub fn archive_marks<'a>(
     host: &HostId,
     folders: impl IntoIterator<Item = &'a Path>,
 ) -> io::Result<()> {
     for folder in folders {
-        let [mark, before] = mark_paths(host, folder);
-        match RealDisk.rename_over(&mark, &before) {
+        let [mark, archived_mark] = mark_paths(host, folder);
+        match RealDisk.rename_over(&mark, &archived_mark) {
             Err(e) if e.kind() != ErrorKind::NotFound => return Err(e),
             Ok(()) | Err(_) => {}
         }
@@ -82,7 +88,7 @@ pub fn archive_marks<'a>(
 /// A ledger's high-water marks; empty if no directory can hold them.
 #[derive(Debug, Default)]
 pub(super) struct HighWaterMarks {
-    places: Vec<MarkFile>,
+    files: Vec<MarkFile>,
     generation: Generation,
     /// Why the ledger cannot be the newest one.
     pub(super) lost: Option<String>,
@@ -96,21 +102,21 @@ struct MarkFile {
     /// Reading the mark timed out. Its content is evidence, so this process never overwrites it.
     is_unread: bool,
     /// The directory timed out recently, and is not accessed until this instant.
-    rests_until: Option<Instant>,
+    backoff_until: Option<Instant>,
     /// One access at a time: an earlier one may still hang.
-    patient: HangGuard,
+    hang_guard: HangGuard,
 }
 
 impl MarkFile {
     fn new(path: PathBuf) -> Self {
-        let patient = HangGuard::default();
-        Self { path, file: None, is_unread: false, rests_until: None, patient }
+        let hang_guard = HangGuard::default();
+        Self { path, file: None, is_unread: false, backoff_until: None, hang_guard }
     }
 }
 
 impl HighWaterMarks {
-    /// Reads the marks in these directories and compares them with the ledger; `chain_at` returns its running hash at a
-    /// position, empty where there is none.
+    /// Reads the marks in these directories and compares them with the ledger; `chain_at` returns
+    /// its running hash at a position, empty where there is none.
     pub(super) fn open(
         host: &HostId,
         folders: impl IntoIterator<Item = PathBuf>,
@@ -118,42 +124,50 @@ impl HighWaterMarks {
         ledger: &str,
         chain_at: impl Fn(u64) -> String,
     ) -> Self {
-        let mut lost = None;
-        let mut places = Vec::new();
+        let mut stale_reason = None;
+        let mut files = Vec::new();
         for folder in folders {
             let path = mark_path(host, &folder);
-            let mut place = MarkFile::new(path.clone());
-            let mark = path.clone();
-            let seen = place.patient.with_timeout(PATIENCE, move || read_mark(&mark));
-            place.is_unread = seen.is_none();
-            if place.is_unread {
+            let mut mark_file = MarkFile::new(path.clone());
+            let read_path = path.clone();
+            let read_result =
+                mark_file.hang_guard.with_timeout(PATIENCE, move || read_mark(&read_path));
+            mark_file.is_unread = read_result.is_none();
+            if mark_file.is_unread {
                 tracing::warn!(file = %path.display(), "its directory does not answer: no mark is compared");
             }
-            let against = match seen.unwrap_or(Ok(None)) {
+
+            let mismatch = match read_result.unwrap_or(Ok(None)) {
                 Ok(None) => None,
                 Ok(Some(mark)) if mark.generation < generation => None,
                 Ok(Some(mark)) => {
-                    let holds = mark.ledger == ledger && chain_at(mark.position) == mark.chain;
-                    (!holds).then(|| {
+                    let is_in_ledger =
+                        mark.ledger == ledger && chain_at(mark.position) == mark.chain;
+                    (!is_in_ledger).then(|| {
                         format!(
-                            "`{}` says that ledger `{}` reached position {}, which this ledger `{ledger}` does not hold",
-                            path.display(), mark.ledger, mark.position
+                            "`{}` says that ledger `{}` reached position {}, which this ledger \
+                             `{ledger}` does not hold",
+                            path.display(),
+                            mark.ledger,
+                            mark.position
                         )
                     })
                 }
                 Err(why) => Some(format!(
-                    "the mark `{}` cannot be read: {why}; if the ledger is known to be the newest one, move the mark away and start the host agent again",
+                    "the mark `{}` cannot be read: {why}; if the ledger is known to be the newest \
+                     one, move the mark away and start the host agent again",
                     path.display()
                 )),
             };
-            lost = lost.or(against);
-            places.push(place);
+
+            stale_reason = stale_reason.or(mismatch);
+            files.push(mark_file);
         }
-        Self { places, generation, lost }
+        Self { files, generation, lost: stale_reason }
     }
 
-    /// Records that an entry is durable. The marks of a stale ledger stay as they are until an operator readmits the
-    /// host.
+    /// Records that an entry is durable. The marks of a stale ledger stay as they are until an
+    /// operator readmits the host.
     pub(super) fn advance(&mut self, ledger: &str, position: u64, chain: &str, body: &EntryBody) {
         if matches!(body, EntryBody::Readmitted { readmit, .. } if readmit.is_proven()) {
             self.lost = None;
@@ -161,16 +175,19 @@ impl HighWaterMarks {
         if self.lost.is_some() {
             return;
         }
-        let (ledger, chain, generation) = (ledger.to_owned(), chain.to_owned(), self.generation);
+
+        let ledger = ledger.to_owned();
+        let chain = chain.to_owned();
+        let generation = self.generation;
         let text = encode_mark(&HighWaterMark { ledger, position, chain, generation });
-        for place in &mut self.places {
+        for mark_file in &mut self.files {
             // A mark that was not updated only detects less, which is no reason to stop.
-            match place.write(&text, needs_sync(body)) {
+            match mark_file.write(&text, needs_sync(body)) {
                 Ok(()) => {}
                 // The directory is created by the first staging.
                 Err(error) if error.kind() == ErrorKind::NotFound => {}
                 Err(error) => {
-                    tracing::warn!(file = %place.path.display(), %error, "mark the ledger");
+                    tracing::warn!(file = %mark_file.path.display(), %error, "mark the ledger");
                 }
             }
         }
@@ -179,18 +196,21 @@ impl HighWaterMarks {
 
 impl MarkFile {
     fn write(&mut self, text: &[u8], sync: bool) -> io::Result<()> {
-        if self.is_unread || self.rests_until.is_some_and(|until| Instant::now() < until) {
+        if self.is_unread || self.backoff_until.is_some_and(|until| Instant::now() < until) {
             return Ok(());
         }
-        let (path, file, text) = (self.path.clone(), self.file.take(), text.to_vec());
-        let done =
-            self.patient.with_timeout(PATIENCE, move || write_mark(&path, file, &text, sync));
-        let Some((file, written)) = done else {
-            self.rests_until = Some(Instant::now() + REST);
+
+        let path = self.path.clone();
+        let file = self.file.take();
+        let text = text.to_vec();
+        let outcome =
+            self.hang_guard.with_timeout(PATIENCE, move || write_mark(&path, file, &text, sync));
+        let Some((file, result)) = outcome else {
+            self.backoff_until = Some(Instant::now() + REST);
             return Err(io::Error::new(ErrorKind::TimedOut, "its directory does not answer"));
         };
-        (self.file, self.rests_until) = (file, None);
-        written
+        (self.file, self.backoff_until) = (file, None);
+        result
     }
 }
 
@@ -202,16 +222,16 @@ fn write_mark(
     sync: bool,
 ) -> (Option<File>, io::Result<()>) {
     let Some(file) = file else {
-        // Replace whatever is there: others may be able to plant a symlink. Do not create the directory: it would only
-        // mislead if it stood in for an unmounted volume.
+        // Replace whatever is there: others may be able to plant a symlink. Do not create the
+        // directory: it would only mislead if it stood in for an unmounted volume.
         return match replace_durably(&RealDisk, path, text, 0o600) {
             Ok(file) => (Some(file), Ok(())),
             Err(error) => (None, Err(error.into())),
         };
     };
-    let written = file.write_all_at(text, 0);
-    let written = written.and_then(|()| if sync { file.sync_data() } else { Ok(()) });
-    (Some(file), written)
+    let result = file.write_all_at(text, 0);
+    let result = result.and_then(|()| if sync { file.sync_data() } else { Ok(()) });
+    (Some(file), result)
 }
 
 /// Whether an entry promises something or takes something down, so that its mark must be fsynced.
@@ -235,8 +255,8 @@ const fn needs_sync(body: &EntryBody) -> bool {
 
 fn encode_mark(mark: &HighWaterMark) -> Vec<u8> {
     let HighWaterMark { ledger, position, chain, generation } = mark;
-    let words = format!("{MAGIC} {ledger} {position} {chain} {generation}");
-    let mut bytes = format!("{words} {:08x}\n", crc32fast::hash(words.as_bytes())).into_bytes();
+    let payload = format!("{MAGIC} {ledger} {position} {chain} {generation}");
+    let mut bytes = format!("{payload} {:08x}\n", crc32fast::hash(payload.as_bytes())).into_bytes();
     bytes.resize(LENGTH, b' ');
     bytes
 }
@@ -249,21 +269,23 @@ fn read_mark(path: &Path) -> Result<Option<HighWaterMark>, String> {
     if bytes.iter().all(|byte| *byte == 0) {
         return Ok(None);
     }
+
     let text = String::from_utf8(bytes).map_err(|e| e.to_string())?;
     let damaged = || "it is damaged".to_owned();
-    let (words, sum) = text.trim_end().rsplit_once(' ').ok_or_else(damaged)?;
-    if sum != format!("{:08x}", crc32fast::hash(words.as_bytes())) {
+    let (payload, checksum) = text.trim_end().rsplit_once(' ').ok_or_else(damaged)?;
+    if checksum != format!("{:08x}", crc32fast::hash(payload.as_bytes())) {
         return Err(damaged());
     }
-    let mut words = words.split(' ');
-    let mut next = || words.next().ok_or_else(damaged);
-    if next()? != MAGIC {
+
+    let mut fields = payload.split(' ');
+    let mut next_field = || fields.next().ok_or_else(damaged);
+    if next_field()? != MAGIC {
         return Err("a newer host agent wrote it".to_owned());
     }
-    let ledger = next()?.to_owned();
-    let position = next()?.parse().map_err(|_| damaged())?;
-    let chain = next()?.to_owned();
-    let generation = Generation(next()?.parse().map_err(|_| damaged())?);
+    let ledger = next_field()?.to_owned();
+    let position = next_field()?.parse().map_err(|_| damaged())?;
+    let chain = next_field()?.to_owned();
+    let generation = Generation(next_field()?.parse().map_err(|_| damaged())?);
     Ok(Some(HighWaterMark { ledger, position, chain, generation }))
 }
 
@@ -381,10 +403,10 @@ mod tests {
         assert!(!path.exists());
         place.is_unread = false;
         // One that was slow is only given a rest.
-        place.rests_until = Some(Instant::now() + REST);
+        place.backoff_until = Some(Instant::now() + REST);
         place.write(b"x", true).unwrap();
         assert!(!path.exists());
-        place.rests_until = Some(Instant::now());
+        place.backoff_until = Some(Instant::now());
         place.write(b"x", true).unwrap();
         place.write(b"y", false).unwrap();
         assert_eq!(fs::read(&path).unwrap(), b"y");

@@ -5,18 +5,19 @@
 //! record  length:u32 crc:u32 position:u32 header_crc:u32   payload   zeros up to a multiple of 16
 //! payload version:u8 JSON
 //! ```
-//! A file of format 2 begins with a checkpoint: a record with the position of the last entry that it stands for. Such a
-//! file is written whole and then renamed, so its checkpoint is never incomplete.
+//! A file of format 2 begins with a checkpoint: a record with the position of the last entry that
+//! it stands for. Such a file is written whole and then renamed, so its checkpoint is never
+//! incomplete.
 //!
-//! The running hash (S8) is not stored in records: `chain(n) = SHA-256(chain(n-1), payload n)`, its first 16
-//! bytes, from zeros on, so that ledgers of older builds have it too.
+//! The running hash (S8) is not stored in records: `chain(n) = SHA-256(chain(n-1), payload n)`, its
+//! first 16 bytes, from zeros on, so that ledgers of older builds have it too.
 //!
 //! Numbers are little-endian, checksums CRC-32. The room behind the last record is preallocated
 //! and zero. A record counts when `sync` has returned, so only the last one can be incomplete: its
 //! header lies within one 512-byte sector, which a disk writes whole or not at all, and its payload
-//! has no zero byte, so zeros at its end or a sector of zeros in it were never written. That is healed
-//! by cutting the record off, for nobody was told that it is there. Everything else is damage, and
-//! never skipped.
+//! has no zero byte, so zeros at its end or a sector of zeros in it were never written. That is
+//! healed by cutting the record off, for nobody was told that it is there. Everything else is
+//! damage, and never skipped.
 
 use std::{
     io,
@@ -43,7 +44,8 @@ const FORMAT: u32 = 1;
 /// The format with a checkpoint. Older builds can read a ledger until it is first compacted.
 const FORMAT_COMPACTED: u32 = 2;
 
-/// A compaction is due when the entries have grown by so many bytes: some thirty turns, or one large upgrade.
+/// A compaction is due when the entries have grown by so many bytes: some thirty turns, or one
+/// large upgrade.
 pub(super) const COMPACT_AFTER: u64 = 512 << 10;
 
 /// Length of the file's header, and alignment of records.
@@ -55,8 +57,8 @@ const SECTOR: usize = 512;
 /// The longest payload: a plan of the largest message (64 MiB) and what is around it.
 const PAYLOAD_MAX: usize = 80 << 20;
 
-/// Space that is preallocated after the last record: an order with a plan for three hosts takes about 10 KiB, and a
-/// sequence with it about 60 KiB.
+/// Space that is preallocated after the last record: an order with a plan for three hosts takes
+/// about 10 KiB, and a sequence with it about 60 KiB.
 const AHEAD: u64 = 1 << 20;
 
 /// An open log with its replayed contents.
@@ -87,38 +89,43 @@ pub(super) struct Log {
 impl Log {
     /// Opens a log, initializing it if it is empty. `file` is only named in errors.
     pub(super) fn open(mut storage: Box<dyn Storage>, file: &Path) -> Result<OpenedLog, Error> {
-        let io = |what| move |source| Error::Io { what, file: file.to_owned(), source };
-        let bytes = storage.read().map_err(io("read"))?;
+        let io_error = |what| move |source| Error::Io { what, file: file.to_owned(), source };
+        let bytes = storage.read().map_err(io_error("read"))?;
         if is_all_zero(&bytes) {
             // New, or its creator died before the first entry: nothing was acknowledged.
-            storage.truncate(0).map_err(io("truncate"))?;
-            storage.write_at(0, &file_header(FORMAT)).map_err(io("write"))?;
-            storage.sync().map_err(io("sync"))?;
+            storage.truncate(0).map_err(io_error("truncate"))?;
+            storage.write_at(0, &file_header(FORMAT)).map_err(io_error("write"))?;
+            storage.sync().map_err(io_error("sync"))?;
             return Ok(Self::from_scan(storage, file, ScanResult::default(), ALIGN as u64));
         }
-        let read = scan(file, &bytes)?;
-        if read.torn {
-            storage.truncate(read.end as u64).map_err(io("truncate"))?;
+
+        let records = scan(file, &bytes)?;
+        if records.is_torn {
+            storage.truncate(records.end as u64).map_err(io_error("truncate"))?;
         }
-        // The last record's fsync may have failed. Linux then serves it from the page cache and treats it as clean,
-        // until it is written again.
-        let last = bytes.get(read.last..read.end.min(bytes.len())).unwrap_or_default();
-        storage.write_at(read.last as u64, last).map_err(io("write"))?;
-        storage.sync().map_err(io("sync"))?;
-        let allocated = storage.length().map_err(io("read"))?;
-        Ok(Self::from_scan(storage, file, read, allocated))
+
+        // The last record's fsync may have failed. Linux then serves it from the page cache and
+        // treats it as clean, until it is written again.
+        let last_record =
+            bytes.get(records.last_offset..records.end.min(bytes.len())).unwrap_or_default();
+        storage.write_at(records.last_offset as u64, last_record).map_err(io_error("write"))?;
+        storage.sync().map_err(io_error("sync"))?;
+        let allocated = storage.length().map_err(io_error("read"))?;
+        Ok(Self::from_scan(storage, file, records, allocated))
     }
 
     fn from_scan(
         storage: Box<dyn Storage>,
         file: &Path,
-        read: ScanResult,
+        records: ScanResult,
         allocated: u64,
     ) -> OpenedLog {
-        let (file, end, compacted_at) = (file.to_owned(), read.end as u64, read.first as u64);
-        let chain = HashChain(read.chain);
+        let file = file.to_owned();
+        let end = records.end as u64;
+        let compacted_at = records.first_offset as u64;
+        let chain = HashChain(records.chain);
         let log = Self { storage, file, end, allocated, compacted_at, chain, poisoned: false };
-        OpenedLog { log, contents: read.contents, healed_at: read.torn.then_some(end) }
+        OpenedLog { log, contents: records.contents, healed_at: records.is_torn.then_some(end) }
     }
 
     /// Returns the number of committed records.
@@ -131,8 +138,8 @@ impl Log {
         let bytes = self.storage.read().map_err(|source| self.io_error("read", source))?;
         let mut contents = scan(&self.file, &bytes)?.contents;
         // A record whose fsync failed is present, but not committed.
-        let counted = self.position().saturating_sub(contents.checkpoint.state.position);
-        contents.entries.truncate(usize::try_from(counted).unwrap_or(usize::MAX));
+        let committed_count = self.position().saturating_sub(contents.checkpoint.state.position);
+        contents.entries.truncate(usize::try_from(committed_count).unwrap_or(usize::MAX));
         Ok(contents)
     }
 
@@ -141,31 +148,38 @@ impl Log {
         self.end.saturating_sub(self.compacted_at) >= COMPACT_AFTER
     }
 
-    /// Replaces all records with the checkpoint that `make` builds from them; reserved space stays. On an error nothing
-    /// has changed, or the log is poisoned until it is reopened.
+    /// Replaces all records with the checkpoint that `build_checkpoint` builds from them; reserved
+    /// space stays. On an error nothing has changed, or the log is poisoned until it is
+    /// reopened.
     pub(super) fn compact(
         &mut self,
-        make: impl FnOnce(&Contents, &HashChain) -> Checkpoint,
+        build_checkpoint: impl FnOnce(&Contents, &HashChain) -> Checkpoint,
     ) -> Result<(), Error> {
         if self.poisoned {
             return Err(Error::Poisoned { file: self.file.clone() });
         }
+
         // Do not retry a failed compaction with each entry.
         self.compacted_at = self.end;
-        let checkpoint = make(&self.reread()?, &self.chain);
+        let checkpoint = build_checkpoint(&self.reread()?, &self.chain);
         let (record, _) = encode_record(entries::VERSION, &checkpoint, self.position(), None)
             .ok_or_else(|| Error::TooLong { file: self.file.clone(), max: PAYLOAD_MAX })?;
         let bytes = [file_header(FORMAT_COMPACTED), record].concat();
         // If the checkpoint does not round-trip, as with an open lock, the entries stay in place.
-        if !scan(&self.file, &bytes).is_ok_and(|read| read.contents.checkpoint == checkpoint) {
+        if !scan(&self.file, &bytes).is_ok_and(|records| records.contents.checkpoint == checkpoint)
+        {
             return Err(
                 self.io_error("compact", io::Error::other("the checkpoint would lose something"))
             );
         }
-        let room = self.allocated.saturating_sub(self.end);
-        self.storage.replace(&bytes, room).map_err(|source| self.io_error("compact", source))?;
+
+        let reserved_bytes = self.allocated.saturating_sub(self.end);
+        self.storage
+            .replace(&bytes, reserved_bytes)
+            .map_err(|source| self.io_error("compact", source))?;
         self.end = bytes.len() as u64;
-        (self.compacted_at, self.allocated) = (self.end, self.end.saturating_add(room));
+        (self.compacted_at, self.allocated) = (self.end, self.end.saturating_add(reserved_bytes));
+
         self.poisoned = true;
         self.storage.sync().map_err(|source| self.io_error("sync", source))?;
         self.poisoned = false;
@@ -174,39 +188,42 @@ impl Log {
 
     /// Preallocates space for this many more bytes.
     pub(super) fn reserve(&mut self, bytes: u64) -> Result<(), Error> {
-        let wanted = self.end.saturating_add(bytes);
-        if wanted > self.allocated {
-            let more = wanted - self.allocated;
+        let required_end = self.end.saturating_add(bytes);
+        if required_end > self.allocated {
+            let extra_bytes = required_end - self.allocated;
             self.storage
-                .allocate(self.allocated, more)
+                .allocate(self.allocated, extra_bytes)
                 .map_err(|source| self.io_error("allocate disk space in", source))?;
-            self.allocated = wanted;
+            self.allocated = required_end;
         }
         Ok(())
     }
 
-    /// Appends durably and returns the position. On an error nothing was appended, or the log is poisoned until it is
-    /// reopened.
+    /// Appends durably and returns the position. On an error nothing was appended, or the log is
+    /// poisoned until it is reopened.
     pub(super) fn append(&mut self, entry: &LedgerEntry) -> Result<u64, Error> {
         if self.poisoned {
             return Err(Error::Poisoned { file: self.file.clone() });
         }
+
         let position = self.position().saturating_add(1);
-        let (record, sum) =
+        let (record, hash) =
             encode_record(entry.body.version(), entry, position, self.chain.0.last())
                 .ok_or_else(|| Error::TooLong { file: self.file.clone(), max: PAYLOAD_MAX })?;
         let length = record.len() as u64;
         if self.end.saturating_add(length) > self.allocated {
             self.reserve(length.max(AHEAD))?;
         }
+
         self.poisoned = true;
         self.storage
             .write_at(self.end, &record)
             .map_err(|source| self.io_error("write", source))?;
         self.storage.sync().map_err(|source| self.io_error("sync", source))?;
         self.poisoned = false;
+
         self.end = self.end.saturating_add(length);
-        self.chain.0.push(sum);
+        self.chain.0.push(hash);
         Ok(position)
     }
 
@@ -246,31 +263,32 @@ fn encode_record(
     version: u8,
     content: &impl Serialize,
     position: u64,
-    before: Option<&ChainHash>,
+    previous_hash: Option<&ChainHash>,
 ) -> Option<(Vec<u8>, ChainHash)> {
     let mut payload = vec![version];
     serde_json::to_writer(&mut payload, content).ok()?;
     if payload.len() > PAYLOAD_MAX {
         return None;
     }
+
     let mut record = u32::try_from(payload.len()).ok()?.to_le_bytes().to_vec();
     record.extend(crc32fast::hash(&payload).to_le_bytes());
     record.extend(u32::try_from(position).ok()?.to_le_bytes());
     record.extend(crc32fast::hash(&record).to_le_bytes());
-    let sum = next_hash(before, &payload);
+    let hash = next_hash(previous_hash, &payload);
     record.append(&mut payload);
     record.resize(record.len().next_multiple_of(ALIGN), 0);
-    Some((record, sum))
+    Some((record, hash))
 }
 
 /// Returns the running hash after one more payload.
-fn next_hash(before: Option<&ChainHash>, payload: &[u8]) -> ChainHash {
-    let mut hash = Sha256::new();
-    hash.update(before.copied().unwrap_or_default());
-    hash.update(payload);
-    let mut sum = ChainHash::default();
-    sum.iter_mut().zip(hash.finalize()).for_each(|(to, from)| *to = from);
-    sum
+fn next_hash(previous_hash: Option<&ChainHash>, payload: &[u8]) -> ChainHash {
+    let mut hasher = Sha256::new();
+    hasher.update(previous_hash.copied().unwrap_or_default());
+    hasher.update(payload);
+    let mut hash = ChainHash::default();
+    hash.iter_mut().zip(hasher.finalize()).for_each(|(to, from)| *to = from);
+    hash
 }
 
 /// The valid records of a ledger file, and whether its tail is torn.
@@ -279,19 +297,26 @@ struct ScanResult {
     contents: Contents,
     chain: Vec<ChainHash>,
     /// Where the first entry begins.
-    first: usize,
+    first_offset: usize,
     /// Where the last record begins.
-    last: usize,
+    last_offset: usize,
     /// Where the next record goes.
     end: usize,
     /// A torn record is at `end`.
-    torn: bool,
+    is_torn: bool,
 }
 
 impl Default for ScanResult {
     fn default() -> Self {
         let contents = Contents::default();
-        Self { contents, chain: Vec::new(), first: ALIGN, last: 0, end: ALIGN, torn: false }
+        Self {
+            contents,
+            chain: Vec::new(),
+            first_offset: ALIGN,
+            last_offset: 0,
+            end: ALIGN,
+            is_torn: false,
+        }
     }
 }
 
@@ -309,54 +334,69 @@ fn scan(file: &Path, bytes: &[u8]) -> Result<ScanResult, Error> {
         entry: entry as u64,
         why: why.to_owned(),
     };
+
     if bytes.get(..8) != Some(MAGIC) {
         return Err(damaged(0, 0, "it does not begin as a ledger does"));
     }
-    let mut read = match read_u32(bytes, 8) {
+    let mut records = match read_u32(bytes, 8) {
         Some(FORMAT) => ScanResult::default(),
         Some(FORMAT_COMPACTED) => read_checkpoint(file, bytes)
             .map_err(|e| e.unwrap_or_else(|| damaged(ALIGN, 0, "its checkpoint is damaged")))?,
-        Some(found) if found > FORMAT_COMPACTED => {
-            return Err(Error::Newer { file: file.to_owned(), found, known: FORMAT_COMPACTED });
+        Some(version) if version > FORMAT_COMPACTED => {
+            return Err(Error::Newer {
+                file: file.to_owned(),
+                found: version,
+                known: FORMAT_COMPACTED,
+            });
         }
         Some(_) | None => return Err(damaged(8, 0, "its format number is not one")),
     };
-    let torn = |read: ScanResult| Ok(ScanResult { torn: true, ..read });
+
+    let with_torn_tail = |records: ScanResult| Ok(ScanResult { is_torn: true, ..records });
     loop {
-        let (end, at) = (read.end, read.chain.len() + 1);
-        let rest = bytes.get(end..).unwrap_or_default();
+        let offset = records.end;
+        let position = records.chain.len() + 1;
+        let rest = bytes.get(offset..).unwrap_or_default();
         if is_all_zero(rest) {
-            return Ok(read);
+            return Ok(records);
         }
         if rest.len() < ALIGN {
             // The file was extended by less than a header.
-            return torn(read);
+            return with_torn_tail(records);
         }
+
         let Some(header) = parse_header(rest) else {
-            if is_first_sector_missing(rest, end) && !has_later_record(rest, at) {
-                return torn(read);
+            if is_first_sector_missing(rest, offset) && !has_later_record(rest, position) {
+                return with_torn_tail(records);
             }
-            return Err(damaged(end, at, "its header is damaged"));
+            return Err(damaged(offset, position, "its header is damaged"));
         };
-        if header.position as usize != at {
-            return Err(damaged(end, at, &format!("it says that it is entry {}", header.position)));
+        if header.position as usize != position {
+            return Err(damaged(
+                offset,
+                position,
+                &format!("it says that it is entry {}", header.position),
+            ));
         }
+
         let Some(payload) = rest.get(ALIGN..ALIGN.saturating_add(header.length)) else {
-            return torn(read);
+            return with_torn_tail(records);
         };
-        let next = (end + ALIGN + header.length).next_multiple_of(ALIGN);
+        let next_offset = (offset + ALIGN + header.length).next_multiple_of(ALIGN);
         if crc32fast::hash(payload) != header.crc {
-            let last = is_all_zero(bytes.get(next..).unwrap_or_default());
-            if last && has_hole(payload, end + ALIGN) {
-                return torn(read);
+            let is_last = is_all_zero(bytes.get(next_offset..).unwrap_or_default());
+            if is_last && has_hole(payload, offset + ALIGN) {
+                return with_torn_tail(records);
             }
-            return Err(damaged(end, at, "its content does not match its checksum"));
+            return Err(damaged(offset, position, "its content does not match its checksum"));
         }
-        let entry = decode_payload(file, payload)
-            .map_err(|e| e.unwrap_or_else(|| damaged(end, at, "its content is not an entry")))?;
-        read.contents.entries.push(entry);
-        read.chain.push(next_hash(read.chain.last(), payload));
-        (read.last, read.end) = (end, next);
+
+        let entry = decode_payload(file, payload).map_err(|e| {
+            e.unwrap_or_else(|| damaged(offset, position, "its content is not an entry"))
+        })?;
+        records.contents.entries.push(entry);
+        records.chain.push(next_hash(records.chain.last(), payload));
+        (records.last_offset, records.end) = (offset, next_offset);
     }
 }
 
@@ -367,48 +407,54 @@ fn read_checkpoint(file: &Path, bytes: &[u8]) -> Result<ScanResult, Option<Error
     let payload = rest.get(ALIGN..ALIGN.saturating_add(header.length));
     let payload = payload.filter(|it| crc32fast::hash(it) == header.crc).ok_or(None)?;
     let checkpoint: Checkpoint = decode_payload(file, payload)?;
-    let (chain, position) = (checkpoint.chain.0.clone(), u64::from(header.position));
+
+    let chain = checkpoint.chain.0.clone();
+    let position = u64::from(header.position);
     if position == 0 || chain.len() as u64 != position || checkpoint.state.position != position {
         return Err(None);
     }
+
     let end = (2 * ALIGN + header.length).next_multiple_of(ALIGN);
     let contents = Contents { checkpoint, entries: Vec::new() };
     // The file was durable before it was renamed, and needs no second write.
-    Ok(ScanResult { contents, chain, first: end, last: end, end, torn: false })
+    Ok(ScanResult { contents, chain, first_offset: end, last_offset: end, end, is_torn: false })
 }
 
-fn read_u32(bytes: &[u8], at: usize) -> Option<u32> {
-    Some(u32::from_le_bytes(bytes.get(at..at + 4)?.try_into().ok()?))
+fn read_u32(bytes: &[u8], offset: usize) -> Option<u32> {
+    Some(u32::from_le_bytes(bytes.get(offset..offset + 4)?.try_into().ok()?))
 }
 
 fn parse_header(rest: &[u8]) -> Option<RecordHeader> {
-    let (length, crc) = (read_u32(rest, 0)?, read_u32(rest, 4)?);
-    let (position, own) = (read_u32(rest, 8)?, read_u32(rest, 12)?);
+    let length = read_u32(rest, 0)?;
+    let crc = read_u32(rest, 4)?;
+    let position = read_u32(rest, 8)?;
+    let header_crc = read_u32(rest, 12)?;
     let length = usize::try_from(length).ok()?;
-    let whole = crc32fast::hash(rest.get(..12)?) == own && (1..=PAYLOAD_MAX).contains(&length);
-    whole.then_some(RecordHeader { length, crc, position })
+    let is_valid =
+        crc32fast::hash(rest.get(..12)?) == header_crc && (1..=PAYLOAD_MAX).contains(&length);
+    is_valid.then_some(RecordHeader { length, crc, position })
 }
 
-/// Whether the sector with the record's header, which begins at file offset `start`, was not written although later
-/// ones of the same record were.
+/// Whether the sector with the record's header, which begins at file offset `start`, was not
+/// written although later ones of the same record were.
 fn is_first_sector_missing(rest: &[u8], start: usize) -> bool {
-    let upto = SECTOR - start % SECTOR;
-    rest.iter().take(upto).all(|byte| *byte == 0)
+    let sector_rest = SECTOR - start % SECTOR;
+    rest.iter().take(sector_rest).all(|byte| *byte == 0)
 }
 
-/// Whether a later record than `at` follows: then `at` was synced and is not torn.
-fn has_later_record(rest: &[u8], at: usize) -> bool {
-    let mut places = rest.chunks(ALIGN);
-    places.any(|place| parse_header(place).is_some_and(|found| found.position as usize > at))
+/// Whether a later record than `position` follows: then `position` was synced and is not torn.
+fn has_later_record(rest: &[u8], position: usize) -> bool {
+    let mut slots = rest.chunks(ALIGN);
+    slots.any(|slot| parse_header(slot).is_some_and(|header| header.position as usize > position))
 }
 
-/// Whether the end of the payload, or some sector's part of it, is zero and so was never written. The payload begins at
-/// file offset `start`.
+/// Whether the end of the payload, or some sector's part of it, is zero and so was never written.
+/// The payload begins at file offset `start`.
 fn has_hole(payload: &[u8], start: usize) -> bool {
-    let first = (SECTOR - start % SECTOR).min(payload.len());
-    let (head, tail) = payload.split_at(first);
-    let zero = |part: &[u8]| !part.is_empty() && part.iter().all(|byte| *byte == 0);
-    payload.last() == Some(&0) || zero(head) || tail.chunks(SECTOR).any(zero)
+    let head_len = (SECTOR - start % SECTOR).min(payload.len());
+    let (head, tail) = payload.split_at(head_len);
+    let is_zeroed = |part: &[u8]| !part.is_empty() && part.iter().all(|byte| *byte == 0);
+    payload.last() == Some(&0) || is_zeroed(head) || tail.chunks(SECTOR).any(is_zeroed)
 }
 
 /// `Err(None)` means corruption.

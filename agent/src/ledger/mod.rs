@@ -1,9 +1,11 @@
 //! The host agent's persistent state: a durable list of [`LedgerEntry`] and its fold.
 //!
-//! One ledger for all installations of a host, in `STATE_DIR/ledger`. An entry that [`Ledger::append`] returned `Ok`
-//! for survives a power loss. Entries that the core rejects as illegal are never written.
+//! One ledger for all installations of a host, in `STATE_DIR/ledger`. An entry that
+//! [`Ledger::append`] returned `Ok` for survives a power loss. Entries that the core rejects as
+//! illegal are never written.
 //!
-//! Readers never wait for the disk: they have their own fold, which applies an entry once it is durable.
+//! Readers never wait for the disk: they have their own fold, which applies an entry once it is
+//! durable.
 //!
 //! When the ledger has grown and no lock is open, it is compacted (`checkpoint`).
 
@@ -47,8 +49,8 @@ pub const FILE: &str = "ledger";
 /// Reports kept in memory; older ones are read from the file when a coordinator wants them again.
 const RECENT: usize = 1024;
 
-/// Bytes that must be free before the host is locked. Three attempts at every step, each with the journal of a
-/// native upgrade (2000 entries of 300 bytes), take 2 MiB.
+/// Bytes that must be free before the host is locked. Three attempts at every step, each with the
+/// journal of a native upgrade (2000 entries of 300 bytes), take 2 MiB.
 pub const LOCK_ROOM: u64 = 4 << 20;
 
 /// Why the ledger cannot be used.
@@ -63,7 +65,9 @@ pub enum Error {
         source: io::Error,
     },
     #[error(
-        "the ledger `{file}` is damaged at entry {entry}, byte {offset}: {why}; restore the file from a copy of this very host taken after the last rollout, or move it away and let an operator readmit the host"
+        "the ledger `{file}` is damaged at entry {entry}, byte {offset}: {why}; restore the file \
+         from a copy of this very host taken after the last rollout, or move it away and let an \
+         operator readmit the host"
     )]
     Damaged {
         file: PathBuf,
@@ -76,7 +80,8 @@ pub enum Error {
     },
     /// Each entry is readable, but they do not follow from one another.
     #[error(
-        "the ledger `{file}` is damaged: {source}; restore the file from a copy of this very host taken after the last rollout, or move it away and let an operator readmit the host"
+        "the ledger `{file}` is damaged: {source}; restore the file from a copy of this very host \
+         taken after the last rollout, or move it away and let an operator readmit the host"
     )]
     Contradicts {
         file: PathBuf,
@@ -85,7 +90,8 @@ pub enum Error {
         source: IllegalTransition,
     },
     #[error(
-        "the ledger `{file}` has form {found}, this build reads up to {known}: start the newer `grayfin-agent` again"
+        "the ledger `{file}` has form {found}, this build reads up to {known}: start the newer \
+         `grayfin-agent` again"
     )]
     Newer {
         file: PathBuf,
@@ -95,7 +101,8 @@ pub enum Error {
         known: u32,
     },
     #[error(
-        "the ledger `{file}` belongs to host `{found}`, this is host `{own}`: never copy a state directory from one host to another"
+        "the ledger `{file}` belongs to host `{found}`, this is host `{own}`: never copy a state \
+         directory from one host to another"
     )]
     Stranger {
         file: PathBuf,
@@ -114,7 +121,8 @@ pub enum Error {
     Illegal(#[from] IllegalTransition),
     /// An earlier write failed and left the file's content unknown.
     #[error(
-        "an earlier write to the ledger `{file}` failed: repair the disk and start the host agent again"
+        "an earlier write to the ledger `{file}` failed: repair the disk and start the host agent \
+         again"
     )]
     Poisoned { file: PathBuf },
     #[error("an entry for the ledger `{file}` is longer than {max} bytes")]
@@ -153,7 +161,7 @@ impl Error {
 /// The open ledger. Shared by everything that runs in a host agent.
 pub struct Ledger {
     writer: Mutex<Writer>,
-    written: Mutex<DurableState>,
+    durable: Mutex<DurableState>,
     position: watch::Sender<u64>,
     host: HostId,
     id: LedgerId,
@@ -172,10 +180,10 @@ struct DurableState {
     state: State,
     chain: HashChain,
     /// Why a high-water mark shows this ledger to be stale.
-    lost: Option<String>,
+    stale_reason: Option<String>,
     recent: VecDeque<Report>,
     /// Entries up to this one may have reports that are not in `recent`.
-    forgotten: u64,
+    evicted_through: u64,
 }
 
 impl fmt::Debug for Ledger {
@@ -202,49 +210,61 @@ impl Ledger {
         file: &Path,
         host: &HostId,
     ) -> Result<Self, Error> {
-        let mut opened = Log::open(storage, file)?;
-        if let Some(at) = opened.healed_at {
+        let mut opened_log = Log::open(storage, file)?;
+        if let Some(offset) = opened_log.healed_at {
             tracing::warn!(
-                file = %file.display(), at, entries = opened.log.position(),
+                file = %file.display(), at = offset, entries = opened_log.log.position(),
                 "cut an incomplete last entry off the ledger: its writer died before it counted"
             );
         }
-        if opened.log.position() == 0 {
+
+        if opened_log.log.position() == 0 {
             let id = LedgerId::new(uuid::Uuid::new_v4().to_string())
                 .expect("a UUID has only letters, digits and dashes");
             let body = EntryBody::Made { ledger: id, host: host.clone() };
             let entry = LedgerEntry { at_ms: clock::wall_ms(), body };
-            append_with_fail_points(&mut opened.log, &entry)?;
-            opened.contents.entries.push(entry);
+            append_with_fail_points(&mut opened_log.log, &entry)?;
+            opened_log.contents.entries.push(entry);
         }
-        let contradicts = |source| Error::Contradicts { file: file.to_owned(), source };
-        let state = opened.contents.state().map_err(contradicts)?;
-        let (Some(id), Some(found)) = (state.ledger.clone(), state.host.clone()) else {
+
+        let contradiction_error = |source| Error::Contradicts { file: file.to_owned(), source };
+        let state = opened_log.contents.state().map_err(contradiction_error)?;
+        let (Some(id), Some(owner)) = (state.ledger.clone(), state.host.clone()) else {
             let why = "it does not say whose it is".to_owned();
-            return Err(contradicts(IllegalTransition { position: 1, why }));
+            return Err(contradiction_error(IllegalTransition { position: 1, why }));
         };
-        if found != *host {
-            let (file, found) = (file.to_owned(), found.to_string());
-            return Err(Error::Stranger { file, found, own: host.clone() });
+        if owner != *host {
+            let file = file.to_owned();
+            let owner = owner.to_string();
+            return Err(Error::Stranger { file, found: owner, own: host.clone() });
         }
-        let mut written = DurableState {
+
+        let mut durable = DurableState {
             state: state.clone(),
-            chain: opened.log.chain.clone(),
-            lost: None,
+            chain: opened_log.log.chain.clone(),
+            stale_reason: None,
             recent: VecDeque::new(),
-            forgotten: 0,
+            evicted_through: 0,
         };
-        opened.contents.reports(host, &opened.log.chain).for_each(|it| written.cache_report(it));
+        opened_log
+            .contents
+            .reports(host, &opened_log.log.chain)
+            .for_each(|it| durable.cache_report(it));
         Ok(Self {
             position: watch::Sender::new(state.position),
-            writer: Mutex::new(Writer { log: opened.log, marks: HighWaterMarks::default(), state }),
-            written: Mutex::new(written),
+            writer: Mutex::new(Writer {
+                log: opened_log.log,
+                marks: HighWaterMarks::default(),
+                state,
+            }),
+            durable: Mutex::new(durable),
             host: host.clone(),
             id,
         })
     }
 
-    /// Maintains high-water marks in these directories, and compares the ledger with the existing ones (S8).
+    /// Maintains high-water marks in these directories, and compares the ledger with the existing
+    /// ones (S8).
     #[must_use]
     pub fn with_high_water_marks(
         self,
@@ -254,14 +274,14 @@ impl Ledger {
         let chain_at = |position| self.lock_durable().chain.at(position);
         let marks =
             HighWaterMarks::open(&self.host, folders, generation, self.id.as_str(), chain_at);
-        self.lock_durable().lost.clone_from(&marks.lost);
+        self.lock_durable().stale_reason.clone_from(&marks.lost);
         self.lock_writer().marks = marks;
         self
     }
 
     /// Why this ledger is stale, if a high-water mark outside its directory shows that.
     pub fn stale_reason(&self) -> Option<String> {
-        self.lock_durable().lost.clone()
+        self.lock_durable().stale_reason.clone()
     }
 
     /// Returns the random id (S8).
@@ -280,9 +300,9 @@ impl Ledger {
 
     /// Returns the position and running hash, now or at an earlier position (S8).
     pub fn mark(&self, position: Option<u64>) -> LedgerMark {
-        let written = self.lock_durable();
-        let position = position.unwrap_or(written.state.position);
-        LedgerMark { position, chain: written.chain.at(position) }
+        let durable = self.lock_durable();
+        let position = position.unwrap_or(durable.state.position);
+        LedgerMark { position, chain: durable.chain.at(position) }
     }
 
     /// Returns a watch on the number of entries: it changes after each append.
@@ -300,8 +320,8 @@ impl Ledger {
         self.decide_and_append(|_| (Some(body), ())).map(|(position, ())| position)
     }
 
-    /// Atomically decides from the state what to append, and appends it. Returns the position of the last entry
-    /// afterwards, whether or not there is a new one.
+    /// Atomically decides from the state what to append, and appends it. Returns the position of
+    /// the last entry afterwards, whether or not there is a new one.
     pub fn decide_and_append<T>(
         &self,
         decide: impl FnOnce(&State) -> (Option<EntryBody>, T),
@@ -316,6 +336,7 @@ impl Ledger {
         let mut writer = self.lock_writer();
         let (body, result) = decide(&writer.state);
         let Some(body) = body else { return Ok((writer.state.position, result)) };
+
         let entry = LedgerEntry { at_ms: clock::wall_ms(), body };
         writer.state.apply(&entry)?;
         // Copying the state before each write instead would make long journals slow.
@@ -323,15 +344,17 @@ impl Ledger {
             .inspect_err(|_| writer.state = self.state(State::clone))?;
         let chain = writer.log.chain.at(position);
         writer.marks.advance(self.id.as_str(), position, &chain, &entry.body);
-        let mut written = self.lock_durable();
-        written.state.apply(&entry)?;
-        written.chain.catch_up(&writer.log.chain);
-        written.lost.clone_from(&writer.marks.lost);
+
+        let mut durable = self.lock_durable();
+        durable.state.apply(&entry)?;
+        durable.chain.catch_up(&writer.log.chain);
+        durable.stale_reason.clone_from(&writer.marks.lost);
         if let Some(report) = entries::entry_report(&self.host, position, &chain, &entry) {
-            written.cache_report(report);
+            durable.cache_report(report);
         }
-        drop(written);
+        drop(durable);
         self.position.send_replace(position);
+
         if writer.state.lock.is_none() && writer.log.needs_compaction() {
             // The entry is durable either way, and a long ledger works as well.
             match writer.compact(&self.host) {
@@ -350,24 +373,27 @@ impl Ledger {
         run_blocking(|| self.lock_writer().log.reserve(bytes))
     }
 
-    /// Returns at most `max` reports for entries after `position`, and the position up to which there is nothing more
-    /// to report. `None` if they are no longer in memory.
+    /// Returns at most `max` reports for entries after `position`, and the position up to which
+    /// there is nothing more to report. `None` if they are no longer in memory.
     pub fn recent_reports(&self, position: u64, max: usize) -> Option<ReportBatch> {
-        let written = self.lock_durable();
-        let newer = written.recent.iter().filter(|report| report.position > position);
-        (position >= written.forgotten)
-            .then(|| take_batch(newer.cloned(), max, written.state.position))
+        let durable = self.lock_durable();
+        let newer = durable.recent.iter().filter(|report| report.position > position);
+        (position >= durable.evicted_through)
+            .then(|| take_batch(newer.cloned(), max, durable.state.position))
     }
 
-    /// Returns at most `max` reports after `position`, from the file if necessary. Blocks in that case.
+    /// Returns at most `max` reports after `position`, from the file if necessary. Blocks in that
+    /// case.
     pub fn reports_after(&self, position: u64, max: usize) -> Result<ReportBatch, Error> {
-        if let Some(found) = self.recent_reports(position, max) {
-            return Ok(found);
+        if let Some(batch) = self.recent_reports(position, max) {
+            return Ok(batch);
         }
+
         let mut writer = self.lock_writer();
-        let (contents, last) = (writer.log.reread()?, writer.log.position());
-        let all = contents.reports(&self.host, &writer.log.chain);
-        Ok(take_batch(all.filter(|report| report.position > position), max, last))
+        let contents = writer.log.reread()?;
+        let last_position = writer.log.position();
+        let reports = contents.reports(&self.host, &writer.log.chain);
+        Ok(take_batch(reports.filter(|report| report.position > position), max, last_position))
     }
 
     fn lock_writer(&self) -> MutexGuard<'_, Writer> {
@@ -376,17 +402,22 @@ impl Ledger {
 
     fn lock_durable(&self) -> MutexGuard<'_, DurableState> {
         // Nothing panics while it is held; if something does, the state is still that of the disk.
-        self.written.lock()
+        self.durable.lock()
     }
 }
 
 /// Reports, and the position up to which there are no others.
 pub type ReportBatch = (Vec<Report>, u64);
 
-fn take_batch(reports: impl Iterator<Item = Report>, max: usize, last: u64) -> ReportBatch {
-    let found: Vec<Report> = reports.take(max).collect();
-    let upto = found.last().filter(|_| found.len() == max).map_or(last, |it| it.position);
-    (found, upto)
+fn take_batch(
+    reports: impl Iterator<Item = Report>,
+    max: usize,
+    last_position: u64,
+) -> ReportBatch {
+    let batch: Vec<Report> = reports.take(max).collect();
+    let covered_position =
+        batch.last().filter(|_| batch.len() == max).map_or(last_position, |it| it.position);
+    (batch, covered_position)
 }
 
 impl Writer {
@@ -401,7 +432,7 @@ impl DurableState {
         if self.recent.len() > RECENT
             && let Some(oldest) = self.recent.pop_front()
         {
-            self.forgotten = oldest.position;
+            self.evicted_through = oldest.position;
         }
     }
 }
@@ -418,16 +449,16 @@ fn append_with_fail_points(log: &mut Log, entry: &LedgerEntry) -> Result<u64, Er
     Ok(position)
 }
 
-/// Reads the last written state without changing anything; an empty state if there is no ledger. For the command line,
-/// while a host agent is running.
+/// Reads the last written state without changing anything; an empty state if there is no ledger.
+/// For the command line, while a host agent is running.
 pub fn peek(state_dir: &Path) -> Result<State, Error> {
-    let contradicts = |source| Error::Contradicts { file: state_dir.join(FILE), source };
-    read_contents(state_dir)?.state().map_err(contradicts)
+    let contradiction_error = |source| Error::Contradicts { file: state_dir.join(FILE), source };
+    read_contents(state_dir)?.state().map_err(contradiction_error)
 }
 
 /// Whether this host agent took the backup whose manifest has this digest.
 pub fn has_taken_backup(state_dir: &Path, digest: &str) -> Result<bool, Error> {
-    Ok(read_contents(state_dir)?.digests().any(|known| known == digest))
+    Ok(read_contents(state_dir)?.digests().any(|recorded_digest| recorded_digest == digest))
 }
 
 fn read_contents(state_dir: &Path) -> Result<Contents, Error> {
@@ -445,28 +476,28 @@ fn read_contents(state_dir: &Path) -> Result<Contents, Error> {
 pub struct Locks(Vec<File>);
 
 impl Locks {
-    /// Locks the state directory and the directories of all installations. An installation whose directory does not
-    /// exist is skipped: there is nothing to work on.
+    /// Locks the state directory and the directories of all installations. An installation whose
+    /// directory does not exist is skipped: there is nothing to work on.
     pub fn acquire<'a>(
         state_dir: &Path,
         installations: impl IntoIterator<Item = &'a Path>,
     ) -> Result<Self, Error> {
-        let mut held = vec![lock_dir(state_dir).map_err(|e| lock_error(state_dir, e))?];
+        let mut locks = vec![lock_dir(state_dir).map_err(|e| lock_error(state_dir, e))?];
         for folder in installations {
             match lock_dir(folder) {
-                Ok(file) => held.push(file),
+                Ok(file) => locks.push(file),
                 Err(e) if e.kind() == io::ErrorKind::NotFound => {
                     tracing::warn!(folder = %folder.display(), "the installation is not there");
                 }
                 Err(e) => return Err(lock_error(folder, e)),
             }
         }
-        Ok(Self(held))
+        Ok(Self(locks))
     }
 }
 
-/// Unlocks explicitly, because closing the files is not enough: a child process that is being spawned has them open
-/// too, until it execs.
+/// Unlocks explicitly, because closing the files is not enough: a child process that is being
+/// spawned has them open too, until it execs.
 impl Drop for Locks {
     fn drop(&mut self) {
         for file in &self.0 {
@@ -475,8 +506,8 @@ impl Drop for Locks {
     }
 }
 
-/// Locks the directory itself, so that no lock file has to be put into an installation. The descriptor is
-/// close-on-exec, so that no helper keeps the lock.
+/// Locks the directory itself, so that no lock file has to be put into an installation. The
+/// descriptor is close-on-exec, so that no helper keeps the lock.
 fn lock_dir(folder: &Path) -> io::Result<File> {
     let file = File::open(folder)?;
     if !mutant_active("one-host-agent") {

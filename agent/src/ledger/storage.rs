@@ -16,7 +16,8 @@ pub(super) fn is_all_zero(bytes: &[u8]) -> bool {
     bytes.chunks(ZEROS.len()).all(|block| ZEROS.starts_with(block))
 }
 
-/// The preallocated space is scanned in blocks of this size, so that it is never in memory all at once.
+/// The preallocated space is scanned in blocks of this size, so that it is never in memory all at
+/// once.
 const BLOCK: u64 = 64 << 10;
 
 /// The file that a ledger lives in.
@@ -31,8 +32,8 @@ pub trait Storage: fmt::Debug + Send {
     fn truncate(&mut self, length: u64) -> io::Result<()>;
     /// Allocates disk space for this range; new space reads as zeros.
     fn allocate(&mut self, offset: u64, length: u64) -> io::Result<()>;
-    /// Replaces everything with these bytes and `room` more, atomically; on an error nothing has changed. Until
-    /// [`Self::sync`] a power loss may bring the old content back.
+    /// Replaces everything with these bytes and `room` more, atomically; on an error nothing has
+    /// changed. Until [`Self::sync`] a power loss may bring the old content back.
     fn replace(&mut self, bytes: &[u8], room: u64) -> io::Result<()>;
     /// Makes all that was written durable. Must not return `Ok` before it is.
     fn sync(&mut self) -> io::Result<()>;
@@ -50,9 +51,9 @@ pub struct RealFile {
 impl RealFile {
     /// Opens or creates the file, with a durable directory entry; readable only by us.
     pub fn open(path: &Path) -> io::Result<Self> {
-        let mut opened = Self::create(path)?;
-        opened.sync()?;
-        Ok(opened)
+        let mut storage = Self::create(path)?;
+        storage.sync()?;
+        Ok(storage)
     }
 
     fn create(path: &Path) -> io::Result<Self> {
@@ -122,14 +123,16 @@ impl Storage for RealFile {
     }
 
     fn replace(&mut self, bytes: &[u8], room: u64) -> io::Result<()> {
-        let mut next = Self::create(&temp_path(&self.path))?;
-        let done = next.overwrite(bytes, room).and_then(|()| fs::rename(&next.path, &self.path));
-        if let Err(error) = done {
+        let mut replacement = Self::create(&temp_path(&self.path))?;
+        let result = replacement
+            .overwrite(bytes, room)
+            .and_then(|()| fs::rename(&replacement.path, &self.path));
+        if let Err(error) = result {
             // If it stays, the next attempt writes over it.
-            fs::remove_file(&next.path).ok();
+            fs::remove_file(&replacement.path).ok();
             return Err(error);
         }
-        (self.file, self.is_new) = (next.file, true);
+        (self.file, self.is_new) = (replacement.file, true);
         Ok(())
     }
 

@@ -17,7 +17,7 @@ use crate::{
 ///
 /// Needed up to ledger format 5.
 pub(super) fn records_start_intent(ctx: &Context) -> Result<bool, StepError> {
-    Ok(ctx.captured(&IDENTITIES)?.is_some_and(|before| before.notes_start))
+    Ok(ctx.captured(&IDENTITIES)?.is_some_and(|identities| identities.notes_start))
 }
 
 /// The list from before the first stop was captured, and is not in the journal.

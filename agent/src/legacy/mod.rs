@@ -1,4 +1,5 @@
-//! What exists only for older ledgers and coordinators. `docs/develop/adding.md` explains the marks.
+//! What exists only for older ledgers and coordinators. `docs/develop/adding.md` explains the
+//! marks.
 //!
 //! `locks.rs` is here too. It is declared in `steps`, so that what the steps share stays private.
 
@@ -23,7 +24,8 @@ pub(crate) fn packages_backoff(status: &Status) -> Option<Duration> {
 /// Needed up to format 2.
 pub(crate) fn explain_failed_fetch(status: &Status) -> &str {
     if is_unimplemented(status) {
-        "the coordinator is older than this host agent: upgrade it, or copy the package to its directory yourself"
+        "the coordinator is older than this host agent: upgrade it, or copy the package to its \
+         directory yourself"
     } else {
         status.message()
     }

@@ -1,4 +1,5 @@
-//! Downloads a package from a coordinator. It has a temporary name until it is complete and verified.
+//! Downloads a package from a coordinator. It has a temporary name until it is complete and
+//! verified.
 
 use std::{
     fs, io,
@@ -46,18 +47,18 @@ impl FetchError {
         Self { code, why: why.into(), lasts: true }
     }
 
-    fn from_io(doing: &str, path: &Path, error: &io::Error) -> Self {
-        let full =
+    fn from_io(action: &str, path: &Path, error: &io::Error) -> Self {
+        let is_full =
             matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded);
-        let code = if full { Code::DiskTooSmall } else { Code::PackageMissing };
-        Self::permanent(code, format!("{doing} `{}`: {error}", path.display()))
+        let code = if is_full { Code::DiskTooSmall } else { Code::PackageMissing };
+        Self::permanent(code, format!("{action} `{}`: {error}", path.display()))
     }
 }
 
 /// A resumable download. All methods block for the time of a write.
 #[derive(Debug)]
 pub struct PartialDownload {
-    wanted: PackageToFetch,
+    package: PackageToFetch,
     target: PathBuf,
     path: PathBuf,
     file: PartialFile,
@@ -65,30 +66,32 @@ pub struct PartialDownload {
 
 impl PartialDownload {
     /// Resumes the download of an earlier attempt, or starts one.
-    pub fn open(target: &Path, wanted: &PackageToFetch) -> Result<Self, FetchError> {
+    pub fn open(target: &Path, package: &PackageToFetch) -> Result<Self, FetchError> {
         let folder = target.parent().unwrap_or_else(|| Path::new("/"));
         create_dirs_durably(&RealDisk, folder, 0o755)
             .map_err(|e| FetchError::permanent(Code::PackageMissing, error_chain(&e)))?;
-        let path = folder.join(partial_file_name(&wanted.file, &wanted.sha256));
-        let failed = |e: io::Error| FetchError::from_io("write", &path, &e);
-        let left = RealDisk.reopen(&path).map_err(failed)?;
-        let file = match left {
+
+        let path = folder.join(partial_file_name(&package.file, &package.sha256));
+        let write_error = |e: io::Error| FetchError::from_io("write", &path, &e);
+        let existing_file = RealDisk.reopen(&path).map_err(write_error)?;
+        let file = match existing_file {
             Some(file) => file,
             None => {
                 // Whatever has this name now is not ours.
                 match RealDisk.remove_file(&path) {
-                    Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(failed(e)),
+                    Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(write_error(e)),
                     Ok(()) | Err(_) => {}
                 }
-                drop(RealDisk.create_file(&path, 0o644).map_err(failed)?);
-                let gone = || failed(io::ErrorKind::NotFound.into());
-                RealDisk.reopen(&path).map_err(failed)?.ok_or_else(gone)?
+                drop(RealDisk.create_file(&path, 0o644).map_err(write_error)?);
+                let not_found = || write_error(io::ErrorKind::NotFound.into());
+                RealDisk.reopen(&path).map_err(write_error)?.ok_or_else(not_found)?
             }
         };
-        let file = PartialFile::new(file, wanted.bytes).map_err(failed)?;
-        let part = Self { wanted: wanted.clone(), target: target.to_path_buf(), path, file };
-        part.check_free_space()?;
-        Ok(part)
+
+        let file = PartialFile::new(file, package.bytes).map_err(write_error)?;
+        let download = Self { package: package.clone(), target: target.to_path_buf(), path, file };
+        download.check_free_space()?;
+        Ok(download)
     }
 
     /// Returns the offset at which the next chunk begins.
@@ -104,9 +107,9 @@ impl PartialDownload {
     pub fn append_chunk(&mut self, data: &[u8]) -> Result<(), FetchError> {
         // The database may write to the same volume.
         self.check_free_space()?;
-        let have = self.file.received_bytes();
-        match self.file.write_chunk(have, data) {
-            Ok(now) if now > have => Ok(()),
+        let offset = self.file.received_bytes();
+        match self.file.write_chunk(offset, data) {
+            Ok(new_offset) if new_offset > offset => Ok(()),
             Ok(_) => Err(FetchError::transient("the coordinator sent more than the package has")),
             Err(error) => {
                 self.discard();
@@ -115,21 +118,25 @@ impl PartialDownload {
         }
     }
 
-    /// Verifies the SHA-256 and renames the file to its final name. A mismatching file is discarded.
-    pub fn finish(self, fetched: &FetchedPackages) -> Result<(), FetchError> {
-        let found = self.file.finish().map_err(|e| FetchError::from_io("read", &self.path, &e))?;
-        if found != self.wanted.sha256 {
+    /// Verifies the SHA-256 and renames the file to its final name. A mismatching file is
+    /// discarded.
+    pub fn finish(self, downloads: &FetchedPackages) -> Result<(), FetchError> {
+        let actual_sha256 =
+            self.file.finish().map_err(|e| FetchError::from_io("read", &self.path, &e))?;
+        if actual_sha256 != self.package.sha256 {
             self.discard();
             return Err(FetchError {
                 code: Code::PackageDiffers,
                 why: format!(
-                    "the coordinator sent another `{}` than it should: it has SHA-256 {found}, not {}",
-                    self.wanted.file, self.wanted.sha256
+                    "the coordinator sent another `{}` than it should: it has SHA-256 \
+                     {actual_sha256}, not {}",
+                    self.package.file, self.package.sha256
                 ),
                 lasts: false,
             });
         }
-        fetched.record(&self.path, &self.target, &found);
+
+        downloads.record(&self.path, &self.target, &actual_sha256);
         let folder = self.target.parent().unwrap_or_else(|| Path::new("/"));
         match RealDisk.rename(&self.path, &self.target) {
             // Somebody has put a file there meanwhile. It stays, and is verified when it is used.
@@ -137,7 +144,7 @@ impl PartialDownload {
                 self.discard();
                 Ok(())
             }
-            renamed => renamed
+            result => result
                 .and_then(|()| RealDisk.sync_dir(folder))
                 .map_err(|e| FetchError::from_io("give its name to", &self.path, &e)),
         }
@@ -153,40 +160,42 @@ impl PartialDownload {
         let folder = self.target.parent().unwrap_or_else(|| Path::new("/"));
         let space =
             DiskSpace::for_path(folder).map_err(|e| FetchError::from_io("inspect", folder, &e))?;
-        let (left, floor) =
-            (self.wanted.bytes - self.received_bytes(), self.wanted.free_floor_bytes);
-        if space.free_bytes >= left.saturating_add(floor) {
+        let remaining_bytes = self.package.bytes - self.received_bytes();
+        let floor_bytes = self.package.free_floor_bytes;
+        if space.free_bytes >= remaining_bytes.saturating_add(floor_bytes) {
             return Ok(());
         }
+
         // Disk space is short: free the partial file immediately.
         self.discard();
         let why = format!(
             "`{}` has {} free; `{}` needs {}, and {} must stay free",
             folder.display(),
             format_bytes(space.free_bytes),
-            self.wanted.file,
-            format_bytes(left),
-            format_bytes(floor)
+            self.package.file,
+            format_bytes(remaining_bytes),
+            format_bytes(floor_bytes)
         );
         Err(FetchError::permanent(Code::DiskTooSmall, why))
     }
 }
 
-/// The file name of a partial download. It includes the digest: a different file of the same name is a different
-/// package.
+/// The file name of a partial download. It includes the digest: a different file of the same name
+/// is a different package.
 fn partial_file_name(file: &str, sha256: &str) -> String {
     let digits: String = sha256.chars().filter(char::is_ascii_hexdigit).take(16).collect();
     format!("{file}.{digits}.part")
 }
 
 /// Whether a file is a stale partial download: the package is no longer known, or is already there.
-fn is_stale_partial(path: &Path, known: &dyn Fn(&str, &str) -> bool) -> bool {
+fn is_stale_partial(path: &Path, is_known: &dyn Fn(&str, &str) -> bool) -> bool {
     let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
     let parts = name.strip_suffix(".part").and_then(|name| name.rsplit_once('.'));
     parts.is_some_and(|(file, digits)| {
-        let ours = digits.len() == 16 && digits.bytes().all(|byte| byte.is_ascii_hexdigit());
-        ours && grayfin_types::packages::parse_added_name(file).is_some()
-            && (!known(file, digits) || path.with_file_name(file).is_file())
+        let has_digest = digits.len() == 16 && digits.bytes().all(|byte| byte.is_ascii_hexdigit());
+        has_digest
+            && grayfin_types::packages::parse_added_name(file).is_some()
+            && (!is_known(file, digits) || path.with_file_name(file).is_file())
     })
 }
 
@@ -213,48 +222,50 @@ impl FetchedPackages {
         Self { file: state_dir.join(NAME) }
     }
 
-    /// Records a download just before its final rename. Without the record it is never removed, like a package that was
-    /// copied by hand.
-    fn record(&self, part: &Path, target: &Path, sha256: &str) {
-        let Ok(found) = fs::symlink_metadata(part) else { return };
-        let mut all = self.read();
-        all.retain(|one| one.path != target);
-        all.push(FetchedPackage {
+    /// Records a download just before its final rename. Without the record it is never removed,
+    /// like a package that was copied by hand.
+    fn record(&self, partial_file: &Path, target: &Path, sha256: &str) {
+        let Ok(metadata) = fs::symlink_metadata(partial_file) else { return };
+        let mut packages = self.read();
+        packages.retain(|package| package.path != target);
+        packages.push(FetchedPackage {
             path: target.to_path_buf(),
             sha256: sha256.to_owned(),
-            bytes: found.len(),
-            modified_ns: mtime_nanos(&found),
+            bytes: metadata.len(),
+            modified_ns: mtime_nanos(&metadata),
         });
-        self.write(&all);
+        self.write(&packages);
     }
 
-    /// Removes the packages that are no longer known, and their partial downloads in these directories. `known` is
-    /// given a file name and the first digits of a SHA-256.
-    pub fn clean_up(&self, folders: &[PathBuf], known: &dyn Fn(&str, &str) -> bool) {
-        let all = self.read();
-        let (kept, old): (Vec<FetchedPackage>, Vec<FetchedPackage>) =
-            all.into_iter().partition(|one| {
-                let name = one.path.file_name().unwrap_or_default().to_string_lossy();
-                known(&name, &one.sha256)
+    /// Removes the packages that are no longer known, and their partial downloads in these
+    /// directories. `is_known` is given a file name and the first digits of a SHA-256.
+    pub fn clean_up(&self, folders: &[PathBuf], is_known: &dyn Fn(&str, &str) -> bool) {
+        let packages = self.read();
+        let (current, obsolete): (Vec<FetchedPackage>, Vec<FetchedPackage>) =
+            packages.into_iter().partition(|package| {
+                let name = package.path.file_name().unwrap_or_default().to_string_lossy();
+                is_known(&name, &package.sha256)
             });
-        for one in &old {
+
+        for package in &obsolete {
             // Somebody may have put another file in its place.
-            let same = fs::symlink_metadata(&one.path).is_ok_and(|found| {
-                found.is_file()
-                    && found.len() == one.bytes
-                    && mtime_nanos(&found) == one.modified_ns
+            let is_unchanged = fs::symlink_metadata(&package.path).is_ok_and(|metadata| {
+                metadata.is_file()
+                    && metadata.len() == package.bytes
+                    && mtime_nanos(&metadata) == package.modified_ns
             });
-            if same {
-                remove_package(&one.path);
+            if is_unchanged {
+                remove_package(&package.path);
             }
         }
-        if !old.is_empty() {
-            self.write(&kept);
+        if !obsolete.is_empty() {
+            self.write(&current);
         }
+
         for folder in folders {
             for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
                 let path = entry.path();
-                if is_stale_partial(&path, known) {
+                if is_stale_partial(&path, is_known) {
                     remove_package(&path);
                 }
             }
@@ -266,8 +277,8 @@ impl FetchedPackages {
         serde_json::from_slice(&text).unwrap_or_default()
     }
 
-    fn write(&self, all: &[FetchedPackage]) {
-        let text = serde_json::to_vec_pretty(all).unwrap_or_default();
+    fn write(&self, packages: &[FetchedPackage]) {
+        let text = serde_json::to_vec_pretty(packages).unwrap_or_default();
         if let Err(error) = write_durably(&RealDisk, &self.file, &text, 0o600) {
             tracing::warn!(error = error_chain(&error), "fetched packages are not noted");
         }

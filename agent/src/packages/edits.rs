@@ -1,4 +1,5 @@
-//! Finds the site's edits of shipped files, by a three-way comparison: old package, disk, new package.
+//! Finds the site's edits of shipped files, by a three-way comparison: old package, disk, new
+//! package.
 //!
 //! Files are compared by size and CRC-32. A zip's directory has both, so no package is unpacked.
 
@@ -90,7 +91,9 @@ impl ChecksumCache {
             }
             Err(error) => return Err(files::Error::with_context("inspect", path)(error)),
         };
-        if let Some((_, checksum)) = self.0.lock().get(path).filter(|(it, _)| *it == stamp) {
+        if let Some((_, checksum)) =
+            self.0.lock().get(path).filter(|(cached_stamp, _)| *cached_stamp == stamp)
+        {
             return Ok(Some(*checksum));
         }
 
@@ -174,26 +177,31 @@ impl EditScan<'_> {
         target: &DdbVersion,
     ) -> Result<EditedFiles, Error> {
         let Installation { package_dir, server_dir, .. } = self.installation;
-        let mut new = PackageIndex::open(package_dir, target)?;
-        let mut old = base.and_then(|version| PackageIndex::open(package_dir, version).ok());
-        let paths: BTreeSet<PathBuf> = match &old {
-            Some(old) => old.files.keys().chain(new.files.keys()).cloned().collect(),
-            None => new.files.keys().filter(|it| it.starts_with(CALENDARS)).cloned().collect(),
+        let mut new_package = PackageIndex::open(package_dir, target)?;
+        let mut old_package =
+            base.and_then(|version| PackageIndex::open(package_dir, version).ok());
+        let paths: BTreeSet<PathBuf> = match &old_package {
+            Some(old_package) => {
+                old_package.files.keys().chain(new_package.files.keys()).cloned().collect()
+            }
+            None => {
+                new_package.files.keys().filter(|it| it.starts_with(CALENDARS)).cloned().collect()
+            }
         };
 
         let mut files = BTreeMap::new();
         for path in paths.iter().filter(|path| self.is_compared(path)) {
             let Some(on_disk) = self.cache.get(&server_dir.join(path))? else { continue };
-            if new.checksum(path) == Some(on_disk) {
+            if new_package.checksum(path) == Some(on_disk) {
                 continue;
             }
-            let kind = match &mut old {
-                Some(old) => self.classify(path, on_disk, old, &new),
-                None => Some(self.classify_calendar(path, &mut new)),
+            let kind = match &mut old_package {
+                Some(old_package) => self.classify(path, on_disk, old_package, &new_package),
+                None => Some(self.classify_calendar(path, &mut new_package)),
             };
             files.extend(kind.map(|kind| (encode_path(path), kind)));
         }
-        Ok(EditedFiles { base: old.and(base).cloned(), target: target.clone(), files })
+        Ok(EditedFiles { base: old_package.and(base).cloned(), target: target.clone(), files })
     }
 
     fn is_compared(&self, path: &Path) -> bool {
@@ -210,10 +218,10 @@ impl EditScan<'_> {
         &self,
         path: &Path,
         on_disk: Checksum,
-        old: &mut PackageIndex,
-        new: &PackageIndex,
+        old_package: &mut PackageIndex,
+        new_package: &PackageIndex,
     ) -> Option<EditKind> {
-        let (in_old, in_new) = (old.checksum(path), new.checksum(path));
+        let (in_old, in_new) = (old_package.checksum(path), new_package.checksum(path));
         // Data from another package is an edit: the site may have taken its calendar from there.
         let may_be_leftover = in_old.is_none() || FileClass::of(path) == FileClass::Software;
         if in_old == Some(on_disk) || may_be_leftover && self.is_from_other_package(path, on_disk) {
@@ -221,7 +229,7 @@ impl EditScan<'_> {
         }
         // No file of a plugin is retired.
         if path.starts_with(PLUGINS)
-            && (in_new.is_none() || self.is_installed_plugin(path, on_disk, old))
+            && (in_new.is_none() || self.is_installed_plugin(path, on_disk, old_package))
         {
             return None;
         }
@@ -234,10 +242,11 @@ impl EditScan<'_> {
         })
     }
 
-    /// Without the old package, a date that only one side has counts as the site's, unless it extends the calendar.
-    fn classify_calendar(&self, path: &Path, new: &mut PackageIndex) -> EditKind {
+    /// Without the old package, a date that only one side has counts as the site's, unless it
+    /// extends the calendar.
+    fn classify_calendar(&self, path: &Path, new_package: &mut PackageIndex) -> EditKind {
         let on_disk = files::read_text(&self.installation.server_dir.join(path), TEXT_BYTES_MAX);
-        let (Ok(Some(on_disk)), Some(shipped)) = (on_disk, new.read_text(path)) else {
+        let (Ok(Some(on_disk)), Some(shipped)) = (on_disk, new_package.read_text(path)) else {
             return EditKind::Conflict;
         };
 
@@ -256,12 +265,18 @@ impl EditScan<'_> {
         })
     }
 
-    /// Whether the file is of a plugin that was installed on its own. The check `plugins` judges those.
-    fn is_installed_plugin(&self, path: &Path, on_disk: Checksum, old: &mut PackageIndex) -> bool {
+    /// Whether the file is of a plugin that was installed on its own. The check `plugins` judges
+    /// those.
+    fn is_installed_plugin(
+        &self,
+        path: &Path,
+        on_disk: Checksum,
+        old_package: &mut PackageIndex,
+    ) -> bool {
         let Installation { package_dir, server_dir, .. } = self.installation;
         let dir = PathBuf::from_iter(path.iter().take(2));
         let installed = read_plugin_descriptions(&server_dir.join(&dir)).unwrap_or_default();
-        if BTreeSet::from_iter(installed) != old.plugins_in(&dir) {
+        if BTreeSet::from_iter(installed) != old_package.plugins_in(&dir) {
             return true;
         }
 

@@ -1,5 +1,5 @@
-//! Whether the loader can start a package's executable: its libraries are whole, and this machine's C library is new
-//! enough.
+//! Whether the loader can start a package's executable: its libraries are whole, and this machine's
+//! C library is new enough.
 //!
 //! With the new version installed it would be too late to find that out: the host is down by then.
 
@@ -35,26 +35,30 @@ const SAYS: &[u8] = b"release version 2.";
 /// An upper bound on the digits of the minor version.
 const DIGITS_MAX: usize = 8;
 
-/// Names the file of a package that needs a newer C library than this machine has: the binary, or a library next to it
-/// that it loads. `None` if there is none, or if that cannot be determined.
+/// Names the file of a package that needs a newer C library than this machine has: the binary, or a
+/// library next to it that it loads. `None` if there is none, or if that cannot be determined.
 pub fn libc_incompatibility(staged: &StagedPackage) -> Option<String> {
     newer_libc_needed(loaded_files(staged, Path::new(TOP), BINARY))
 }
 
 fn newer_libc_needed(files: Vec<(PathBuf, Vec<u8>)>) -> Option<String> {
-    let has = PLACES.iter().find_map(|place| read_minor_version(File::open(place).ok()?))?;
-    let needs = files.into_iter();
-    let needs = needs.filter_map(|(path, names)| Some((required_glibc_minor(&names)?, path)));
-    let (needed, path) = needs.max()?;
+    let installed_minor =
+        PLACES.iter().find_map(|path| read_minor_version(File::open(path).ok()?))?;
+    let files = files.into_iter();
+    let requirements =
+        files.filter_map(|(path, dynstr)| Some((required_glibc_minor(&dynstr)?, path)));
+    let (required_minor, path) = requirements.max()?;
     let path = path.display();
-    (needed > has).then(|| {
+    (required_minor > installed_minor).then(|| {
         format!(
-            "`{path}` of the package needs the C library 2.{needed}, and this machine has 2.{has}"
+            "`{path}` of the package needs the C library 2.{required_minor}, and this machine has \
+             2.{installed_minor}"
         )
     })
 }
 
-/// Names a library of a package that its executable needs and that cannot be loaded, with the cause.
+/// Names a library of a package that its executable needs and that cannot be loaded, with the
+/// cause.
 pub fn unloadable_library(staged: &StagedPackage, server_dir: &Path) -> Option<String> {
     let machine = read_machine(&mut open_file(&staged.root.join(TOP).join(BINARY)).ok()?)?;
     loaded_files(staged, Path::new(TOP), BINARY).into_iter().skip(1).find_map(|(path, _)| {
@@ -77,7 +81,8 @@ pub fn unloadable_plugins(staged: &StagedPackage) -> Vec<(String, String)> {
     let machine = open_file(&staged.root.join(TOP).join(BINARY))
         .ok()
         .and_then(|mut it| read_machine(&mut it));
-    let damage = |(path, _): &(PathBuf, Vec<u8>)| {
+
+    let describe_damage = |(path, _): &(PathBuf, Vec<u8>)| {
         let mut file = open_file(&staged.root.join(path)).ok()?;
         read_machine(&mut file)?;
         Some(format!("`{}`: {}", path.display(), why_unloadable(&mut file, machine?)?))
@@ -86,9 +91,10 @@ pub fn unloadable_plugins(staged: &StagedPackage) -> Vec<(String, String)> {
         let libraries = plugin_libraries(&staged.root.join(&dir));
         let files: Vec<_> =
             libraries.iter().flat_map(|it| loaded_files(staged, &dir, it)).collect();
-        let why = files.iter().find_map(damage).or_else(|| newer_libc_needed(files))?;
+        let why = files.iter().find_map(describe_damage).or_else(|| newer_libc_needed(files))?;
         Some((dir.file_name()?.to_string_lossy().into_owned(), why))
     };
+
     staged
         .entries
         .iter()
@@ -100,14 +106,14 @@ pub fn unloadable_plugins(staged: &StagedPackage) -> Vec<(String, String)> {
 
 fn why_unloadable(file: &mut File, machine: u16) -> Option<String> {
     match read_machine(file) {
-        Some(own) if own != machine => Some("it is for another processor".to_owned()),
+        Some(actual) if actual != machine => Some("it is for another processor".to_owned()),
         Some(_) => (!is_complete(file)).then(|| "it is cut short".to_owned()),
         None => {
             let mut text = String::new();
             drop(file.rewind().and_then(|()| file.take(256).read_to_string(&mut text)));
-            let is_name =
+            let is_library_name =
                 text.contains(".so") && text.trim().chars().all(|it| it.is_ascii_graphic());
-            Some(if is_name {
+            Some(if is_library_name {
                 format!("it is a link to `{}` that became a text file", text.trim())
             } else {
                 "it is no ELF file".to_owned()
@@ -116,32 +122,35 @@ fn why_unloadable(file: &mut File, machine: u16) -> Option<String> {
     }
 }
 
-/// The file `first`, then the libraries next to it that it loads, each with its dynamic string table.
+/// The file `first`, then the libraries next to it that it loads, each with its dynamic string
+/// table.
 fn loaded_files(staged: &StagedPackage, dir: &Path, first: &str) -> Vec<(PathBuf, Vec<u8>)> {
-    let all = staged.entries.iter().filter_map(|entry| entry.relative_path());
-    let beside = all.filter(|path| path.parent() == Some(dir));
-    let named = |path: PathBuf| Some((path.file_name()?.to_str()?.to_owned(), path));
-    let mut beside: BTreeMap<String, PathBuf> = beside.filter_map(named).collect();
-    let (mut needed, mut loaded) = (vec![first.to_owned()], Vec::new());
-    while let Some(name) = needed.pop() {
-        let Some(path) = beside.remove(&name) else { continue };
+    let paths = staged.entries.iter().filter_map(|entry| entry.relative_path());
+    let siblings = paths.filter(|path| path.parent() == Some(dir));
+    let with_name = |path: PathBuf| Some((path.file_name()?.to_str()?.to_owned(), path));
+    let mut siblings: BTreeMap<String, PathBuf> = siblings.filter_map(with_name).collect();
+
+    let mut pending_names = vec![first.to_owned()];
+    let mut files = Vec::new();
+    while let Some(name) = pending_names.pop() {
+        let Some(path) = siblings.remove(&name) else { continue };
         let file = open_file(&staged.root.join(&path)).ok();
-        let names = file.and_then(|mut file| read_dynstr(&mut file)).unwrap_or_default();
-        let words = names.split(|byte| *byte == 0).flat_map(std::str::from_utf8);
-        needed.extend(words.filter(|word| word.contains(".so")).map(str::to_owned));
-        loaded.push((path, names));
+        let dynstr = file.and_then(|mut file| read_dynstr(&mut file)).unwrap_or_default();
+        let strings = dynstr.split(|byte| *byte == 0).flat_map(std::str::from_utf8);
+        pending_names.extend(strings.filter(|string| string.contains(".so")).map(str::to_owned));
+        files.push((path, dynstr));
     }
-    loaded
+    files
 }
 
-/// Reads the minor version from the library, in blocks. It has megabytes, which the allocator would retain if it were
-/// read at once.
+/// Reads the minor version from the library, in blocks. It has megabytes, which the allocator would
+/// retain if it were read at once.
 pub(super) fn read_minor_version(mut library: impl Read) -> Option<u32> {
     let mut window = Vec::new();
     loop {
         let count = library.by_ref().take(BLOCK as u64).read_to_end(&mut window).ok()?;
-        let at = memchr::memmem::find(&window, SAYS);
-        let rest = at.and_then(|at| window.get(at + SAYS.len()..));
+        let marker_index = memchr::memmem::find(&window, SAYS);
+        let rest = marker_index.and_then(|index| window.get(index + SAYS.len()..));
         match rest {
             Some(rest) if count == 0 || rest.len() >= DIGITS_MAX => return leading_number(rest),
             None if count == 0 => return None,

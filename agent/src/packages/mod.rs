@@ -32,7 +32,8 @@ pub use unpacked::{
     staging_dir,
 };
 
-/// Package contents that an upgrade never touches: the site's configuration, licence and work directory.
+/// Package contents that an upgrade never touches: the site's configuration, licence and work
+/// directory.
 pub(crate) const NEVER: [&str; 3] = ["clusterDemo", "dolphindb.cfg", "dolphindb.lic"];
 
 /// Why a package cannot be used.
@@ -103,17 +104,18 @@ pub struct PackageFile {
     pub bytes: u64,
 }
 
-/// Lists the packages in a directory, oldest version first. Other files are skipped. A missing directory has none: it
-/// is created by the first download.
+/// Lists the packages in a directory, oldest version first. Other files are skipped. A missing
+/// directory has none: it is created by the first download.
 pub fn list(folder: &Path) -> Result<Vec<PackageFile>, Error> {
-    let mut all = Vec::new();
-    let at = |e: io::Error| files::Error::with_context("list", folder)(e);
+    let mut packages = Vec::new();
+    let list_error = |e: io::Error| files::Error::with_context("list", folder)(e);
     let entries = match fs::read_dir(folder) {
-        Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(all),
-        other => other.map_err(at)?,
+        Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(packages),
+        other => other.map_err(list_error)?,
     };
+
     for entry in entries {
-        let entry = entry.map_err(at)?;
+        let entry = entry.map_err(list_error)?;
         let Some((platform, version)) = entry.file_name().to_str().and_then(parse_name) else {
             continue;
         };
@@ -121,11 +123,12 @@ pub fn list(folder: &Path) -> Result<Vec<PackageFile>, Error> {
         // A dangling or looping symlink is no package, and must not hide the others.
         let Ok(metadata) = fs::metadata(&path) else { continue };
         if metadata.is_file() {
-            all.push(PackageFile { path, version, platform, bytes: metadata.len() });
+            packages.push(PackageFile { path, version, platform, bytes: metadata.len() });
         }
     }
-    all.sort_by(|a, b| a.version.cmp(&b.version));
-    Ok(all)
+
+    packages.sort_by(|a, b| a.version.cmp(&b.version));
+    Ok(packages)
 }
 
 /// Finds the package of a version for this machine.
@@ -156,30 +159,33 @@ pub struct Inspection {
     pub plugins: Vec<(String, String)>,
 }
 
-/// Reads a whole package: its SHA-256, every entry's name, kind and checksum, its unpacked size, and what it shows
-/// about its version.
+/// Reads a whole package: its SHA-256, every entry's name, kind and checksum, its unpacked size,
+/// and what it shows about its version.
 pub fn inspect(
     disk: &dyn Disk,
     path: &Path,
-    claimed: &DdbVersion,
+    claimed_version: &DdbVersion,
     control: &IoControl,
 ) -> Result<Inspection, Error> {
     let (sha256, _) = hash_file(disk, path, control)?;
     let mut archive = open_package(disk, path)?;
-    let plugins = archive
-        .inspect::<Error>(local_platform(), claimed, &mut |bytes| Ok(control.advance(bytes)?))?;
+    let plugins = archive.inspect::<Error>(local_platform(), claimed_version, &mut |bytes| {
+        Ok(control.advance(bytes)?)
+    })?;
     let plugins = plugins.into_iter().map(Plugin::into_pair).collect();
     Ok(Inspection { sha256, unpacked_bytes: archive.unpacked_bytes(), plugins })
 }
 
-/// Lists the paths under `server/` of all files and links in a package, from the zip's central directory alone.
+/// Lists the paths under `server/` of all files and links in a package, from the zip's central
+/// directory alone.
 pub fn list_names(disk: &dyn Disk, path: &Path) -> Result<BTreeSet<PathBuf>, Error> {
     let archive = open_package(disk, path)?;
     let files = archive.entries().iter().filter(|entry| entry.kind != EntryKind::Folder);
     Ok(files.map(|entry| entry.path.clone()).collect())
 }
 
-/// Reads one file of a package, by its path below `server/`; none if there is none of at most `max` bytes.
+/// Reads one file of a package, by its path below `server/`; none if there is none of at most `max`
+/// bytes.
 pub fn read_file(
     disk: &dyn Disk,
     package: &Path,
@@ -187,9 +193,9 @@ pub fn read_file(
     max: u64,
 ) -> Result<Option<Vec<u8>>, Error> {
     let mut archive = open_package(disk, package)?;
-    let found = archive.entries().iter().find(|entry| entry.path == Path::new(file));
-    let found = found.filter(|entry| entry.kind == EntryKind::File && entry.bytes <= max).cloned();
-    Ok(found.map(|entry| archive.read_to_vec(&entry)).transpose()?)
+    let entry = archive.entries().iter().find(|entry| entry.path == Path::new(file));
+    let entry = entry.filter(|entry| entry.kind == EntryKind::File && entry.bytes <= max).cloned();
+    Ok(entry.map(|entry| archive.read_to_vec(&entry)).transpose()?)
 }
 
 /// Whether the vendor's upgrade script can unpack a package as it is.

@@ -21,16 +21,16 @@ use crate::{
 pub(super) const PLUGINS: &str = "plugins";
 
 impl PluginOverlay {
-    /// The archive names the directory, as in the vendor's installer. One that differs only in case is kept, because scripts
-    /// load a plugin by its path.
+    /// The archive names the directory, as in the vendor's installer. One that differs only in case
+    /// is kept, because scripts load a plugin by its path.
     pub fn new(server_dir: &Path, package_dir: &Path, name: &PluginArchiveName) -> Self {
         let mut dirs = list_dir(&server_dir.join(PLUGINS)).unwrap_or_default();
         dirs.sort_by_key(|dir| (!dir.ends_with(&name.plugin), dir.clone()));
-        let installed = dirs
+        let installed_name = dirs
             .iter()
             .filter_map(|dir| dir.file_name())
             .find(|dir| dir.eq_ignore_ascii_case(&name.plugin));
-        let dir = Path::new(PLUGINS).join(installed.unwrap_or_else(|| name.plugin.as_ref()));
+        let dir = Path::new(PLUGINS).join(installed_name.unwrap_or_else(|| name.plugin.as_ref()));
         Self { archive: package_dir.join(&name.file), dir }
     }
 
@@ -39,7 +39,8 @@ impl PluginOverlay {
     }
 }
 
-/// Verifies a plugin archive against its name and `expected`, its SHA-256. Returns its unpacked size.
+/// Verifies a plugin archive against its name and `expected`, its SHA-256. Returns its unpacked
+/// size.
 pub fn inspect_plugin(
     disk: &dyn Disk,
     path: &Path,
@@ -47,9 +48,13 @@ pub fn inspect_plugin(
     expected: &str,
     control: &IoControl,
 ) -> Result<u64, Error> {
-    let (found, _) = hash_file(disk, path, control)?;
-    if !found.eq_ignore_ascii_case(expected) {
-        return Err(Error::Differs { path: path.to_owned(), found, expected: expected.to_owned() });
+    let (actual, _) = hash_file(disk, path, control)?;
+    if !actual.eq_ignore_ascii_case(expected) {
+        return Err(Error::Differs {
+            path: path.to_owned(),
+            found: actual,
+            expected: expected.to_owned(),
+        });
     }
     let mut archive = Archive::open_plugin(open_zip(disk, path)?, path)?;
     archive.inspect_plugin::<Error>(name, &mut |bytes| Ok(control.advance(bytes)?))?;
@@ -57,8 +62,9 @@ pub fn inspect_plugin(
 }
 
 impl StagedPackage {
-    /// Skips each bundled plugin that was built for another release, where the installed one was built for this
-    /// release. Returns their directories. Installing the rest does not change the result.
+    /// Skips each bundled plugin that was built for another release, where the installed one was
+    /// built for this release. Returns their directories. Installing the rest does not change
+    /// the result.
     pub fn skip_outdated_plugins(&mut self, server_dir: &Path) -> Vec<PathBuf> {
         let target = self.version.release();
         let releases = |folder: PathBuf| -> Vec<[u16; 3]> {
@@ -68,57 +74,60 @@ impl StagedPackage {
                 .filter_map(Plugin::release)
                 .collect()
         };
+
         let paths = self.entries.iter().filter_map(|entry| entry.relative_path());
-        let mut skipped: Vec<PathBuf> = paths
+        let mut outdated_dirs: Vec<PathBuf> = paths
             .filter_map(|path| Some(path.strip_prefix(TOP).ok()?.to_path_buf()))
             .filter(|path| path.parent() == Some(Path::new(PLUGINS)))
             .collect();
-        skipped.retain(|folder| {
-            let bundled = releases(self.root.join(TOP).join(folder));
-            !bundled.is_empty()
-                && !bundled.contains(&target)
+        outdated_dirs.retain(|folder| {
+            let bundled_releases = releases(self.root.join(TOP).join(folder));
+            !bundled_releases.is_empty()
+                && !bundled_releases.contains(&target)
                 && releases(server_dir.join(folder)).contains(&target)
         });
-        self.skip(&skipped)
+        self.skip(&outdated_dirs)
     }
 
-    /// Skips the entries at and below these paths, which are relative to the installation. Returns the paths that had any.
+    /// Skips the entries at and below these paths, which are relative to the installation. Returns
+    /// the paths that had any.
     pub fn skip(&mut self, paths: &[PathBuf]) -> Vec<PathBuf> {
-        let mut skipped = paths.to_vec();
-        skipped.retain(|path| {
-            let (path, before) = (Path::new(TOP).join(path), self.entries.len());
+        let mut skipped_paths = paths.to_vec();
+        skipped_paths.retain(|path| {
+            let path = Path::new(TOP).join(path);
+            let previous_len = self.entries.len();
             self.entries.retain(|it| !it.relative_path().is_some_and(|it| it.starts_with(&path)));
-            self.entries.len() < before
+            self.entries.len() < previous_len
         });
-        skipped
+        skipped_paths
     }
 }
 
 /// Lists the plugins whose description files are in a directory. A missing directory has none.
 pub fn read_plugin_descriptions(folder: &Path) -> Result<Vec<Plugin>, String> {
-    let mut found = Vec::new();
+    let mut plugins = Vec::new();
     for file in
         list_dir(folder)?.into_iter().filter(|path| can_be_description(path) && path.is_file())
     {
         let head = read_head(&file).map_err(|error| format!("`{}`: {error}", file.display()))?;
-        found.extend(Plugin::parse(&documents::decode(&head).text));
+        plugins.extend(Plugin::parse(&documents::decode(&head).text));
     }
-    found.sort();
-    found.dedup();
-    Ok(found)
+    plugins.sort();
+    plugins.dedup();
+    Ok(plugins)
 }
 
 /// Lists the plugins of a `plugins` directory, each under the name of its subdirectory.
 pub fn list_installed_plugins(folder: &Path) -> Result<Vec<Plugin>, String> {
-    let mut found = Vec::new();
+    let mut plugins = Vec::new();
     // `odbc.bak` beside `odbc` is a spare copy.
     let is_spare = |dir: &Path| dir.extension().is_some() && dir.with_extension("").is_dir();
     for dir in list_dir(folder)?.into_iter().filter(|path| path.is_dir() && !is_spare(path)) {
-        found.extend(
+        plugins.extend(
             read_plugin_descriptions(&dir)?.into_iter().map(|it| it.named_after(dir.file_name())),
         );
     }
-    Ok(found)
+    Ok(plugins)
 }
 
 /// The libraries that the descriptions in a plugin's directory name.
@@ -134,7 +143,8 @@ pub(super) fn plugin_libraries(dir: &Path) -> Vec<String> {
         .collect()
 }
 
-/// Reads only the beginning of a file: dictionaries and samples may be stored next to a description.
+/// Reads only the beginning of a file: dictionaries and samples may be stored next to a
+/// description.
 fn read_head(path: &Path) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     open_file(path)?.take(DESCRIPTION_BYTES).read_to_end(&mut bytes)?;

@@ -1,4 +1,5 @@
-//! An unpacked package as a zip in the vendor's layout, for an upgrade script that unpacks it itself.
+//! An unpacked package as a zip in the vendor's layout, for an upgrade script that unpacks it
+//! itself.
 
 use std::{
     fs::File,
@@ -22,8 +23,8 @@ const LEVEL: i64 = 1;
 const ZIP32_BYTES_MAX: u64 = 3 << 30;
 
 impl StagedPackage {
-    /// Writes its entries into a zip that must not exist yet. The zip is not made durable: each run of the script gets a
-    /// new one.
+    /// Writes its entries into a zip that must not exist yet. The zip is not made durable: each run
+    /// of the script gets a new one.
     pub fn repack(
         &self,
         disk: &dyn Disk,
@@ -31,16 +32,18 @@ impl StagedPackage {
         to: &Path,
         attributes: &Attributes,
     ) -> Result<(), Error> {
-        let failed = |e: io::Error| Error::with_context("write", to)(e);
+        let write_error = |e: io::Error| Error::with_context("write", to)(e);
         let file = disk.create_file(to, 0o600).map_err(Error::with_context("create", to))?;
         let mut zip = ZipWriter::new(BufWriter::new(&file));
         let mut buffer = vec![0; BLOCK];
+
         for entry in &self.entries {
             let Some(name) = entry.relative_path() else { continue };
-            start_entry(&mut zip, entry, &name.to_string_lossy()).map_err(failed)?;
+            start_entry(&mut zip, entry, &name.to_string_lossy()).map_err(write_error)?;
             if !matches!(entry.kind, FileKind::File { .. }) {
                 continue;
             }
+
             let path = self.root.join(name);
             let source = disk.open_read(&path).map_err(Error::with_context("open", &path))?;
             loop {
@@ -48,11 +51,15 @@ impl StagedPackage {
                     .read(&source, &path, &mut buffer)
                     .map_err(Error::with_context("read", &path))?;
                 let Some(bytes) = buffer.get(..count).filter(|it| !it.is_empty()) else { break };
-                zip.write_all(bytes).map_err(failed)?;
+                zip.write_all(bytes).map_err(write_error)?;
                 control.advance(bytes.len() as u64)?;
             }
         }
-        zip.finish().map_err(io::Error::from).and_then(|mut rest| rest.flush()).map_err(failed)?;
+
+        zip.finish()
+            .map_err(io::Error::from)
+            .and_then(|mut writer| writer.flush())
+            .map_err(write_error)?;
         disk.set_file_attributes(&file, to, attributes, OwnerPolicy::WhereAllowed)
             .map_err(Error::with_context("set owner and mode of", to))
     }

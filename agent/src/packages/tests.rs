@@ -149,7 +149,8 @@ fn a_package_is_unpacked_in_an_installation_whose_quota_takes_no_files_from_outs
     assert_eq!(scratch.place(), server.join(".grayfin-stage-server-ab12"));
 }
 
-/// The database's account could put a whole directory beside the installation, with a program that root makes its own.
+/// The database's account could put a whole directory beside the installation, with a program that
+/// root makes its own.
 #[test]
 fn what_an_unpacked_package_says_of_itself_makes_nobody_root() {
     let scratch = Scratch::new(&good());

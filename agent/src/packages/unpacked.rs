@@ -21,7 +21,8 @@ use crate::{
     packages::{BINARY, Error, TOP, open_package},
 };
 
-/// A plugin archive that is unpacked with a package, in place of the package's own copy of that plugin.
+/// A plugin archive that is unpacked with a package, in place of the package's own copy of that
+/// plugin.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PluginOverlay {
     pub archive: PathBuf,
@@ -49,9 +50,9 @@ pub struct UnpackOptions<'a> {
     pub plugins: &'a [PluginOverlay],
 }
 
-/// Unpacks a package into `target/server`; `target` must be an existing, empty directory. Returns the entries under
-/// `target`, parents first, and their BLAKE3 digests. Files are durable when this returns; after a failure the caller
-/// cleans up.
+/// Unpacks a package into `target/server`; `target` must be an existing, empty directory. Returns
+/// the entries under `target`, parents first, and their BLAKE3 digests. Files are durable when this
+/// returns; after a failure the caller cleans up.
 fn unpack(
     options: &UnpackOptions<'_>,
     package: &Path,
@@ -60,7 +61,7 @@ fn unpack(
     let metadata =
         std::fs::metadata(package).map_err(FilesError::with_context("inspect", package))?;
     let mut sources = open_sources(options, package)?;
-    let safe: Vec<ArchiveEntry> =
+    let archive_entries: Vec<ArchiveEntry> =
         sources.iter().flat_map(|(_, entries)| entries).cloned().collect();
     let mtime_ns = crate::files::mtime_nanos(&metadata);
     let attributes = |mode| Attributes {
@@ -70,10 +71,12 @@ fn unpack(
         mtime_ns,
         ..Attributes::default()
     };
-    let top = target.join(TOP);
-    let (mut entries, mut quick) = (Vec::new(), Blake3BySha256::new());
-    for (folder, mode) in dirs_with_modes(&safe) {
-        let path = join_relative(&top, &folder);
+
+    let server_dir = target.join(TOP);
+    let mut entries = Vec::new();
+    let mut blake3_digests = Blake3BySha256::new();
+    for (folder, mode) in dirs_with_modes(&archive_entries) {
+        let path = join_relative(&server_dir, &folder);
         options
             .disk
             .create_dir(&path, FOLDER_MODE)
@@ -81,9 +84,10 @@ fn unpack(
         let path = encode_path(&join_relative(Path::new(TOP), &folder));
         entries.push(TreeEntry { path, kind: FileKind::Folder, attributes: attributes(mode) });
     }
-    for (archive, own) in &mut sources {
-        for entry in own.iter().filter(|entry| entry.kind != EntryKind::Folder) {
-            let path = top.join(&entry.path);
+
+    for (archive, source_entries) in &mut sources {
+        for entry in source_entries.iter().filter(|entry| entry.kind != EntryKind::Folder) {
+            let path = server_dir.join(&entry.path);
             let name = encode_path(&Path::new(TOP).join(&entry.path));
             if let EntryKind::Link(target) = &entry.kind {
                 let attributes = attributes(LINK_MODE);
@@ -100,6 +104,7 @@ fn unpack(
                 entries.push(TreeEntry { path: name, kind, attributes });
                 continue;
             }
+
             let file = options
                 .disk
                 .create_file(&path, 0o600)
@@ -113,28 +118,32 @@ fn unpack(
                     .map_err(FilesError::with_context("write", &path))?;
                 Ok(options.control.advance(bytes.len() as u64)?)
             })?;
+
             let attributes = attributes(file_mode(entry));
             apply_attributes(options.disk, &path, &attributes)?;
             options
                 .disk
                 .sync_file(&file, &path)
                 .map_err(FilesError::with_context("make durable", &path))?;
-            let (sha256, quicker) = hasher.finish();
-            quick.insert(sha256.clone(), quicker);
+
+            let (sha256, blake3) = hasher.finish();
+            blake3_digests.insert(sha256.clone(), blake3);
             let kind = FileKind::File { size: entry.bytes, sha256 };
             entries.push(TreeEntry { path: name, kind, attributes });
         }
     }
+
     for entry in entries.iter().rev().filter(|e| e.kind == FileKind::Folder) {
         let path = entry.relative_path().map_or_else(|| target.to_path_buf(), |p| target.join(p));
         apply_attributes(options.disk, &path, &entry.attributes)?;
         options.disk.sync_dir(&path).map_err(FilesError::with_context("make durable", &path))?;
     }
     options.disk.sync_dir(target).map_err(FilesError::with_context("make durable", target))?;
-    Ok((entries, quick))
+    Ok((entries, blake3_digests))
 }
 
-/// Opens the package and the plugin archives, each with the entries that are taken from it, relative to `server/`.
+/// Opens the package and the plugin archives, each with the entries that are taken from it,
+/// relative to `server/`.
 fn open_sources(
     options: &UnpackOptions<'_>,
     package: &Path,
@@ -143,6 +152,7 @@ fn open_sources(
     let mut entries = archive.entries().to_vec();
     entries.retain(|entry| !options.plugins.iter().any(|it| entry.path.starts_with(&it.dir)));
     let mut sources = vec![(archive, entries)];
+
     for plugin in options.plugins {
         let archive = plugin.open(options.disk)?;
         let mut entries = archive.entries().to_vec();
@@ -161,23 +171,25 @@ fn file_mode(entry: &ArchiveEntry) -> u32 {
 }
 
 /// All directories with their modes, parents first, including those that are only implied by paths.
-fn dirs_with_modes(safe: &[ArchiveEntry]) -> Vec<(PathBuf, u32)> {
-    let mut all: BTreeSet<PathBuf> = BTreeSet::from([PathBuf::new()]);
-    for entry in safe {
-        all.extend(entry.path.ancestors().skip(1).map(Path::to_path_buf));
+fn dirs_with_modes(entries: &[ArchiveEntry]) -> Vec<(PathBuf, u32)> {
+    let mut dirs: BTreeSet<PathBuf> = BTreeSet::from([PathBuf::new()]);
+    for entry in entries {
+        dirs.extend(entry.path.ancestors().skip(1).map(Path::to_path_buf));
         if entry.kind == EntryKind::Folder {
-            all.insert(entry.path.clone());
+            dirs.insert(entry.path.clone());
         }
     }
-    let named = safe.iter().filter(|e| e.kind == EntryKind::Folder);
+
+    let dir_entries = entries.iter().filter(|e| e.kind == EntryKind::Folder);
     let modes: BTreeMap<&Path, u32> =
-        named.filter_map(|e| Some((e.path.as_path(), e.mode?))).collect();
+        dir_entries.filter_map(|e| Some((e.path.as_path(), e.mode?))).collect();
     let mode = |folder: &Path| {
         let mode = modes.get(folder).copied().unwrap_or(FOLDER_MODE);
-        // Windows tools give a directory the mode of a file: add execute permission wherever there is read permission.
+        // Windows tools give a directory the mode of a file: add execute permission wherever there
+        // is read permission.
         mode | 0o700 | (mode & 0o044) >> 2
     };
-    all.into_iter().map(|folder| (folder.clone(), mode(&folder))).collect()
+    dirs.into_iter().map(|folder| (folder.clone(), mode(&folder))).collect()
 }
 
 fn apply_attributes(
@@ -196,10 +208,10 @@ fn apply_attributes(
 //     CONTENTS.jsonl    manifest of what is below server/, written last
 //     server/…          the package
 // ```
-// While it is being made it has `.partial` behind its name. The upgrade moves files from here into the
-// installation. Where that is not possible from the host agent's own directory, it is
-// `<server_dir>/../.grayfin-stage-<name of server_dir>-…` instead, or inside the installation where files cannot be
-// moved from the directory above it either.
+// While it is being made it has `.partial` behind its name. The upgrade moves files from here into
+// the installation. Where that is not possible from the host agent's own directory, it is
+// `<server_dir>/../.grayfin-stage-<name of server_dir>-…` instead, or inside the installation where
+// files cannot be moved from the directory above it either.
 
 /// The name prefix of staging directories in or next to an installation.
 pub const STAGE_PREFIX: &str = ".grayfin-stage-";
@@ -242,20 +254,20 @@ pub struct StagedPackage {
     pub plugin_dirs: Vec<String>,
 }
 
-/// Where the package with this SHA-256 is unpacked for an installation of a cluster: in the host agent's own directory,
-/// because a service of the site may watch the installation's surroundings (S15). One that an older host agent already
-/// staged next to the installation is used there.
+/// Where the package with this SHA-256 is unpacked for an installation of a cluster: in the host
+/// agent's own directory, because a service of the site may watch the installation's surroundings
+/// (S15). One that an older host agent already staged next to the installation is used there.
 pub fn staging_dir(server_dir: &Path, state_dir: &Path, cluster: &str, sha256: &str) -> PathBuf {
-    let short: String = sha256.chars().filter(char::is_ascii_hexdigit).take(16).collect();
-    let beside = adjacent_dir(server_dir, STAGE_PREFIX, &short);
-    if beside.is_dir() || !can_rename_between(state_dir, server_dir) {
-        return beside;
+    let short_digest: String = sha256.chars().filter(char::is_ascii_hexdigit).take(16).collect();
+    let adjacent = adjacent_dir(server_dir, STAGE_PREFIX, &short_digest);
+    if adjacent.is_dir() || !can_rename_between(state_dir, server_dir) {
+        return adjacent;
     }
-    state_dir.join(format!("{OWN_STAGE}{cluster}-{short}"))
+    state_dir.join(format!("{OWN_STAGE}{cluster}-{short_digest}"))
 }
 
-/// Whether a name in the host agent's directory, or around an installation, is that of a staging directory of this
-/// cluster, complete or not.
+/// Whether a name in the host agent's directory, or around an installation, is that of a staging
+/// directory of this cluster, complete or not.
 pub fn is_staging_dir_name(server_dir: &Path, cluster: &str, name: &str) -> bool {
     let server = server_dir.file_name().unwrap_or_default().to_string_lossy();
     let digits = [format!("{OWN_STAGE}{cluster}-"), format!("{STAGE_PREFIX}{server}-")]
@@ -267,60 +279,62 @@ pub fn is_staging_dir_name(server_dir: &Path, cluster: &str, name: &str) -> bool
     })
 }
 
-/// Whether files can be renamed from one directory into the other, and are then as if created there: a file keeps the
-/// security label of the place where it was created.
+/// Whether files can be renamed from one directory into the other, and are then as if created
+/// there: a file keeps the security label of the place where it was created.
 fn can_rename_between(from: &Path, to: &Path) -> bool {
     let label = |path: &Path| {
         let mut label = vec![0_u8; LABEL_MAX];
         let length = rustix::fs::getxattr(path, "security.selinux", &mut label);
         length.map(|length| label.get(..length).map(<[u8]>::to_vec)).ok().flatten()
     };
-    rename_domain(from).is_some_and(|here| rename_domain(to) == Some(here))
+    rename_domain(from).is_some_and(|domain| rename_domain(to) == Some(domain))
         && label(from) == label(to)
 }
 
-/// Files can be renamed between directories for which this is equal: the file system, the mount, and whether the
-/// directory has a project quota, which accepts no files from elsewhere. Bind mounts of one file system differ.
+/// Files can be renamed between directories for which this is equal: the file system, the mount,
+/// and whether the directory has a project quota, which accepts no files from elsewhere. Bind
+/// mounts of one file system differ.
 fn rename_domain(path: &Path) -> Option<(u64, u64, bool)> {
     let device = std::fs::metadata(path).ok()?.dev();
-    let wanted = StatxFlags::MNT_ID;
-    let seen = rustix::fs::statx(CWD, path, AtFlags::empty(), wanted).ok();
-    let told = seen.filter(|it| StatxFlags::from_bits_retain(it.stx_mask).contains(wanted));
-    let mount = told.map(|it| it.stx_mnt_id).or_else(|| mount_id(path))?;
+    let mask = StatxFlags::MNT_ID;
+    let stat = rustix::fs::statx(CWD, path, AtFlags::empty(), mask).ok();
+    let stat = stat.filter(|it| StatxFlags::from_bits_retain(it.stx_mask).contains(mask));
+    let mount = stat.map(|it| it.stx_mnt_id).or_else(|| mount_id(path))?;
     let flags = rustix::fs::open(path, OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())
         .and_then(ioctl_getflags);
     Some((device, mount, flags.is_ok_and(|flags| flags.contains(IFlags::PROJECT_INHERIT))))
 }
 
-/// A Grayfin directory next to the installation, or inside it if files cannot be renamed between the two. Its name
-/// includes the installation's, because another one may have the same parent.
-pub fn adjacent_dir(server_dir: &Path, prefix: &str, what: &str) -> PathBuf {
+/// A Grayfin directory next to the installation, or inside it if files cannot be renamed between
+/// the two. Its name includes the installation's, because another one may have the same parent.
+pub fn adjacent_dir(server_dir: &Path, prefix: &str, suffix: &str) -> PathBuf {
     let name = server_dir.file_name().unwrap_or_default().to_string_lossy();
-    let name = format!("{prefix}{name}-{what}");
+    let name = format!("{prefix}{name}-{suffix}");
     match server_dir.parent() {
-        Some(above) if rename_domain(above) == rename_domain(server_dir) => above.join(name),
+        Some(parent) if rename_domain(parent) == rename_domain(server_dir) => parent.join(name),
         Some(_) | None => server_dir.join(name),
     }
 }
 
 impl StagedPackage {
     /// Opens a staged package; `None` if it is missing or incomplete.
-    pub fn open(disk: &dyn Disk, place: &Path) -> Result<Option<Self>, Error> {
-        let path = place.join(CONTENTS);
+    pub fn open(disk: &dyn Disk, root: &Path) -> Result<Option<Self>, Error> {
+        let path = root.join(CONTENTS);
         if !path.exists() {
             return Ok(None);
         }
         match read_manifest::<StagedHeader, TreeEntry>(disk, &path) {
             Ok((header, mut entries, _)) => {
-                // Around an installation its owner can write the manifest, and root applies its attributes to files:
-                // allow no more than a package may have.
+                // Around an installation its owner can write the manifest, and root applies its
+                // attributes to files: allow no more than a package may have.
                 for entry in &mut entries {
                     entry.attributes.mode &= 0o777;
                     entry.attributes.xattrs.clear();
                 }
+
                 let StagedHeader { version, sha256, quick, plugin_dirs } = header;
                 Ok(Some(Self {
-                    root: place.to_path_buf(),
+                    root: root.to_path_buf(),
                     version,
                     sha256,
                     entries,
@@ -340,13 +354,14 @@ impl StagedPackage {
         package: &Path,
         sha256: &str,
         version: &DdbVersion,
-        place: &Path,
+        root: &Path,
     ) -> Result<Self, Error> {
-        let mut partial = place.as_os_str().to_owned();
+        let mut partial = root.as_os_str().to_owned();
         partial.push(".partial");
         let partial = PathBuf::from(partial);
         remove_tree(options.disk, &partial)?;
-        remove_tree(options.disk, place)?;
+        remove_tree(options.disk, root)?;
+
         let (StagedHeader { sha256, version, quick, plugin_dirs }, entries) =
             Self::unpack_with_manifest(options, package, sha256, version, &partial).inspect_err(
                 |_| {
@@ -354,8 +369,8 @@ impl StagedPackage {
                     drop(remove_tree(options.disk, &partial));
                 },
             )?;
-        rename_durably(options.disk, &partial, place)?;
-        Ok(Self { root: place.to_path_buf(), version, sha256, entries, quick, plugin_dirs })
+        rename_durably(options.disk, &partial, root)?;
+        Ok(Self { root: root.to_path_buf(), version, sha256, entries, quick, plugin_dirs })
     }
 
     fn unpack_with_manifest(
@@ -393,12 +408,12 @@ impl StagedPackage {
 
     /// Hashes everything again and fails at the first difference.
     pub fn verify(&self, disk: &dyn Disk, control: &IoControl) -> Result<ComparisonResult, Error> {
-        let compared = self.compare_options(disk, control).run(&self.root, &self.entries)?;
-        match compared.differences.first() {
-            None => Ok(compared),
-            Some(first) => Err(InvalidPackage::unusable(
+        let comparison = self.compare_options(disk, control).run(&self.root, &self.entries)?;
+        match comparison.differences.first() {
+            None => Ok(comparison),
+            Some(difference) => Err(InvalidPackage::unusable(
                 &self.root,
-                format!("unpacked, it is not whole: {first}"),
+                format!("unpacked, it is not whole: {difference}"),
             )
             .into()),
         }

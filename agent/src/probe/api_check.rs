@@ -1,7 +1,7 @@
 //! Calls each function of the catalogue, and compares the response with the expected shape.
 //!
-//! It uses the same connections, accounts and timeouts as a rollout. Nothing here changes anything, and expensive calls
-//! are left to the probes, which ration them.
+//! It uses the same connections, accounts and timeouts as a rollout. Nothing here changes anything,
+//! and expensive calls are left to the probes, which ration them.
 
 use std::{path::Path, sync::Arc, time::Duration};
 
@@ -72,25 +72,26 @@ pub enum ApiCheckFailure {
 }
 
 impl ApiCheckResult {
-    fn new(spec: &NodeSpec, function: &Function, answer: &Result<Value, QueryError>) -> Self {
+    fn new(spec: &NodeSpec, function: &Function, response: &Result<Value, QueryError>) -> Self {
         Self {
             node: spec.alias.clone(),
             function: function.name.to_owned(),
             arguments: function.arguments.to_owned(),
-            outcome: ApiCheckOutcome::from_result(answer),
+            outcome: ApiCheckOutcome::from_result(response),
         }
     }
 }
 
 impl ApiCheckOutcome {
-    fn from_result(answer: &Result<Value, QueryError>) -> Self {
-        let error = match answer {
+    fn from_result(response: &Result<Value, QueryError>) -> Self {
+        let error = match response {
             Ok(value) => return Self::Answered(ResponseSchema::from_value(value)),
             Err(QueryError::Call(Error::Form { form, .. })) => {
                 return Self::Answered(ResponseSchema::clone(form));
             }
             Err(error) => error,
         };
+
         let text = error.call_error().and_then(Error::server_text).map(str::to_owned);
         let text = text.unwrap_or_else(|| error.describe());
         let why = match error {
@@ -122,32 +123,36 @@ impl Prober {
         (host, cluster)
     }
 
-    /// Calls on every node each function that it must support. Only `leader` gets the calls that a rollout makes only
-    /// on the leader controller. Members of `groups` are queried for their group's leader.
+    /// Calls on every node each function that it must support. Only `leader` gets the calls that a
+    /// rollout makes only on the leader controller. Members of `groups` are queried for their
+    /// group's leader.
     pub async fn check_api(
         &self,
         nodes: &[NodeSpec],
         leader: Option<&NodeAlias>,
         groups: &[RaftGroup],
     ) -> Vec<ApiCheckResult> {
-        let own = self.local_nodes().await;
-        let things = nodes.iter().map(|spec| {
-            let is_own = own.iter().any(|node| node.alias == spec.alias);
+        let local_nodes = self.local_nodes().await;
+        let targets = nodes.iter().map(|spec| {
+            let is_local = local_nodes.iter().any(|node| node.alias == spec.alias);
             let groups = groups.iter().filter(|group| group.members.contains(&spec.alias));
-            (spec.clone(), leader == Some(&spec.alias), is_own, groups.cloned().collect())
+            (spec.clone(), leader == Some(&spec.alias), is_local, groups.cloned().collect())
         });
-        let tried =
-            self.fan_out(things.collect(), |prober, (spec, leads, is_own, groups)| async move {
-                let call = CallOptions::urgent(prober.0.options.probe);
+
+        let results = self.fan_out(
+            targets.collect(),
+            |prober, (spec, is_leader, is_local, groups)| async move {
+                let options = CallOptions::urgent(prober.0.options.probe);
                 let licence = prober.0.installation.licence_path();
                 let licence = Some(&*licence)
-                    .filter(|file| is_own && crate::threads::run_blocking(|| file.exists()));
+                    .filter(|file| is_local && crate::threads::run_blocking(|| file.exists()));
                 let pool = &prober.0.pool;
-                ApiChecker { pool, spec: &spec, call: &call, licence, groups }
-                    .check_all(leads)
+                ApiChecker { pool, spec: &spec, options: &options, licence, groups }
+                    .check_all(is_leader)
                     .await
-            });
-        tried.await.into_iter().flatten().collect()
+            },
+        );
+        results.await.into_iter().flatten().collect()
     }
 }
 
@@ -159,111 +164,120 @@ fn is_redirect(error: &QueryError) -> bool {
 struct ApiChecker<'a> {
     pool: &'a Pool,
     spec: &'a NodeSpec,
-    call: &'a CallOptions,
-    /// The licence file that the node would read at its next start, if it exists and can be passed to it.
+    options: &'a CallOptions,
+    /// The licence file that the node would read at its next start, if it exists and can be passed
+    /// to it.
     licence: Option<&'a Path>,
     /// The Raft groups that it is a member of.
     groups: Vec<RaftGroup>,
 }
 
 impl ApiChecker<'_> {
-    async fn check_all(&self, leads: bool) -> Vec<ApiCheckResult> {
-        let mut tried = Vec::new();
+    async fn check_all(&self, is_leader: bool) -> Vec<ApiCheckResult> {
+        let mut results = Vec::new();
         for function in catalogue::functions().filter(|function| function.changes.is_none()) {
-            let Some(trial) = function.trial else { continue };
+            let Some(trial_arguments) = function.trial else { continue };
             if !function.on.includes(self.spec.role)
-                || (function.on == CallTarget::Leader && !leads)
+                || (function.on == CallTarget::Leader && !is_leader)
             {
                 continue;
             }
-            let answer = self.query(function, &trial()).await;
+
+            let response = self.query(function, &trial_arguments()).await;
             // A follower that accepts no login gets only guest calls, in a rollout too.
-            if !leads && answer.as_ref().is_err_and(is_redirect) {
+            if !is_leader && response.as_ref().is_err_and(is_redirect) {
                 continue;
             }
-            tried.push(ApiCheckResult::new(self.spec, function, &answer));
+            results.push(ApiCheckResult::new(self.spec, function, &response));
             // A hung node would cost the full deadline on each call.
-            if tried.last().is_some_and(|one| one.outcome.is_unresponsive()) {
+            if results.last().is_some_and(|result| result.outcome.is_unresponsive()) {
                 break;
             }
-            if let Ok(value) = answer {
-                tried.extend(self.check_follow_ups(function, &value).await);
+            if let Ok(value) = response {
+                results.extend(self.check_follow_ups(function, &value).await);
             }
         }
-        let answers = !tried.iter().any(|one| one.outcome.is_unresponsive());
-        if self.spec.role == NodeRole::DataNode && answers {
-            tried.extend(self.check_script(&catalogue::count_own_chunks()).await);
+
+        let is_responsive = !results.iter().any(|result| result.outcome.is_unresponsive());
+        if self.spec.role == NodeRole::DataNode && is_responsive {
+            results.extend(self.check_script(&catalogue::count_own_chunks()).await);
         }
-        for function in [&GET_STREAMING_LEADER, &GET_HA_MVCC_LEADER].into_iter().filter(|_| answers)
+        for function in
+            [&GET_STREAMING_LEADER, &GET_HA_MVCC_LEADER].into_iter().filter(|_| is_responsive)
         {
-            let asked = self
+            let groups = self
                 .groups
                 .iter()
                 .filter(|group| raft_groups::leader_function(group) == function.name);
-            if let Some(id) = asked.filter_map(|group| group.id.parse().ok()).next() {
-                let answer = self.query(function, &[Value::int(id)]).await;
-                tried.push(ApiCheckResult::new(self.spec, function, &answer));
+            if let Some(id) = groups.filter_map(|group| group.id.parse().ok()).next() {
+                let response = self.query(function, &[Value::int(id)]).await;
+                results.push(ApiCheckResult::new(self.spec, function, &response));
             }
         }
-        tried
+        results
     }
 
-    /// Calls a function with the account that it is listed with. A guest function falls back to no login if none works.
+    /// Calls a function with the account that it is listed with. A guest function falls back to no
+    /// login if none works.
     async fn query(&self, function: &Function, arguments: &[Value]) -> Result<Value, QueryError> {
         if function.right == Privilege::Guest {
             return self
                 .pool
-                .query_with_guest_fallback(self.spec, function, arguments, self.call)
+                .query_with_guest_fallback(self.spec, function, arguments, self.options)
                 .await;
         }
-        self.pool.query(self.spec, function, arguments, self.call).await
+        self.pool.query(self.spec, function, arguments, self.options).await
     }
 
     /// Makes the follow-up calls that need an object which a response has just shown to exist.
-    async fn check_follow_ups(&self, function: &Function, answer: &Value) -> Vec<ApiCheckResult> {
+    async fn check_follow_ups(&self, function: &Function, response: &Value) -> Vec<ApiCheckResult> {
         if function.name == LICENSE.name {
             let Some(file) = self.licence else { return Vec::new() };
-            let answer = self.query(&LICENSE_OF, &[Value::text(file.to_string_lossy())]).await;
-            return match answer {
+            let result = self.query(&LICENSE_OF, &[Value::text(file.to_string_lossy())]).await;
+            return match result {
                 Err(QueryError::Call(error)) if is_argument_error(&error) => Vec::new(),
-                answer => vec![ApiCheckResult::new(self.spec, &LICENSE_OF, &answer)],
+                result => vec![ApiCheckResult::new(self.spec, &LICENSE_OF, &result)],
             };
         }
+
         if function.name == catalogue::GET_STREAM_GRAPH_META.name {
-            let mut tried = Vec::new();
-            let graph = answer.table().and_then(|it| it.column("fqn")?.str(0));
+            let mut results = Vec::new();
+            let graph = response.table().and_then(|it| it.column("fqn")?.str(0));
             for function in [
                 &catalogue::GET_ORCA_CHECKPOINT_CONFIG,
                 &catalogue::GET_ORCA_CHECKPOINT_JOB_INFO,
                 &catalogue::GET_ORCA_STREAM_ENGINE_META,
             ] {
                 let Some(name) = graph else { break };
-                tried.push(ApiCheckResult::new(
+                results.push(ApiCheckResult::new(
                     self.spec,
                     function,
                     &self.query(function, &[Value::text(name)]).await,
                 ));
             }
-            return tried;
+            return results;
         }
+
         let script = if function.name == catalogue::GET_RECENT_SLAVE_REPLICATION_INFO.name {
-            answer
+            response
                 .table()
                 .filter(|standbys| standbys.rows > 0)
                 .map(|_| catalogue::newest_replication_task())
         } else if function.name == GET_STREAM_TABLES.name {
-            let persisted = answer.table().map(|tables| memory::loaded_stream_tables(tables).1);
-            let plain =
-                persisted.and_then(|all| all.into_iter().find(|name| memory::is_script_safe(name)));
-            plain.map(|name| catalogue::table_raft_groups(&[&name]))
+            let persisted_tables =
+                response.table().map(|tables| memory::loaded_stream_tables(tables).1);
+            let safe_name = persisted_tables
+                .and_then(|names| names.into_iter().find(|name| memory::is_script_safe(name)));
+            safe_name.map(|name| catalogue::table_raft_groups(&[&name]))
         } else if function.name == GET_CLUSTER_DFS_DATABASES.name {
-            let paths = answer.vector().map(Vector::to_strings).unwrap_or_default();
-            let plain = paths.iter().find(|path| features::is_script_safe(path));
-            plain.map(|path| catalogue::database_engines(&[path]))
+            let paths = response.vector().map(Vector::to_strings).unwrap_or_default();
+            let safe_path = paths.iter().find(|path| features::is_script_safe(path));
+            safe_path.map(|path| catalogue::database_engines(&[path]))
         } else {
-            let is_there = function.name == EXISTS_TABLE.name && answer.boolean() == Some(true);
-            is_there.then(|| catalogue::count_first_partition(OWN_DATABASE, OWN_TABLE))
+            let has_table = function.name == EXISTS_TABLE.name && response.boolean() == Some(true);
+            has_table.then(|| catalogue::count_first_partition(OWN_DATABASE, OWN_TABLE))
         };
+
         match script {
             Some(script) => self.check_script(&script).await,
             None => Vec::new(),
@@ -271,10 +285,12 @@ impl ApiChecker<'_> {
     }
 
     async fn check_script(&self, script: &Script) -> Vec<ApiCheckResult> {
-        let answer =
-            self.pool.run_script(self.spec, script, &CallOptions::normal(self.call.deadline)).await;
-        let called = catalogue::functions().filter(|it| script.calls().contains(&it.name));
-        called.map(|function| ApiCheckResult::new(self.spec, function, &answer)).collect()
+        let response = self
+            .pool
+            .run_script(self.spec, script, &CallOptions::normal(self.options.deadline))
+            .await;
+        let functions = catalogue::functions().filter(|it| script.calls().contains(&it.name));
+        functions.map(|function| ApiCheckResult::new(self.spec, function, &response)).collect()
     }
 }
 
@@ -282,7 +298,7 @@ impl ApiChecker<'_> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AccountCheck {
     /// The nodes that were queried; empty if no controller responds, and then nothing is verified.
-    pub asked: Vec<NodeAlias>,
+    pub queried_nodes: Vec<NodeAlias>,
     /// Why controllers did not answer.
     pub silent: Vec<String>,
     /// Refused logins and missing privileges.
@@ -290,53 +306,69 @@ pub struct AccountCheck {
 }
 
 impl Prober {
-    /// Checks both accounts on a controller and on one of this host's data nodes, with every query that a rollout will
-    /// make. Changes nothing.
+    /// Checks both accounts on a controller and on one of this host's data nodes, with every query
+    /// that a rollout will make. Changes nothing.
     pub async fn check_accounts(&self) -> AccountCheck {
         let inner = Arc::clone(&self.0);
         let credentials = inner.pool.credentials();
         credentials.refresh();
-        let call = CallOptions::urgent(inner.options.probe);
-        let (all, own) = (self.nodes().await, self.local_nodes().await);
-        let is = |role| move |node: &&NodeSpec| node.role == role;
+        let options = CallOptions::urgent(inner.options.probe);
+
+        let nodes = self.nodes().await;
+        let local_nodes = self.local_nodes().await;
+        let has_role = |role| move |node: &&NodeSpec| node.role == role;
         // This host's own controller first: there is no network in between.
-        let own_controllers = own.iter().filter(is(NodeRole::Controller));
-        let controllers = own_controllers.chain(all.iter().filter(is(NodeRole::Controller)));
-        let (mut silent, mut asked) = (Vec::new(), Vec::new());
+        let local_controllers = local_nodes.iter().filter(has_role(NodeRole::Controller));
+        let controllers =
+            local_controllers.chain(nodes.iter().filter(has_role(NodeRole::Controller)));
+
+        let mut errors = Vec::new();
+        let mut targets = Vec::new();
         for controller in controllers {
-            let answer =
-                inner.pool.query_as(controller, Account::Guest, &VERSION, &[], &call).await;
-            match answer {
+            let response =
+                inner.pool.query_as(controller, Account::Guest, &VERSION, &[], &options).await;
+            match response {
                 Ok(_) => {
-                    asked.push(controller.clone());
+                    targets.push(controller.clone());
                     break;
                 }
-                Err(error) => silent.push(format!("`{}`: {}", controller.alias, error.describe())),
+                Err(error) => errors.push(format!("`{}`: {}", controller.alias, error.describe())),
             }
         }
-        let Some(mut controller) = asked.first().cloned() else {
-            silent.dedup();
-            return AccountCheck { asked: Vec::new(), silent, problems: credentials.problems() };
+        let Some(mut controller) = targets.first().cloned() else {
+            errors.dedup();
+            return AccountCheck {
+                queried_nodes: Vec::new(),
+                silent: errors,
+                problems: credentials.problems(),
+            };
         };
+
         // One refusal is enough: DolphinDB locks an account after five.
-        let mut first =
-            inner.pool.query_as(&controller, Account::Operate, &VERSION, &[], &call).await;
-        if first.as_ref().is_err_and(is_redirect)
+        let mut login_result =
+            inner.pool.query_as(&controller, Account::Operate, &VERSION, &[], &options).await;
+        if login_result.as_ref().is_err_and(is_redirect)
             && let Ok(leader) = self.find_leader().await
         {
-            first = inner.pool.query_as(&leader, Account::Operate, &VERSION, &[], &call).await;
-            (asked, controller) = (vec![leader.clone()], leader);
+            login_result =
+                inner.pool.query_as(&leader, Account::Operate, &VERSION, &[], &options).await;
+            (targets, controller) = (vec![leader.clone()], leader);
         }
-        if matches!(first, Err(QueryError::Login(_) | QueryError::Call(Error::Refused { .. }))) {
-            let (asked, problems) = (vec![controller.alias], credentials.problems());
-            return AccountCheck { asked, silent, problems };
+        if matches!(
+            login_result,
+            Err(QueryError::Login(_) | QueryError::Call(Error::Refused { .. }))
+        ) {
+            let aliases = vec![controller.alias];
+            let problems = credentials.problems();
+            return AccountCheck { queried_nodes: aliases, silent: errors, problems };
         }
-        asked.extend(own.iter().find(is(NodeRole::DataNode)).cloned());
-        self.check_api(&asked, None, &[]).await;
+
+        targets.extend(local_nodes.iter().find(has_role(NodeRole::DataNode)).cloned());
+        self.check_api(&targets, None, &[]).await;
         let file = &inner.installation.credentials_file;
-        let mut problems = node::missing_rights(&inner.pool, &controller, &call, file).await;
+        let mut problems = node::missing_rights(&inner.pool, &controller, &options, file).await;
         problems.extend(credentials.problems());
-        let asked = asked.into_iter().map(|node| node.alias).collect();
-        AccountCheck { asked, silent, problems }
+        let aliases = targets.into_iter().map(|node| node.alias).collect();
+        AccountCheck { queried_nodes: aliases, silent: errors, problems }
     }
 }

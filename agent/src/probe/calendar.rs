@@ -18,23 +18,27 @@ use crate::{
 const NODES_MAX: usize = 3;
 
 impl Prober {
-    /// Queries the first data node that responds, this host's own first. No upgrade depends on the result.
+    /// Queries the first data node that responds, this host's own first. No upgrade depends on the
+    /// result.
     pub async fn trading_days(&self, market: &str) -> Observed<BTreeSet<String>> {
         self.0.pool.credentials().refresh();
         let local = self.0.probe_local().await;
         let topology = self.topology(&local).await;
-        let is_own = |spec: &NodeSpec| topology.own.iter().any(|own| own.alias == spec.alias);
-        let data_nodes = topology.all.iter().filter(|spec| spec.role == NodeRole::DataNode);
+        let is_local =
+            |spec: &NodeSpec| topology.local_nodes.iter().any(|node| node.alias == spec.alias);
+        let data_nodes = topology.nodes.iter().filter(|spec| spec.role == NodeRole::DataNode);
         let mut nodes: Vec<&NodeSpec> = data_nodes.collect();
-        nodes.sort_by_key(|spec| !is_own(spec));
-        let (arguments, call) = ([Value::text(market)], CallOptions::normal(self.0.options.probe));
-        let mut why = "the cluster's data nodes are unknown".to_owned();
+        nodes.sort_by_key(|spec| !is_local(spec));
+
+        let arguments = [Value::text(market)];
+        let options = CallOptions::normal(self.0.options.probe);
+        let mut last_error = "the cluster's data nodes are unknown".to_owned();
         for spec in nodes.into_iter().take(NODES_MAX) {
-            let answer = self.0.pool.query(spec, &GET_MARKET_CALENDAR, &arguments, &call).await;
-            let error = match answer {
-                Ok(answer) => {
+            let result = self.0.pool.query(spec, &GET_MARKET_CALENDAR, &arguments, &options).await;
+            let error = match result {
+                Ok(response) => {
                     let days =
-                        answer.vector().map(|days| nearby_days(days, jiff::Zoned::now().date()));
+                        response.vector().map(|days| nearby_days(days, jiff::Zoned::now().date()));
                     return days.filter(|days| !days.is_empty()).map_or_else(
                         || Observed::Unknown("it knows no trading day of this year".to_owned()),
                         Observed::Known,
@@ -42,7 +46,8 @@ impl Prober {
                 }
                 Err(error) => error,
             };
-            why = describe_error(&error);
+
+            last_error = describe_error(&error);
             if error.call_error().is_some_and(Error::is_permission_denied) {
                 // Reported as a problem of this host, the missing right would block upgrades.
                 let credentials = self.0.pool.credentials();
@@ -52,7 +57,7 @@ impl Prober {
                 break;
             }
         }
-        Observed::Unknown(why)
+        Observed::Unknown(last_error)
     }
 }
 
@@ -68,13 +73,13 @@ fn describe_error(error: &QueryError) -> String {
     }
 }
 
-/// Selects the days from last December to the end of next year. The range is the same all year, and starts before any
-/// holiday that is not over yet.
+/// Selects the days from last December to the end of next year. The range is the same all year, and
+/// starts before any holiday that is not over yet.
 pub(super) fn nearby_days(days: &Vector, today: Date) -> BTreeSet<String> {
-    let near = date(today.year() - 1, 12, 1)..=date(today.year() + 1, 12, 31);
-    let days = (0..days.len()).filter_map(|at| {
-        let since_1970 = jiff::Span::new().try_days(days.integer(at)?).ok()?;
+    let range = date(today.year() - 1, 12, 1)..=date(today.year() + 1, 12, 31);
+    let days = (0..days.len()).filter_map(|index| {
+        let since_1970 = jiff::Span::new().try_days(days.integer(index)?).ok()?;
         date(1970, 1, 1).checked_add(since_1970).ok()
     });
-    days.filter(|day| near.contains(day)).map(|day| day.to_string()).collect()
+    days.filter(|day| range.contains(day)).map(|day| day.to_string()).collect()
 }

@@ -22,14 +22,16 @@ pub(crate) fn own_database(engine: &str) -> Option<String> {
 
 /// Validates the names of a site's table, because they are interpolated into scripts.
 pub(crate) fn validate_site_table(database: &str, table: &str) -> Result<(), String> {
-    let good = |text: &str, others: &str| {
-        !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || others.contains(c))
+    let is_valid = |text: &str, punctuation: &str| {
+        !text.is_empty()
+            && text.chars().all(|c| c.is_ascii_alphanumeric() || punctuation.contains(c))
     };
     let path = database.strip_prefix("dfs://").unwrap_or_default();
-    if good(path, "_-./") && good(table, "_") {
+    if is_valid(path, "_-./") && is_valid(table, "_") {
         return Ok(());
     }
     Err(format!(
-        "`{database}` and `{table}` are not a database `dfs://…` and a table whose names are letters, digits and `_`"
+        "`{database}` and `{table}` are not a database `dfs://…` and a table whose names are \
+         letters, digits and `_`"
     ))
 }

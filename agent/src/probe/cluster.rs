@@ -1,5 +1,7 @@
 //! Probes the whole cluster from this host.
 
+mod votes;
+
 use std::{
     collections::BTreeMap,
     sync::Arc,
@@ -49,68 +51,74 @@ pub struct LiveSettings {
 const RECOVERY_WAIT_FLOOR_MS: u64 = 60_000;
 /// Above this fraction of its memory in use, the leader is not queried for its chunk table.
 const LEADER_MEMORY_MAX: f64 = 0.8;
-/// How long a probe waits for a scan. A slower scan is reported by the first probe after it finishes.
+/// How long a probe waits for a scan. A slower scan is reported by the first probe after it
+/// finishes.
 const SCAN_WAIT: Duration = Duration::from_secs(10);
 /// The same for a guard, whose permit is fresh for five seconds.
 const GUARD_SCAN_WAIT: Duration = Duration::from_secs(2);
-/// How long the live `cluster.cfg` is cached. Each read makes the controller reload its configuration and write a line
-/// to its audit log.
+/// How long the live `cluster.cfg` is cached. Each read makes the controller reload its
+/// configuration and write a line to its audit log.
 const CFG_AGE_MAX: Duration = Duration::from_secs(120);
 
 impl Prober {
-    /// Probes the whole cluster: each controller's view of who leads, the leader's view of all nodes, and each node
-    /// directly. With `chunks` it also scans the chunks if the cooldown allows; the result has its age. The scan
-    /// compares the chunks with the baseline `list`, if given.
+    /// Probes the whole cluster: each controller's view of who leads, the leader's view of all
+    /// nodes, and each node directly. With `with_chunks` it also scans the chunks if the
+    /// cooldown allows; the result has its age. The scan compares the chunks with the baseline
+    /// `baseline`, if given.
     pub async fn cluster_facts(
         &self,
-        chunks: bool,
-        list: Option<&BaselineRequest>,
+        with_chunks: bool,
+        baseline: Option<&BaselineRequest>,
     ) -> ClusterFacts {
-        let facts = self.probe_cluster(chunks, list, SCAN_WAIT, CFG_AGE_MAX).await;
+        let facts = self.probe_cluster(with_chunks, baseline, SCAN_WAIT, CFG_AGE_MAX).await;
         self.with_progress(facts).await
     }
 
     pub(super) async fn probe_cluster(
         &self,
-        chunks: bool,
-        list: Option<&BaselineRequest>,
+        with_chunks: bool,
+        baseline: Option<&BaselineRequest>,
         scan_wait: Duration,
         cfg_age: Duration,
     ) -> ClusterFacts {
-        let _turn = self.0.cluster_turn.lock().await;
+        let _guard = self.0.cluster_probe_lock.lock().await;
         let local = self.0.probe_local().await;
         let topology = self.topology(&local).await;
-        let controllers = filter_controllers(&topology.all);
+        let controllers = filter_controllers(&topology.nodes);
         let votes = self.collect_votes(&controllers).await;
         let mut leader = votes.leader(controllers.len());
-        let mut from = self.query_leader(&leader, &topology.all, &local.configured, cfg_age).await;
+        let mut view =
+            self.query_leader(&leader, &topology.nodes, &local.configured, cfg_age).await;
 
         // The live configuration may have more controllers than this host's file.
-        if let Observed::Known(listed) = &from.listed {
-            let live = filter_controllers(listed).len();
-            if live > controllers.len() {
-                leader = votes.leader(live);
+        if let Observed::Known(listed) = &view.listed {
+            let live_count = filter_controllers(listed).len();
+            if live_count > controllers.len() {
+                leader = votes.leader(live_count);
                 if let Observed::Unknown(why) = &leader {
-                    from = LeaderView::unknown(why);
+                    view = LeaderView::unknown(why);
                 }
             }
         }
-        let nodes = match merge_node_lists(&from) {
+
+        let nodes = match merge_node_lists(&view) {
             Observed::Known(nodes) => {
-                Observed::Known(with_memory(self.probe_nodes(nodes).await, &from))
+                Observed::Known(with_memory(self.probe_nodes(nodes).await, &view))
             }
             Observed::Unknown(why) => Observed::Unknown(why),
         };
         let chunks = match (&leader, &nodes) {
-            (Observed::Known(alias), Observed::Known(nodes)) if chunks => {
-                self.scan_chunks(alias, nodes, &from, list, scan_wait).await
+            (Observed::Known(alias), Observed::Known(nodes)) if with_chunks => {
+                self.scan_chunks(alias, nodes, &view, baseline, scan_wait).await
             }
             _ => self.0.scanner.cached_facts(),
         };
+
         // A caller that is about to stop a node has time only for the essentials.
         let may_wait = !cfg_age.is_zero();
-        let uses = self.features_in_use(&from.raft_groups, &from.replicates, may_wait).await;
-        let floor = |wait: &u64| if *wait == 0 { 0 } else { (*wait).max(RECOVERY_WAIT_FLOOR_MS) };
+        let uses = self.features_in_use(&view.raft_groups, &view.replicates, may_wait).await;
+        let apply_floor =
+            |wait: &u64| if *wait == 0 { 0 } else { (*wait).max(RECOVERY_WAIT_FLOOR_MS) };
         ClusterFacts {
             cluster: self.0.installation.cluster.clone(),
             seen_from: self.0.host.clone(),
@@ -124,44 +132,46 @@ impl Prober {
                 .filter_map(|(spec, vote)| Some((spec.alias.clone(), vote.as_ref().ok()?.clone())))
                 .collect(),
             nodes,
-            replication_factor: narrow_to_u32(&from.factor),
-            zones: from.zones,
-            reliability_level: narrow_to_u32(&from.reliability),
-            recovery_wait_ms: match &from.recovery_wait {
-                Observed::Known(wait) => Observed::Known(floor(wait)),
+            replication_factor: narrow_to_u32(&view.factor),
+            zones: view.zones,
+            reliability_level: narrow_to_u32(&view.reliability),
+            recovery_wait_ms: match &view.recovery_wait {
+                Observed::Known(wait) => Observed::Known(apply_floor(wait)),
                 Observed::Unknown(why) => Observed::Unknown(why.clone()),
             },
-            restart_interval_s: from.restart_interval,
-            election_tick: from.election_tick,
+            restart_interval_s: view.restart_interval,
+            election_tick: view.election_tick,
             chunks,
-            recovery_tasks: from.recovery_tasks,
-            copies_to: from.copies_to,
-            raft_groups: from.raft_groups,
+            recovery_tasks: view.recovery_tasks,
+            copies_to: view.copies_to,
+            raft_groups: view.raft_groups,
             group_progress: None,
-            settings: from.settings,
+            settings: view.settings,
             uses,
             reads: None,
             pipelines: grayfin_types::pipelines::PipelineFacts::default(),
         }
     }
 
-    /// Fresh facts from this host to evaluate S4 on: like [`Self::cluster_facts`] with chunks. Every node that is
-    /// counted on has just been probed directly. Must finish while a permit is still fresh, so if the scan takes more
-    /// than two seconds, the last one is reported with its age.
+    /// Fresh facts from this host to evaluate S4 on: like [`Self::cluster_facts`] with chunks.
+    /// Every node that is counted on has just been probed directly. Must finish while a permit
+    /// is still fresh, so if the scan takes more than two seconds, the last one is reported
+    /// with its age.
     pub async fn guard_facts(&self) -> ClusterFacts {
         self.probe_cluster(true, None, GUARD_SCAN_WAIT, Duration::ZERO).await
     }
 
     /// Probes every node directly.
     async fn probe_nodes(&self, nodes: Vec<(NodeSpec, Option<bool>)>) -> Vec<ClusterNode> {
-        let asked = self.fan_out(nodes, |prober, (spec, up)| async move {
-            let answer = prober.query_node(&spec).await;
-            let answers = node_readiness(&answer, up);
-            // Versions before 2.00.7 list only the leading controller: for the others, their own responses count.
+        let probes = self.fan_out(nodes, |prober, (spec, up)| async move {
+            let response = prober.query_node(&spec).await;
+            let answers = node_readiness(&response, up);
+            // Versions before 2.00.7 list only the leading controller: for the others, their own
+            // responses count.
             let up = up.unwrap_or_else(|| answers == Observed::Known(true));
-            ClusterNode { up, answers, version: answer.version, spec, memory: None }
+            ClusterNode { up, answers, version: response.version, spec, memory: None }
         });
-        asked.await
+        probes.await
     }
 
     /// Scans the chunks, unless the leader must be spared.
@@ -169,8 +179,8 @@ impl Prober {
         &self,
         leader: &NodeAlias,
         nodes: &[ClusterNode],
-        from: &LeaderView,
-        list: Option<&BaselineRequest>,
+        view: &LeaderView,
+        baseline: Option<&BaselineRequest>,
         wait: Duration,
     ) -> Observed<ChunkFacts> {
         let Some(spec) = nodes.iter().map(|node| &node.spec).find(|spec| spec.alias == *leader)
@@ -179,25 +189,27 @@ impl Prober {
                 "the leader `{leader}` is not in its own list of nodes"
             ));
         };
-        let row = from.nodes.known().and_then(|rows| rows.iter().find(|r| r.spec.alias == *leader));
-        if let Some(turn) = self.0.scanner.try_begin() {
-            let wanted = ScanInput {
+
+        let row = view.nodes.known().and_then(|rows| rows.iter().find(|r| r.spec.alias == *leader));
+        if let Some(permit) = self.0.scanner.try_begin() {
+            let input = ScanInput {
                 leader: spec.clone(),
-                factor: narrow_to_u32(&from.factor).known().copied(),
+                factor: narrow_to_u32(&view.factor).known().copied(),
                 nodes: nodes.iter().map(|node| node.spec.clone()).collect(),
                 up: nodes
                     .iter()
                     .filter(|node| is_live_data_node(node))
                     .map(alias_and_address)
                     .collect(),
-                list: list.cloned(),
+                list: baseline.cloned(),
                 lists: self.0.state_dir.join("chunks").join(self.0.installation.cluster.as_str()),
                 spare: row.and_then(memory_pressure),
                 deadline: self.0.options.scan,
             };
             let inner = Arc::clone(&self.0);
-            tokio::spawn(async move { inner.scanner.run(turn, &inner.pool, &wanted).await });
+            tokio::spawn(async move { inner.scanner.run(permit, &inner.pool, &input).await });
         }
+
         self.0.scanner.wait(wait).await;
         self.0.scanner.cached_facts()
     }
@@ -238,8 +250,8 @@ fn memory_pressure(row: &PerfRow) -> Option<String> {
     let (used, max) = (row.memory_used?, row.memory_max.filter(|max| *max > 0.0)?);
     (used > max * LEADER_MEMORY_MAX).then(|| {
         format!(
-            "no chunk scan: `{}` uses {:.0} % of its memory, more than {:.0} %; raise its limit with \
-             `setMaxMemSize`",
+            "no chunk scan: `{}` uses {:.0} % of its memory, more than {:.0} %; raise its limit \
+             with `setMaxMemSize`",
             row.spec.alias,
             used / max * 100.0,
             LEADER_MEMORY_MAX * 100.0
@@ -247,11 +259,11 @@ fn memory_pressure(row: &PerfRow) -> Option<String> {
     })
 }
 
-/// Whether a node can be counted on: it responds, and does not report that it is not ready. If its readiness cannot be
-/// read, it is enough that the leader counts it as `up`.
-fn node_readiness(answer: &NodeResponse, up: Option<bool>) -> Observed<bool> {
-    match &answer.ready {
-        Observed::Unknown(_) if answer.answered && up == Some(true) => Observed::Known(true),
+/// Whether a node can be counted on: it responds, and does not report that it is not ready. If its
+/// readiness cannot be read, it is enough that the leader counts it as `up`.
+fn node_readiness(response: &NodeResponse, up: Option<bool>) -> Observed<bool> {
+    match &response.ready {
+        Observed::Unknown(_) if response.answered && up == Some(true) => Observed::Known(true),
         ready @ (Observed::Known(_) | Observed::Unknown(_)) => ready.clone(),
     }
 }
@@ -291,14 +303,14 @@ async fn query_nodes(
     lease: &mut PooledConnection<'_>,
     call: &CallOptions,
 ) -> Result<ConfiguredNodes, String> {
-    let answer = lease.call_function(&GET_CLUSTER_NODES_CFG, &[], call).await;
-    parse_nodes(&answer.map_err(|e| error_chain(&e))?)
+    let response = lease.call_function(&GET_CLUSTER_NODES_CFG, &[], call).await;
+    parse_nodes(&response.map_err(|e| error_chain(&e))?)
 }
 
-pub(super) fn parse_nodes(answer: &Value) -> Result<ConfiguredNodes, String> {
-    let lines = answer.vector().map(Vector::to_strings).unwrap_or_default();
+pub(super) fn parse_nodes(response: &Value) -> Result<ConfiguredNodes, String> {
+    let lines = response.vector().map(Vector::to_strings).unwrap_or_default();
     let lines = lines.iter().map(String::as_str);
-    ConfiguredNodes::from_lines("getClusterNodesCfg()", lines).map_err(|bad| bad.to_string())
+    ConfiguredNodes::from_lines("getClusterNodesCfg()", lines).map_err(|error| error.to_string())
 }
 
 /// Queries the live `cluster.cfg`. The inner error says why the response cannot be used.
@@ -306,67 +318,72 @@ async fn query_cluster_cfg(
     lease: &mut PooledConnection<'_>,
     call: &CallOptions,
 ) -> Result<Result<Properties, String>, String> {
-    let answer = match lease.call_function(&LOAD_CLUSTER_NODES_CONFIGS, &[], call).await {
-        Ok(answer) => answer,
+    let response = match lease.call_function(&LOAD_CLUSTER_NODES_CONFIGS, &[], call).await {
+        Ok(response) => response,
         Err(error) if error.is_unreadable() => return Ok(Err(error_chain(&error))),
         Err(error) => return Err(error_chain(&error)),
     };
-    let lines = answer.vector().map(Vector::to_strings).unwrap_or_default();
+    let lines = response.vector().map(Vector::to_strings).unwrap_or_default();
     let text: Vec<&str> =
         lines.iter().map(String::as_str).filter(|line| !line.trim().is_empty()).collect();
     Ok(parse_cluster_cfg(text.join("\n")))
 }
 
-/// Parses leniently, because the cluster runs even with lines that are not settings. A bad line is an error only if it
-/// may name a Raft group: then it is unknown what must stay up, and no host goes down.
+/// Parses leniently, because the cluster runs even with lines that are not settings. A bad line is
+/// an error only if it may name a Raft group: then it is unknown what must stay up, and no host
+/// goes down.
 fn parse_cluster_cfg(text: String) -> Result<Properties, String> {
     let text = DecodedText { text, guessed: false };
-    let (cfg, bad) = Properties::parse_lenient("loadClusterNodesConfigs()", &text);
-    let names_a_group = |bad: &&BadLine| {
-        let line = bad.line.and_then(|line| text.text.lines().nth(line.checked_sub(1)?));
+    let (cfg, bad_lines) = Properties::parse_lenient("loadClusterNodesConfigs()", &text);
+    let names_a_group = |bad_line: &&BadLine| {
+        let line = bad_line.line.and_then(|line| text.text.lines().nth(line.checked_sub(1)?));
         line.is_none_or(|line| line.to_ascii_lowercase().contains("raftgroup"))
     };
-    match bad.iter().find(names_a_group) {
-        Some(bad) => Err(bad.to_string()),
+    match bad_lines.iter().find(names_a_group) {
+        Some(bad_line) => Err(bad_line.to_string()),
         None => Ok(cfg),
     }
 }
 
-/// Queries every node's state. Call it only on the leader, never on several controllers concurrently: versions before
-/// 3.00.3.3 can hang then. `None` if the response cannot be parsed.
+/// Queries every node's state. Call it only on the leader, never on several controllers
+/// concurrently: versions before 3.00.3.3 can hang then. `None` if the response cannot be parsed.
 async fn query_perf(
     lease: &mut PooledConnection<'_>,
     call: &CallOptions,
-    known: &[NodeSpec],
+    specs: &[NodeSpec],
 ) -> Result<Option<Vec<PerfRow>>, String> {
-    let answer = match lease.call_function(&GET_CLUSTER_PERF, &[Value::bool(true)], call).await {
-        Ok(answer) => answer,
+    let response = match lease.call_function(&GET_CLUSTER_PERF, &[Value::bool(true)], call).await {
+        Ok(response) => response,
         Err(error) if matches!(error, Error::Form { .. }) || error.is_unknown_function() => {
             return Ok(None);
         }
         Err(error) => return Err(error_chain(&error)),
     };
-    let table = answer.table().ok_or("`getClusterPerf` answered no table")?;
-    // A row that cannot be read is a new kind of node, or a configured one that then counts as down.
-    let row = |at| parse_perf_row(table, at, known).inspect_err(|why| tracing::debug!(why)).ok();
-    Ok(Some((0..table.rows).filter_map(row).collect()))
+
+    let table = response.table().ok_or("`getClusterPerf` answered no table")?;
+    // A row that cannot be read is a new kind of node, or a configured one that then counts as
+    // down.
+    let parse_row =
+        |row| parse_perf_row(table, row, specs).inspect_err(|why| tracing::debug!(why)).ok();
+    Ok(Some((0..table.rows).filter_map(parse_row).collect()))
 }
 
 /// If the row's `mode` is unknown, the node's role comes from the configuration.
 pub(super) fn parse_perf_row(
     table: &Table,
-    at: usize,
-    known: &[NodeSpec],
+    row: usize,
+    specs: &[NodeSpec],
 ) -> Result<PerfRow, String> {
     let column = |name: &str| table.column(name);
-    let missing = |name: &str| format!("row {at} of `getClusterPerf` has no good `{name}`");
+    let missing = |name: &str| format!("row {row} of `getClusterPerf` has no good `{name}`");
     let text = |name: &str| {
-        let found = column(name).and_then(|c| c.text_at(at)).map(std::borrow::Cow::into_owned);
-        found.filter(|text| !text.is_empty())
+        let cell = column(name).and_then(|c| c.text_at(row)).map(std::borrow::Cow::into_owned);
+        cell.filter(|text| !text.is_empty())
     };
-    let integer = |name: &str| column(name).and_then(|c| c.integer(at));
+    let integer = |name: &str| column(name).and_then(|c| c.integer(row));
+
     let alias = text("name").ok_or_else(|| missing("name"))?;
-    let configured = known.iter().find(|spec| spec.alias.as_str() == alias);
+    let configured = specs.iter().find(|spec| spec.alias.as_str() == alias);
     let role = match integer("mode") {
         Some(0) => NodeRole::DataNode,
         Some(1) => NodeRole::DdbAgent,
@@ -374,6 +391,7 @@ pub(super) fn parse_perf_row(
         Some(4) => NodeRole::ComputeNode,
         Some(_) | None => configured.ok_or_else(|| missing("mode"))?.role,
     };
+
     Ok(PerfRow {
         spec: NodeSpec {
             alias: NodeAlias::new(alias).map_err(|_| missing("name"))?,
@@ -382,16 +400,16 @@ pub(super) fn parse_perf_row(
             port: integer("port").and_then(|p| p.try_into().ok()).ok_or_else(|| missing("port"))?,
             compute_group: text("computeGroup").unwrap_or_default(),
         },
-        up: column("state").and_then(|c| c.boolean(at)) == Some(true),
-        memory_used: column("memoryUsed").and_then(|c| c.number(at)),
+        up: column("state").and_then(|c| c.boolean(row)) == Some(true),
+        memory_used: column("memoryUsed").and_then(|c| c.number(row)),
         // In GiB, unlike `memoryUsed`.
-        memory_max: column("maxMemSize").and_then(|c| c.number(at)).map(|gib| gib * GIB),
+        memory_max: column("maxMemSize").and_then(|c| c.number(row)).map(|gib| gib * GIB),
         zone: text("zone").unwrap_or_default(),
     })
 }
 
-/// Queries the leader for a setting's running value. Null means that the key is unset or hidden from the account; if
-/// this host's file sets it, it is hidden.
+/// Queries the leader for a setting's running value. Null means that the key is unset or hidden
+/// from the account; if this host's file sets it, it is hidden.
 async fn query_setting(
     lease: &mut PooledConnection<'_>,
     call: &CallOptions,
@@ -399,21 +417,22 @@ async fn query_setting(
     file: &Properties,
     default: u64,
 ) -> Observed<u64> {
-    let answer = lease.call_function(&GET_SETTING, &[Value::text(key)], call).await;
-    parse_setting(answer.map_err(QueryError::Call), key, file, default)
+    let response = lease.call_function(&GET_SETTING, &[Value::text(key)], call).await;
+    parse_setting(response.map_err(QueryError::Call), key, file, default)
 }
 
 fn parse_setting(
-    answer: Result<Value, QueryError>,
+    response: Result<Value, QueryError>,
     key: &str,
     file: &Properties,
     default: u64,
 ) -> Observed<u64> {
-    match answer {
+    match response {
         Ok(value) if value.is_null() => match file.get(key) {
             None => Observed::Known(default),
             Some(text) => Observed::Unknown(format!(
-                "`controller.cfg` has `{key}={text}`, but the leading controller does not tell the running value"
+                "`controller.cfg` has `{key}={text}`, but the leading controller does not tell \
+                 the running value"
             )),
         },
         Ok(value) => {
@@ -427,19 +446,21 @@ fn parse_setting(
     }
 }
 
-/// The election tick only lengthens a wait. If the leader does not report it, this host's file or the default will do.
+/// The election tick only lengthens a wait. If the leader does not report it, this host's file or
+/// the default will do.
 async fn query_election_tick(
     lease: &mut PooledConnection<'_>,
     call: &CallOptions,
     file: &Properties,
 ) -> u64 {
-    let told = query_setting(lease, call, ELECTION_TICK, file, DEFAULT_ELECTION_TICK).await;
+    let running_value =
+        query_setting(lease, call, ELECTION_TICK, file, DEFAULT_ELECTION_TICK).await;
     let configured = || file.get(ELECTION_TICK)?.parse().ok();
-    told.known().copied().or_else(configured).unwrap_or(DEFAULT_ELECTION_TICK)
+    running_value.known().copied().or_else(configured).unwrap_or(DEFAULT_ELECTION_TICK)
 }
 
-/// Queries the zones of the data nodes, each with its replication factor; empty if no data node is in a zone. Every
-/// zone must have a factor, so a missing one is an error.
+/// Queries the zones of the data nodes, each with its replication factor; empty if no data node is
+/// in a zone. Every zone must have a factor, so a missing one is an error.
 async fn query_zones(
     lease: &mut PooledConnection<'_>,
     call: &CallOptions,
@@ -453,10 +474,12 @@ async fn query_zones(
     if members.keys().all(|zone| zone.is_empty()) {
         return Ok(Vec::new());
     }
+
     let mut zones = Vec::new();
     for (name, data_nodes) in members {
         let key = if name.is_empty() { FACTOR.to_owned() } else { format!("{name}.{FACTOR}") };
-        // The manual does not say whether a zone's own key can be queried; this host's controller has the same value.
+        // The manual does not say whether a zone's own key can be queried; this host's controller
+        // has the same value.
         let factor = match query_setting(lease, call, &key, file, 0).await {
             Observed::Known(0) => {
                 Err(format!("`{key}` is not set, though data nodes are in that zone"))
@@ -471,7 +494,8 @@ async fn query_zones(
 }
 
 impl Prober {
-    /// The settings that the controllers would start data and compute nodes with now. Bypasses the cache.
+    /// The settings that the controllers would start data and compute nodes with now. Bypasses the
+    /// cache.
     pub(super) async fn live_settings(&self) -> Result<LiveSettings, String> {
         let (cfg, _) = self.fetch_live_cfg().await?;
         Ok(LiveSettings { groups: parse_raft_groups(&cfg)?, pairs: cfg.pairs() })
@@ -486,13 +510,15 @@ impl Prober {
     }
 
     async fn fetch_live_cfg(&self) -> Result<(Properties, bool), String> {
-        let (leader, limit) = (self.find_leader().await?, self.0.options.probe);
-        let lease = self.0.pool.checkout(&leader, Account::Probe, limit).await;
+        let leader = self.find_leader().await?;
+        let timeout = self.0.options.probe;
+        let lease = self.0.pool.checkout(&leader, Account::Probe, timeout).await;
         let mut lease = lease.map_err(|error| error.describe())?;
-        self.live_cfg(&mut lease, &CallOptions::urgent(limit)).await
+        self.live_cfg(&mut lease, &CallOptions::urgent(timeout)).await
     }
 
-    /// The live `cluster.cfg` or its fallback, and whether it is valid for all settings and not just the Raft groups.
+    /// The live `cluster.cfg` or its fallback, and whether it is valid for all settings and not
+    /// just the Raft groups.
     async fn live_cfg(
         &self,
         lease: &mut PooledConnection<'_>,
@@ -502,48 +528,57 @@ impl Prober {
             Ok(cfg) => return Ok((cfg, true)),
             Err(why) => why,
         };
+
         let local = self.0.probe_local().await;
-        let (all, configured) = (self.topology(&local).await.all, &local.configured);
-        let cfg = self.config_from_nodes(&all, &configured.cluster_cfg).await;
+        let nodes = self.topology(&local).await.nodes;
+        let configured = &local.configured;
+        let cfg = self.config_from_nodes(&nodes, &configured.cluster_cfg).await;
         // A host without a controller has no such file, or the package's example.
-        Ok((cfg.map_err(|other| format!("{why}; {other}"))?, configured.controller.is_some()))
+        Ok((
+            cfg.map_err(|fallback_error| format!("{why}; {fallback_error}"))?,
+            configured.controller.is_some(),
+        ))
     }
 }
 
-/// Counts waiting and running recovery tasks, in total and by destination node. Only the terminal states are known by
-/// name in all versions (`Finished`, before 2.00.10 `Finish`; `Aborted`, before that `Abort`); any other counts as
-/// active.
+/// Counts waiting and running recovery tasks, in total and by destination node. Only the terminal
+/// states are known by name in all versions (`Finished`, before 2.00.10 `Finish`; `Aborted`, before
+/// that `Abort`); any other counts as active.
 ///
-/// There may be very many, so this is not an urgent call: a controller has one worker for those, and while that is busy
-/// it can consider nodes dead.
+/// There may be very many, so this is not an urgent call: a controller has one worker for those,
+/// and while that is busy it can consider nodes dead.
 async fn count_recovery_tasks(
     lease: &mut PooledConnection<'_>,
-    limit: Duration,
+    timeout: Duration,
 ) -> Result<(u64, Vec<(NodeAlias, u64)>), String> {
-    let answer = lease.run_script(&catalogue::recovery_tasks(), &CallOptions::normal(limit)).await;
-    let answer = answer.map_err(|e| error_chain(&e))?;
-    let table = answer.table().ok_or("`getRecoveryTaskStatus` answered no table")?;
-    let (mut open, mut to) = (0_u64, BTreeMap::new());
-    for at in 0..table.rows {
-        let status = table.column("Status").and_then(|c| c.text_at(at)).unwrap_or_default();
-        if ["Finished", "Finish", "Aborted", "Abort"].iter().any(|end| status == *end) {
+    let response =
+        lease.run_script(&catalogue::recovery_tasks(), &CallOptions::normal(timeout)).await;
+    let response = response.map_err(|e| error_chain(&e))?;
+    let table = response.table().ok_or("`getRecoveryTaskStatus` answered no table")?;
+
+    let mut active = 0_u64;
+    let mut by_destination = BTreeMap::new();
+    for row in 0..table.rows {
+        let status = table.column("Status").and_then(|c| c.text_at(row)).unwrap_or_default();
+        if ["Finished", "Finish", "Aborted", "Abort"].iter().any(|terminal| status == *terminal) {
             continue;
         }
-        let count = table.column("n").and_then(|c| c.integer(at));
+
+        let count = table.column("n").and_then(|c| c.integer(row));
         let count = count.and_then(|n| u64::try_from(n).ok());
         let count = count.ok_or("a row of `getRecoveryTaskStatus` has no count")?;
-        open += count;
-        let node = table.column("Dest").and_then(|c| c.text_at(at)).unwrap_or_default();
+        active += count;
+        let node = table.column("Dest").and_then(|c| c.text_at(row)).unwrap_or_default();
         // A task that has no node yet copies nowhere.
         if let Ok(node) = NodeAlias::new(node) {
-            *to.entry(node).or_default() += count;
+            *by_destination.entry(node).or_default() += count;
         }
     }
-    Ok((open, to.into_iter().collect()))
+    Ok((active, by_destination.into_iter().collect()))
 }
 
-/// Parses the data nodes' Raft groups from a configuration: `streamingRaftGroups=2:n1:n2:n3,3:n2:n3:n4`, and likewise
-/// for MVCC tables.
+/// Parses the data nodes' Raft groups from a configuration:
+/// `streamingRaftGroups=2:n1:n2:n3,3:n2:n3:n4`, and likewise for MVCC tables.
 fn parse_raft_groups(cfg: &Properties) -> Result<Vec<RaftGroup>, String> {
     let mut groups: Vec<RaftGroup> = Vec::new();
     for (kind, key) in GROUP_KEYS {
@@ -558,6 +593,7 @@ fn parse_raft_groups(cfg: &Properties) -> Result<Vec<RaftGroup>, String> {
             if members.is_empty() {
                 return Err(format!("`{key}={item}` names no member"));
             }
+
             let group = RaftGroup { kind: kind.to_owned(), id, members };
             if !groups.contains(&group) {
                 groups.push(group);
@@ -571,17 +607,17 @@ fn parse_raft_groups(cfg: &Properties) -> Result<Vec<RaftGroup>, String> {
 const DEFAULT_FACTOR: u64 = 2;
 /// After this time DolphinDB re-replicates the chunks of an offline node; never if it is 0.
 const RECOVERY_WAIT: &str = "dfsRecoveryWaitTime";
-/// The cached `cluster.cfg` expires after this long without a probe: somebody is starting afresh, perhaps after a
-/// change.
+/// The cached `cluster.cfg` expires after this long without a probe: somebody is starting afresh,
+/// perhaps after a change.
 const CFG_IDLE_MAX: Duration = Duration::from_secs(15);
 
 /// The cached live `cluster.cfg`.
 #[derive(Debug)]
 pub(super) struct ClusterCfg {
-    asked: Instant,
-    used: Instant,
+    fetched_at: Instant,
+    used_at: Instant,
     /// The cache key: the leader that was queried, and the digest of its node list.
-    sign: (NodeAlias, Option<String>),
+    cache_key: (NodeAlias, Option<String>),
     cfg: (Properties, bool),
 }
 
@@ -639,12 +675,12 @@ impl Prober {
     }
 
     async fn recovery_wait_ms(&self) -> Option<u64> {
-        let (leader, call) =
-            (self.find_leader().await.ok()?, CallOptions::urgent(self.0.options.probe));
+        let leader = self.find_leader().await.ok()?;
+        let call = CallOptions::urgent(self.0.options.probe);
         let key = [Value::text(RECOVERY_WAIT)];
-        let answer = self.0.pool.query(&leader, &GET_SETTING, &key, &call).await;
+        let response = self.0.pool.query(&leader, &GET_SETTING, &key, &call).await;
         let file = &self.0.probe_local().await.configured.controller_cfg;
-        parse_setting(answer, RECOVERY_WAIT, file, 0).known().copied()
+        parse_setting(response, RECOVERY_WAIT, file, 0).known().copied()
     }
 
     /// Runs the leader-only queries sequentially on one connection.
@@ -662,59 +698,66 @@ impl Prober {
         let Some(spec) = spec else {
             return LeaderView::unknown("the leader is not among the configured controllers");
         };
+
         // The leader has just responded on this connection.
         let lease = self.0.pool.checkout(spec, Account::Probe, self.0.options.probe).await;
         let mut lease = match lease {
             Ok(lease) => lease,
             Err(error) => return LeaderView::unknown(&error.describe()),
         };
+
         let call = CallOptions::urgent(self.0.options.probe);
         let file = &configured.controller_cfg;
-        let listed = query_nodes(&mut lease, &call).await;
-        let known = listed.as_ref().map_or(nodes, |listed| &listed.nodes);
-        let table = query_perf(&mut lease, &call, known).await;
+        let live_nodes = query_nodes(&mut lease, &call).await;
+        let specs = live_nodes.as_ref().map_or(nodes, |listed| &listed.nodes);
+        let table = query_perf(&mut lease, &call, specs).await;
         let lacks_table = table == Ok(None);
         let nodes = table.map(Option::unwrap_or_default);
-        let plain = query_setting(&mut lease, &call, FACTOR, file, DEFAULT_FACTOR).await;
+
+        let global_factor = query_setting(&mut lease, &call, FACTOR, file, DEFAULT_FACTOR).await;
         let rows = nodes.as_deref().unwrap_or_default();
-        let is_of_zone = |key: &str| key != FACTOR && key.ends_with(FACTOR);
+        let is_zone_factor = |key: &str| key != FACTOR && key.ends_with(FACTOR);
         let (factor, zones) = match query_zones(&mut lease, &call, rows, file).await {
             // Only the table shows which nodes are in which zone.
-            Ok(zones) if lacks_table && file.pairs().iter().any(|(key, _)| is_of_zone(key)) => {
+            Ok(zones) if lacks_table && file.pairs().iter().any(|(key, _)| is_zone_factor(key)) => {
                 (Observed::Unknown("`getClusterPerf` answered no table".to_owned()), zones)
             }
-            Ok(zones) if zones.is_empty() => (plain, zones),
+            Ok(zones) if zones.is_empty() => (global_factor, zones),
             Ok(zones) => {
                 (Observed::Known(zones.iter().map(|it| u64::from(it.replicas)).sum()), zones)
             }
             Err(why) => (Observed::Unknown(why), Vec::new()),
         };
+
         let reliability =
             query_setting(&mut lease, &call, "dfsReplicaReliabilityLevel", file, 0).await;
         let recovery_wait = query_setting(&mut lease, &call, RECOVERY_WAIT, file, 0).await;
         let (restart_interval, _) = self.restart_interval(spec, file).await;
         let election_tick = Observed::Known(query_election_tick(&mut lease, &call, file).await);
-        let digest = listed.as_ref().ok().and_then(|nodes| nodes.digest.known().cloned());
-        let sign = (spec.alias.clone(), digest);
-        let cfg = self.cached_cluster_cfg(&mut lease, &call, sign, cfg_age).await;
-        let whole = cfg.as_ref().map_err(Clone::clone).and_then(|(cfg, is_whole)| {
+
+        let digest = live_nodes.as_ref().ok().and_then(|nodes| nodes.digest.known().cloned());
+        let cache_key = (spec.alias.clone(), digest);
+        let cfg = self.cached_cluster_cfg(&mut lease, &call, cache_key, cfg_age).await;
+        let complete_cfg = cfg.as_ref().map_err(Clone::clone).and_then(|(cfg, is_complete)| {
             let why = || format!("`{LOAD_CLUSTER_NODES_CONFIGS}` has no readable answer");
-            is_whole.then_some(cfg).ok_or_else(why)
+            is_complete.then_some(cfg).ok_or_else(why)
         });
-        let settings = whole.clone().map(|cfg| environment::cluster_settings(cfg, known));
-        let replicates = to_observed(whole.map(features::has_cluster_replication));
+        let settings = complete_cfg.clone().map(|cfg| environment::cluster_settings(cfg, specs));
+        let replicates = to_observed(complete_cfg.map(features::has_cluster_replication));
+
         // Last: if a busy leader times out, losing the connection affects only this query.
         let (recovery_tasks, copies_to) =
             match count_recovery_tasks(&mut lease, call.deadline).await {
-                Ok((open, to)) => (Observed::Known(open), to),
+                Ok((active, by_destination)) => (Observed::Known(active), by_destination),
                 Err(why) => (Observed::Unknown(why), Vec::new()),
             };
+
         LeaderView {
             nodes: to_observed(nodes),
             lacks_table,
             listed: match lacks_table {
-                true => Observed::Known(known.to_vec()),
-                false => to_observed(listed.map(|nodes| nodes.nodes)),
+                true => Observed::Known(specs.to_vec()),
+                false => to_observed(live_nodes.map(|nodes| nodes.nodes)),
             },
             factor,
             zones,
@@ -730,14 +773,15 @@ impl Prober {
         }
     }
 
-    /// The effective restart interval, which only administrators may query; otherwise the configured one. Also returns
-    /// whether this version can change it.
+    /// The effective restart interval, which only administrators may query; otherwise the
+    /// configured one. Also returns whether this version can change it.
     pub(super) async fn restart_interval(
         &self,
         controller: &NodeSpec,
         file: &Properties,
     ) -> (Observed<u64>, bool) {
-        let (pool, call) = (&self.0.pool, CallOptions::urgent(self.0.options.probe));
+        let pool = &self.0.pool;
+        let call = CallOptions::urgent(self.0.options.probe);
         let is_missing = match pool
             .query(controller, &GET_DATANODE_RESTART_INTERVAL, &[], &call)
             .await
@@ -748,11 +792,12 @@ impl Prober {
             },
             Err(error) => error.call_error().is_some_and(Error::is_unknown_function),
         };
+
         let key = "datanodeRestartInterval";
-        let answer = pool
+        let response = pool
             .query_with_guest_fallback(controller, &GET_SETTING, &[Value::text(key)], &call)
             .await;
-        (parse_setting(answer, key, file, 0), !is_missing)
+        (parse_setting(response, key, file, 0), !is_missing)
     }
 
     /// The live `cluster.cfg`, from the cache if that is fresh.
@@ -760,32 +805,35 @@ impl Prober {
         &self,
         lease: &mut PooledConnection<'_>,
         call: &CallOptions,
-        sign: (NodeAlias, Option<String>),
-        age: Duration,
+        cache_key: (NodeAlias, Option<String>),
+        max_age: Duration,
     ) -> Result<(Properties, bool), String> {
-        if let Some(known) = &mut self.0.lock_cache().cluster_cfg
-            && known.sign == sign
-            && known.asked.elapsed() < age
-            && known.used.elapsed() < CFG_IDLE_MAX
+        if let Some(cached) = &mut self.0.lock_cache().cluster_cfg
+            && cached.cache_key == cache_key
+            && cached.fetched_at.elapsed() < max_age
+            && cached.used_at.elapsed() < CFG_IDLE_MAX
         {
-            known.used = Instant::now();
-            return Ok(known.cfg.clone());
+            cached.used_at = Instant::now();
+            return Ok(cached.cfg.clone());
         }
-        let asked = Instant::now();
+
+        let fetched_at = Instant::now();
         let cfg = self.live_cfg(lease, call).await?;
-        let used = Instant::now();
-        self.0.lock_cache().cluster_cfg = Some(ClusterCfg { asked, used, sign, cfg: cfg.clone() });
+        let used_at = Instant::now();
+        self.0.lock_cache().cluster_cfg =
+            Some(ClusterCfg { fetched_at, used_at, cache_key, cfg: cfg.clone() });
         Ok(cfg)
     }
 }
 
-/// Every node of the live list, with whether the leader counts it as up. Without a list, the leader's table is used.
-fn merge_node_lists(from: &LeaderView) -> Observed<Vec<(NodeSpec, Option<bool>)>> {
-    let rows = match &from.nodes {
+/// Every node of the live list, with whether the leader counts it as up. Without a list, the
+/// leader's table is used.
+fn merge_node_lists(view: &LeaderView) -> Observed<Vec<(NodeSpec, Option<bool>)>> {
+    let rows = match &view.nodes {
         Observed::Known(rows) => rows,
         Observed::Unknown(why) => return Observed::Unknown(why.clone()),
     };
-    let listed = match &from.listed {
+    let listed = match &view.listed {
         Observed::Known(listed) => listed,
         // A right may be missing for the list; that problem is reported separately.
         Observed::Unknown(_) => {
@@ -794,18 +842,20 @@ fn merge_node_lists(from: &LeaderView) -> Observed<Vec<(NodeSpec, Option<bool>)>
             );
         }
     };
-    let up = |spec: &NodeSpec| {
+
+    let is_up = |spec: &NodeSpec| {
         let row = rows.iter().find(|row| row.spec.alias == spec.alias).map(|row| row.up);
         // Only controllers may be left out by old versions; a node that is not in the table is
         // not up.
-        if spec.role == NodeRole::Controller || from.lacks_table {
+        if spec.role == NodeRole::Controller || view.lacks_table {
             row
         } else {
             Some(row.unwrap_or(false))
         }
     };
+
     let mut nodes: Vec<(NodeSpec, Option<bool>)> =
-        listed.iter().map(|spec| (spec.clone(), up(spec))).collect();
+        listed.iter().map(|spec| (spec.clone(), is_up(spec))).collect();
     for row in rows {
         if !listed.iter().any(|spec| spec.alias == row.spec.alias) {
             nodes.push((row.spec.clone(), Some(row.up)));
@@ -814,68 +864,20 @@ fn merge_node_lists(from: &LeaderView) -> Observed<Vec<(NodeSpec, Option<bool>)>
     Observed::Known(nodes)
 }
 
-/// The leader as reported by each controller.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Votes {
-    /// Each queried controller and its response.
-    pub(crate) all: Vec<(NodeSpec, Result<NodeAlias, String>)>,
-}
-
-impl Votes {
-    /// The alias that a majority of the configured controllers names.
-    pub(super) fn leader(&self, configured: usize) -> Observed<NodeAlias> {
-        let mut counts: BTreeMap<&NodeAlias, usize> = BTreeMap::new();
-        for (_, vote) in &self.all {
-            if let Ok(alias) = vote {
-                *counts.entry(alias).or_default() += 1;
-            }
-        }
-        let best = counts.iter().max_by_key(|(_, count)| **count);
-        if let Some((alias, count)) = best
-            && *count * 2 > configured
-        {
-            return Observed::Known((*alias).clone());
-        }
-        let said: Vec<String> = self
-            .all
-            .iter()
-            .map(|(spec, vote)| match vote {
-                Ok(alias) => format!("`{}` names `{alias}`", spec.alias),
-                Err(why) => format!("`{}`: {why}", spec.alias),
-            })
-            .collect();
-        Observed::Unknown(format!(
-            "no majority of the {configured} configured controllers names the same leader ({})",
-            said.join("; ")
-        ))
-    }
-}
-
 impl Prober {
-    /// Finds the leading controller: the one that a majority of the configured controllers names now.
+    /// Finds the leading controller: the one that a majority of the configured controllers names
+    /// now.
     pub async fn find_leader(&self) -> Result<NodeSpec, String> {
         let local = self.0.probe_local().await;
-        let controllers = filter_controllers(&self.topology(&local).await.all);
+        let controllers = filter_controllers(&self.topology(&local).await.nodes);
         let votes = self.collect_votes(&controllers).await;
         match votes.leader(controllers.len()) {
             Observed::Known(alias) => {
-                let found = controllers.into_iter().find(|spec| spec.alias == alias);
-                found.ok_or_else(|| format!("the leader `{alias}` is not configured here"))
+                let leader = controllers.into_iter().find(|spec| spec.alias == alias);
+                leader.ok_or_else(|| format!("the leader `{alias}` is not configured here"))
             }
             Observed::Unknown(why) => Err(why),
         }
-    }
-
-    /// Queries each controller directly for its current leader.
-    async fn collect_votes(&self, controllers: &[NodeSpec]) -> Votes {
-        let all = self.fan_out(controllers.to_vec(), |prober, spec| async move {
-            let limit = prober.0.options.probe * 2;
-            let vote = tokio::time::timeout(limit, prober.query_leader_alias(&spec)).await;
-            let vote = vote.unwrap_or_else(|_| Err("it did not answer in time".to_owned()));
-            (spec, vote)
-        });
-        let all = all.await;
-        Votes { all }
     }
 }
 

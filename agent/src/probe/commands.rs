@@ -1,5 +1,5 @@
-//! Commands that steps send to DolphinDB: start data nodes, flush caches. Each is sent once, on a fresh connection.
-//! Without a reply the outcome is reported as unknown, never guessed.
+//! Commands that steps send to DolphinDB: start data nodes, flush caches. Each is sent once, on a
+//! fresh connection. Without a reply the outcome is reported as unknown, never guessed.
 
 mod temporary_settings;
 
@@ -62,25 +62,27 @@ impl CommandError {
 }
 
 impl Prober {
-    /// Asks the leading controller to start data and compute nodes. Success means that it accepted; only their
-    /// processes show whether they start.
+    /// Asks the leading controller to start data and compute nodes. Success means that it accepted;
+    /// only their processes show whether they start.
     ///
-    /// The vendor's web UI names nodes by alias, the manual by `host:port`. A version may refuse one form, or accept it
-    /// and do nothing. So a refusal is retried immediately in the other form, and the next call starts with the form
-    /// that was not accepted last.
+    /// The vendor's web UI names nodes by alias, the manual by `host:port`. A version may refuse
+    /// one form, or accept it and do nothing. So a refusal is retried immediately in the other
+    /// form, and the next call starts with the form that was not accepted last.
     pub async fn start_data_nodes(&self, aliases: &[NodeAlias]) -> Result<(), CommandError> {
         let leader = self.find_leader().await.map_err(CommandError::NoLeader)?;
         let nodes = self.nodes().await;
-        let site = |alias: &NodeAlias| {
+
+        let site_of = |alias: &NodeAlias| {
             let spec = nodes.iter().find(|spec| spec.alias == *alias)?;
             Some(format!("{}:{}", spec.address, spec.port))
         };
         let by_alias = Some(aliases.iter().map(NodeAlias::to_string).collect());
         let mut forms: [(bool, Option<Vec<String>>); 2] =
-            [(false, by_alias), (true, aliases.iter().map(site).collect())];
+            [(false, by_alias), (true, aliases.iter().map(site_of).collect())];
         if self.0.lock_cache().starts_by_site {
             forms.reverse();
         }
+
         let mut first_refusal = Ok(());
         for (by_site, names) in forms {
             let Some(names) = names else { continue };
@@ -92,61 +94,67 @@ impl Prober {
                     self.0.lock_cache().starts_by_site = !by_site;
                     return Ok(());
                 }
-                Err(refused @ CommandError::Refused { .. }) => {
-                    first_refusal = first_refusal.and(Err(refused));
+                Err(refusal @ CommandError::Refused { .. }) => {
+                    first_refusal = first_refusal.and(Err(refusal));
                 }
-                Err(other) => return Err(other),
+                Err(error) => return Err(error),
             }
         }
         first_refusal
     }
 
-    /// Flushes a node's caches to disk, to shorten its stop and its next start. Returns the refusals: one engine's does
-    /// not stop the others. An engine that a version lacks, or that is off, has nothing to flush.
+    /// Flushes a node's caches to disk, to shorten its stop and its next start. Returns the
+    /// refusals: one engine's does not stop the others. An engine that a version lacks, or that
+    /// is off, has nothing to flush.
     pub async fn flush_caches(&self, spec: &NodeSpec) -> Result<Vec<String>, CommandError> {
         let version = self.query_version(spec).await;
-        let has = |function: &Function| match &version {
+        let is_supported = |function: &Function| match &version {
             Ok(Observed::Known(version)) => function.exists_in(version),
             Ok(Observed::Unknown(_)) | Err(_) => function.since.is_empty(),
         };
-        let flushes = FLUSHES.into_iter().filter(|f| f.on.includes(spec.role) && has(f));
+
+        let flushes = FLUSHES.into_iter().filter(|f| f.on.includes(spec.role) && is_supported(f));
         let mut commands: Vec<(&Function, Vec<Value>)> = flushes.map(|f| (f, vec![])).collect();
-        if CHECKPOINT_HA_MVCC.on.includes(spec.role) && has(&CHECKPOINT_HA_MVCC) {
+        if CHECKPOINT_HA_MVCC.on.includes(spec.role) && is_supported(&CHECKPOINT_HA_MVCC) {
             let groups = self.mvcc_groups(spec).await;
             commands
                 .extend(groups.into_iter().map(|id| (&CHECKPOINT_HA_MVCC, vec![Value::int(id)])));
         }
-        let mut refused = Vec::new();
+
+        let mut refusals = Vec::new();
         for (function, arguments) in commands {
             match self.send_command(spec, function, &arguments).await {
                 Ok(()) => {}
                 Err(CommandError::Refused { why, .. }) if is_unsupported(&why) => {}
-                Err(error @ CommandError::Refused { .. }) => refused.push(error.to_string()),
+                Err(error @ CommandError::Refused { .. }) => refusals.push(error.to_string()),
                 Err(error) => return Err(error),
             }
         }
-        Ok(refused)
+        Ok(refusals)
     }
 
-    /// The MVCC Raft groups that a node is in. If it does not report them, they are not checkpointed: its next start
-    /// takes longer, but loses nothing.
+    /// The MVCC Raft groups that a node is in. If it does not report them, they are not
+    /// checkpointed: its next start takes longer, but loses nothing.
     async fn mvcc_groups(&self, spec: &NodeSpec) -> Vec<i32> {
         let call = CallOptions::urgent(self.0.options.probe);
-        let answer = match self.0.pool.query(spec, &GET_HA_MVCC_RAFT_GROUPS, &[], &call).await {
-            Ok(answer) => answer,
+        let response = match self.0.pool.query(spec, &GET_HA_MVCC_RAFT_GROUPS, &[], &call).await {
+            Ok(response) => response,
             Err(error) => {
-                let (alias, reason) = (&spec.alias, error.describe());
+                let alias = &spec.alias;
+                let reason = error.describe();
                 tracing::warn!(%alias, %reason, "the Raft groups of MVCC tables are unknown");
                 return Vec::new();
             }
         };
-        let ids = answer.table().and_then(|table| table.column("id"));
-        let id = |at| ids.and_then(|ids| ids.integer(at)).and_then(|id| i32::try_from(id).ok());
-        (0..ids.map_or(0, Vector::len)).filter_map(id).collect()
+
+        let ids = response.table().and_then(|table| table.column("id"));
+        let id_at =
+            |row| ids.and_then(|ids| ids.integer(row)).and_then(|id_at| i32::try_from(id_at).ok());
+        (0..ids.map_or(0, Vector::len)).filter_map(id_at).collect()
     }
 
-    /// Queries a data node's transactions that are not yet persisted in its files: a stop waits for them, or a start
-    /// replays them.
+    /// Queries a data node's transactions that are not yet persisted in its files: a stop waits for
+    /// them, or a start replays them.
     pub async fn pending_transactions(
         &self,
         spec: &NodeSpec,
@@ -169,9 +177,10 @@ impl Prober {
     ) -> Result<(), CommandError> {
         let command = function.name;
         self.0.pool.credentials().refresh();
-        let opened = self.0.pool.open(spec, Account::Operate, self.0.options.probe).await;
+        let lease = self.0.pool.open(spec, Account::Operate, self.0.options.probe).await;
         let mut lease =
-            opened.map_err(|error| CommandError::NotSent { command, why: error.describe() })?;
+            lease.map_err(|error| CommandError::NotSent { command, why: error.describe() })?;
+
         let call = CallOptions::normal(self.0.options.command);
         match lease.call_function(function, arguments, &call).await {
             Ok(_) => Ok(()),

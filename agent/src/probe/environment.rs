@@ -29,7 +29,8 @@ use crate::{
 pub(super) const TEXT_MAX: u64 = 1 << 20;
 /// A package has some hundred files, and a backup more.
 const FILES_MIN: u64 = 5_000;
-/// Timeout for probing a volume. Facts age by that much, and no host is stopped on facts that are 15 s old.
+/// Timeout for probing a volume. Facts age by that much, and no host is stopped on facts that are
+/// 15 s old.
 const SILENT: Duration = Duration::from_secs(5);
 /// The purpose of the volume with the packages.
 pub(super) const PACKAGES: &str = "package";
@@ -50,28 +51,30 @@ impl Volumes {
         installation: &Installation,
         state_dir: &Path,
     ) -> (Vec<VolumeFacts>, Vec<Problem>) {
-        let places: [(&Path, &'static str); 4] = [
+        let directories: [(&Path, &'static str); 4] = [
             (&installation.backup_dir, BACKUPS),
             (&installation.package_dir, PACKAGES),
             (&installation.server_dir, "installation"),
             (state_dir, "ledger"),
         ];
-        let (mut volumes, mut problems) = (Vec::new(), Vec::new());
-        for ((path, purpose), asked) in places.into_iter().zip(&self.0) {
-            let place = path.to_path_buf();
-            let found = asked.with_timeout(SILENT, move || probe_volume(&place, purpose));
-            let (volume, wrong) = found.unwrap_or_else(|| {
-                let silent = Problem {
+
+        let mut volumes = Vec::new();
+        let mut problems = Vec::new();
+        for ((path, purpose), hang_guard) in directories.into_iter().zip(&self.0) {
+            let directory = path.to_path_buf();
+            let result = hang_guard.with_timeout(SILENT, move || probe_volume(&directory, purpose));
+            let (volume, volume_problems) = result.unwrap_or_else(|| {
+                let unresponsive = Problem {
                     code: Code::FactUnknown,
                     subject: path.display().to_string(),
-                    detail:
-                        "its volume does not answer: see whether its server runs and it is mounted"
-                            .to_owned(),
+                    detail: "its volume does not answer: see whether its server runs and it is \
+                             mounted"
+                        .to_owned(),
                 };
-                (None, vec![silent])
+                (None, vec![unresponsive])
             });
             volumes.extend(volume);
-            problems.extend(wrong);
+            problems.extend(volume_problems);
         }
         (volumes, problems)
     }
@@ -83,6 +86,7 @@ fn probe_volume(path: &Path, purpose: &str) -> (Option<VolumeFacts>, Vec<Problem
     let mut problems = Vec::new();
     // A directory that is yet to be created is on the volume of its nearest existing ancestor.
     let existing = path.ancestors().find(|path| path.exists()).unwrap_or(path);
+
     // Packages are only read.
     if purpose != PACKAGES && is_read_only(existing) {
         let detail = format!("it is read-only: there is no disk space for {purpose}");
@@ -94,6 +98,7 @@ fn probe_volume(path: &Path, purpose: &str) -> (Option<VolumeFacts>, Vec<Problem
         );
         problems.push(problem(Code::DiskTooSmall, detail));
     }
+
     let volume = match DiskSpace::for_path(existing) {
         Ok(space) => Some(VolumeFacts {
             path: path.display().to_string(),
@@ -115,10 +120,11 @@ fn probe_volume(path: &Path, purpose: &str) -> (Option<VolumeFacts>, Vec<Problem
 pub(crate) fn exposed_backups(installation: &Installation) -> Option<Problem> {
     let folder = &installation.backup_dir;
     // If it cannot be inspected, its disk space is unknown too, which is already a problem.
-    let part = find_untrusted_dir(folder).ok().flatten()?;
+    let untrusted_dir = find_untrusted_dir(folder).ok().flatten()?;
     let detail = format!(
-        "accounts other than root can change {}, and so replace a backup: `sudo grayfin-agent backup move --cluster {}`",
-        part.display(),
+        "accounts other than root can change {}, and so replace a backup: `sudo grayfin-agent \
+         backup move --cluster {}`",
+        untrusted_dir.display(),
         installation.cluster
     );
     let subject = folder.display().to_string();
@@ -150,31 +156,32 @@ pub(super) fn data_volumes(nodes: &[NodeSettings]) -> Vec<VolumeFacts> {
 
 /// File systems that allocate inodes on demand report a total of zero.
 fn has_few_inodes(path: &Path) -> bool {
-    rustix::fs::statvfs(path).is_ok_and(|all| all.f_files > 0 && all.f_favail < FILES_MIN)
+    rustix::fs::statvfs(path).is_ok_and(|stats| stats.f_files > 0 && stats.f_favail < FILES_MIN)
 }
 
-/// Whether the volume is mounted read-only. If it cannot be queried, the disk space probe reports that.
+/// Whether the volume is mounted read-only. If it cannot be queried, the disk space probe reports
+/// that.
 fn is_read_only(path: &Path) -> bool {
     rustix::fs::statvfs(path)
-        .is_ok_and(|all| all.f_flag.contains(rustix::fs::StatVfsMountFlags::RDONLY))
+        .is_ok_and(|stats| stats.f_flag.contains(rustix::fs::StatVfsMountFlags::RDONLY))
 }
 
 /// Caches the results of verifying package files.
 #[derive(Debug, Default)]
 pub(crate) struct Packages {
-    known: Mutex<HashMap<PathBuf, (FileId, PackageVerification)>>,
+    cache: Mutex<HashMap<PathBuf, (FileId, PackageVerification)>>,
 }
 
 impl Packages {
-    /// Lists the packages for this machine. Verifies the one of version `read`, unless the result for that same file is
-    /// cached. Blocks meanwhile.
+    /// Lists the packages for this machine. Verifies the one of version `to_verify`, unless the
+    /// result for that same file is cached. Blocks meanwhile.
     pub(crate) fn probe(
         &self,
         folder: &Path,
-        read: Option<&DdbVersion>,
+        to_verify: Option<&DdbVersion>,
     ) -> (Vec<PackageFacts>, Vec<Problem>) {
-        let listed = match packages::list(folder) {
-            Ok(listed) => listed,
+        let files = match packages::list(folder) {
+            Ok(files) => files,
             Err(error) => {
                 let problem = Problem {
                     code: Code::PackageMissing,
@@ -184,9 +191,11 @@ impl Packages {
                 return (vec![], vec![problem]);
             }
         };
-        let (mut facts, mut problems) = (Vec::new(), Vec::new());
-        for package in listed.into_iter().filter(|p| p.platform == packages::local_platform()) {
-            let result = self.get_or_verify(&package, read == Some(&package.version));
+
+        let mut facts = Vec::new();
+        let mut problems = Vec::new();
+        for package in files.into_iter().filter(|p| p.platform == packages::local_platform()) {
+            let result = self.get_or_verify(&package, to_verify == Some(&package.version));
             let file = package.path.file_name().unwrap_or_default().to_string_lossy().into_owned();
             if let Some(Err((code, why))) = &result {
                 let (code, detail) = (*code, why.clone());
@@ -207,21 +216,28 @@ impl Packages {
         self.get_or_verify(&package, false)?.ok()
     }
 
-    /// The cached verification of this exact file. On a cache miss it is verified only if `now` is set.
-    fn get_or_verify(&self, package: &PackageFile, now: bool) -> Option<PackageVerification> {
-        let known = || self.known.lock();
+    /// The cached verification of this exact file. On a cache miss it is verified only if
+    /// `may_verify` is set.
+    fn get_or_verify(
+        &self,
+        package: &PackageFile,
+        may_verify: bool,
+    ) -> Option<PackageVerification> {
+        let cache = || self.cache.lock();
         let id = file_id(&package.path).ok()?;
-        let same = |(of, _): &&(FileId, PackageVerification)| *of == id;
-        let found = known().get(&package.path).filter(same).map(|(_, found)| found.clone());
-        if found.is_some() || !now {
-            return found;
+        let is_same_file = |(cached_id, _): &&(FileId, PackageVerification)| *cached_id == id;
+        let cached =
+            cache().get(&package.path).filter(is_same_file).map(|(_, cached)| cached.clone());
+        if cached.is_some() || !may_verify {
+            return cached;
         }
+
         // This can take a minute. No lock is held meanwhile, so cheap probes continue.
         let control = IoControl::default();
-        let found = packages::inspect(&RealDisk, &package.path, &package.version, &control);
-        let found = found.map_err(|error| (error.code(), error_chain(&error)));
-        known().insert(package.path.clone(), (id, found.clone()));
-        Some(found)
+        let result = packages::inspect(&RealDisk, &package.path, &package.version, &control);
+        let result = result.map_err(|error| (error.code(), error_chain(&error)));
+        cache().insert(package.path.clone(), (id, result.clone()));
+        Some(result)
     }
 }
 
@@ -240,21 +256,22 @@ fn package_facts(
                 Observed::Unknown(why.to_owned()),
             )
         }
-        Some(Ok(found)) => (
-            Observed::Known(found.sha256.clone()),
+        Some(Ok(inspection)) => (
+            Observed::Known(inspection.sha256.clone()),
             Observed::Known(true),
-            Observed::Known(found.unpacked_bytes),
+            Observed::Known(inspection.unpacked_bytes),
         ),
         Some(Err((code, why))) => {
             // An unreadable file is unknown, not damaged.
-            let damaged = matches!(code, Code::PackageCorrupt | Code::PackageWrongVersion);
+            let is_damaged = matches!(code, Code::PackageCorrupt | Code::PackageWrongVersion);
             let intact =
-                if damaged { Observed::Known(false) } else { Observed::Unknown(why.clone()) };
+                if is_damaged { Observed::Known(false) } else { Observed::Unknown(why.clone()) };
             (Observed::Unknown(why.clone()), intact, Observed::Unknown(why.clone()))
         }
     };
+
     let plugins = match result {
-        Some(Ok(found)) => found.plugins.clone(),
+        Some(Ok(inspection)) => inspection.plugins.clone(),
         Some(Err(_)) | None => Vec::new(),
     };
     PackageFacts { file, version, bytes, sha256, intact, unpacked_bytes, plugins }
@@ -265,8 +282,8 @@ pub(super) fn list_plugins(
     installation: &Installation,
     nodes: &[NodeSettings],
 ) -> Observed<Vec<(String, String)>> {
-    let own = installation.server_dir.join("plugins");
-    let mut folders = vec![own.clone()];
+    let default_folder = installation.server_dir.join("plugins");
+    let mut folders = vec![default_folder.clone()];
     for node in nodes {
         folders.push(node.source.home.join("plugins"));
         if let Some(path) = node.get("pluginDir") {
@@ -278,68 +295,75 @@ pub(super) fn list_plugins(
     // Nodes share most of them.
     folders.sort();
     folders.dedup();
-    let mut found = Vec::new();
+
+    let mut plugins = Vec::new();
     for folder in folders {
-        let here = match packages::list_installed_plugins(&folder) {
-            Ok(here) => here.into_iter().map(Plugin::into_pair),
+        let folder_plugins = match packages::list_installed_plugins(&folder) {
+            Ok(installed) => installed.into_iter().map(Plugin::into_pair),
             Err(why) => return Observed::Unknown(why),
         };
         // A package replaces only the plugins in its own directory.
-        let elsewhere = folder != own;
-        found.extend(here.map(|(name, version)| match elsewhere {
+        let is_elsewhere = folder != default_folder;
+        plugins.extend(folder_plugins.map(|(name, version)| match is_elsewhere {
             true => (format!("{name} in {}", folder.display()), version),
             false => (name, version),
         }));
     }
-    found.sort();
-    found.dedup();
-    Observed::Known(found)
+
+    plugins.sort();
+    plugins.dedup();
+    Observed::Known(plugins)
 }
 
-/// Lists the scripts that a script runs: `run("tables.dos")`, `run 'tables.dos'`, `#include "tables.dos"`. Computed
-/// names are skipped, and so is `run{"tables.dos"}`: that is passed on, mostly to a scheduled job, and runs later.
+/// Lists the scripts that a script runs: `run("tables.dos")`, `run 'tables.dos'`, `#include
+/// "tables.dos"`. Computed names are skipped, and so is `run{"tables.dos"}`: that is passed on,
+/// mostly to a scheduled job, and runs later.
 pub(super) fn included_scripts(script: &str) -> impl Iterator<Item = &str> {
-    ["run", "#include"].into_iter().flat_map(move |word| {
-        script.match_indices(word).filter_map(move |(at, _)| {
-            let rest = script.get(at + word.len()..)?.trim_start_matches([' ', '(']);
+    ["run", "#include"].into_iter().flat_map(move |keyword| {
+        script.match_indices(keyword).filter_map(move |(offset, _)| {
+            let rest = script.get(offset + keyword.len()..)?.trim_start_matches([' ', '(']);
             let quote = rest.chars().next().filter(|first| ['"', '\''].contains(first))?;
             rest.split(quote).nth(1)
         })
     })
 }
 
-/// Strips `// …` and `/* … */`: commented-out code recreates nothing. Inside a string literal they begin no comment.
+/// Strips `// …` and `/* … */`: commented-out code recreates nothing. Inside a string literal they
+/// begin no comment.
 pub(super) fn strip_comments(text: &str) -> String {
-    let (mut kept, mut letters) = (String::new(), text.chars());
+    let mut code = String::new();
+    let mut chars = text.chars();
     let mut quote = None;
-    while let Some(letter) = letters.next() {
-        let rest = letters.as_str();
-        let comment = match (quote, letter) {
+    while let Some(character) = chars.next() {
+        let rest = chars.as_str();
+        let comment = match (quote, character) {
             (None, '/') if rest.starts_with('/') => Some((rest, "\n")),
             (None, '/') => rest.strip_prefix('*').map(|body| (body, "*/")),
             _ => None,
         };
         if let Some((body, end)) = comment {
-            letters = body.split_once(end).map_or("", |(_, after)| after).chars();
-            kept.push('\n');
+            chars = body.split_once(end).map_or("", |(_, after)| after).chars();
+            code.push('\n');
             continue;
         }
-        kept.push(letter);
-        match (quote, letter) {
-            (Some(_), '\\') => kept.extend(letters.next()),
-            (Some(open), _) if open == letter => quote = None,
-            (None, '"' | '\'') => quote = Some(letter),
+
+        code.push(character);
+        match (quote, character) {
+            (Some(_), '\\') => code.extend(chars.next()),
+            (Some(open), _) if open == character => quote = None,
+            (None, '"' | '\'') => quote = Some(character),
             _ => {}
         }
     }
-    kept + "\n"
+    code + "\n"
 }
 
 /// The longest value that is reported.
 const VALUE_MAX: usize = 200;
 
-/// What this host's own nodes are configured with. A controller reads its file again when it starts;
-/// what data and compute nodes start with is in the live `cluster.cfg`: see [`cluster_settings`].
+/// What this host's own nodes are configured with. A controller reads its file again when it
+/// starts; what data and compute nodes start with is in the live `cluster.cfg`: see
+/// [`cluster_settings`].
 pub(super) fn local_settings(nodes: &[NodeSettings], configured: &DdbConfig) -> SettingsFacts {
     let mut values = Vec::new();
     for node in nodes {
@@ -351,11 +375,12 @@ pub(super) fn local_settings(nodes: &[NodeSettings], configured: &DdbConfig) -> 
             }
         };
         let file = effective_settings(&file.pairs(), spec.alias.as_str());
-        let lives = if node.running { "getConfig()" } else { "configuration files" };
+
+        let source = if node.running { "getConfig()" } else { "configuration files" };
         values.extend(setting_names().filter_map(|name| {
             let in_file = file.get(name).map(|value| (value, "controller.cfg"));
             let (value, place) =
-                in_file.or_else(|| node.source.config.get(name).map(|value| (value, lives)))?;
+                in_file.or_else(|| node.source.config.get(name).map(|value| (value, source)))?;
             Some(setting_value(spec, name, value, place))
         }));
     }
@@ -364,8 +389,9 @@ pub(super) fn local_settings(nodes: &[NodeSettings], configured: &DdbConfig) -> 
 
 /// What the live `cluster.cfg` says for each data and compute node.
 pub(super) fn cluster_settings(cfg: &Properties, nodes: &[NodeSpec]) -> SettingsFacts {
-    let worker = |node: &&NodeSpec| matches!(node.role, NodeRole::DataNode | NodeRole::ComputeNode);
-    file_settings("cluster.cfg", cfg, nodes.iter().filter(worker))
+    let is_worker =
+        |node: &&NodeSpec| matches!(node.role, NodeRole::DataNode | NodeRole::ComputeNode);
+    file_settings("cluster.cfg", cfg, nodes.iter().filter(is_worker))
 }
 
 /// What one file says for each of these nodes.
@@ -374,10 +400,10 @@ pub(crate) fn file_settings<'a>(
     cfg: &Properties,
     nodes: impl IntoIterator<Item = &'a NodeSpec>,
 ) -> SettingsFacts {
-    let lines = cfg.pairs();
+    let pairs = cfg.pairs();
     let mut values = Vec::new();
     for spec in nodes {
-        let config = effective_settings(&lines, spec.alias.as_str());
+        let config = effective_settings(&pairs, spec.alias.as_str());
         let value_of = |name: &str| Some(setting_value(spec, name, config.get(name)?, file));
         values.extend(setting_names().filter_map(value_of));
     }

@@ -1,5 +1,6 @@
-//! An in-process fake node for tests: the simulated server's codec and evaluator with canned responses. It counts
-//! logins and calls, can hang, disconnect and lie, and stores one table of rows.
+//! An in-process fake node for tests: the simulated server's codec and evaluator with canned
+//! responses. It counts logins and calls, can hang, disconnect and lie, and stores one table of
+//! rows.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -78,7 +79,8 @@ pub(crate) struct FakeNode {
     /// Incremented to drop every connection.
     cut: watch::Sender<u64>,
     down: watch::Sender<bool>,
-    /// Scripts that contain this word are held until it is cleared, and then run even if the client has disconnected.
+    /// Scripts that contain this word are held until it is cleared, and then run even if the
+    /// client has disconnected.
     pub(crate) stuck: watch::Sender<Option<&'static str>>,
     /// The number of finished scripts.
     pub(crate) scripts: watch::Sender<usize>,

@@ -1,7 +1,9 @@
-//! Probes which storage engines and features a cluster uses: both versions must support them side by side.
+//! Probes which storage engines and features a cluster uses: both versions must support them side
+//! by side.
 //!
-//! A cluster can have thousands of databases. Their list is read every few minutes, and each database's engine is
-//! queried once, in batches. All of that runs in the background; probes report what is cached so far.
+//! A cluster can have thousands of databases. Their list is read every few minutes, and each
+//! database's engine is queried once, in batches. All of that runs in the background; probes report
+//! what is cached so far.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -51,19 +53,19 @@ pub(crate) const OLAP: &str = "OLAP";
 /// Caches the storage engines and features that the cluster uses.
 #[derive(Debug)]
 pub(super) struct UsageCache {
-    known: Mutex<UsageState>,
+    state: Mutex<UsageState>,
     /// Held while a refresh runs.
-    turn: Arc<Semaphore>,
+    refresh_slot: Arc<Semaphore>,
     /// Changes with each list of databases, and when a refresh finishes.
-    asked: watch::Sender<u64>,
+    updates: watch::Sender<u64>,
 }
 
 impl Default for UsageCache {
     fn default() -> Self {
         Self {
-            known: Mutex::default(),
-            turn: Arc::new(Semaphore::new(1)),
-            asked: watch::Sender::new(0),
+            state: Mutex::default(),
+            refresh_slot: Arc::new(Semaphore::new(1)),
+            updates: watch::Sender::new(0),
         }
     }
 }
@@ -72,14 +74,14 @@ impl Default for UsageCache {
 #[derive(Debug, Default)]
 struct UsageState {
     /// When the last refresh finished, and its error, if any.
-    last: Option<(Instant, Option<String>)>,
+    last_refresh: Option<(Instant, Option<String>)>,
     /// The last successful result, and its time.
-    good: Option<(Instant, FeaturesInUse)>,
+    last_success: Option<(Instant, FeaturesInUse)>,
     /// The generation of credentials for which the account is known to be an administrator.
-    sees_all: Option<u64>,
+    admin_generation: Option<u64>,
     /// Databases with their engines, and when their list was read.
     databases: BTreeMap<String, String>,
-    listed: Option<Instant>,
+    listed_at: Option<Instant>,
     /// Whether nodes have stream tables or subscriptions.
     streams: BTreeMap<NodeAlias, bool>,
     stand_in: bool,
@@ -87,38 +89,38 @@ struct UsageState {
 
 impl UsageState {
     fn is_due(&self) -> bool {
-        self.last.as_ref().is_none_or(|(at, why)| {
+        self.last_refresh.as_ref().is_none_or(|(at, why)| {
             at.elapsed() >= if why.is_some() { RETRY_AFTER } else { AGE_MAX }
         })
     }
 
-    fn record_refresh(&mut self, why: Option<String>) {
+    fn record_refresh(&mut self, error: Option<String>) {
         let now = Instant::now();
-        if why.is_none() {
-            let streams = self.streams.values().any(|has| *has);
+        if error.is_none() {
+            let has_streams = self.streams.values().any(|has| *has);
             let uses = FeaturesInUse {
                 engines: self.engines(),
-                features: streams.then(|| features::STREAMS.to_owned()).into_iter().collect(),
+                features: has_streams.then(|| features::STREAMS.to_owned()).into_iter().collect(),
                 stand_in: self.stand_in,
             };
-            self.good = Some((now, uses));
+            self.last_success = Some((now, uses));
         }
-        self.last = Some((now, why));
+        self.last_refresh = Some((now, error));
     }
 
     /// The engines of the site's databases.
     fn engines(&self) -> BTreeSet<String> {
-        let theirs = self.databases.iter().filter(|(path, _)| !is_canary_database(path));
-        theirs.map(|(_, engine)| engine.clone()).collect()
+        let site_databases = self.databases.iter().filter(|(path, _)| !is_canary_database(path));
+        site_databases.map(|(_, engine)| engine.clone()).collect()
     }
 
     fn features_in_use(&self) -> Observed<FeaturesInUse> {
-        let good = self.good.as_ref().filter(|(at, _)| at.elapsed() < GOOD_FOR);
-        good.map_or_else(|| self.unknown(), |(_, uses)| Observed::Known(uses.clone()))
+        let recent = self.last_success.as_ref().filter(|(at, _)| at.elapsed() < GOOD_FOR);
+        recent.map_or_else(|| self.unknown(), |(_, uses)| Observed::Known(uses.clone()))
     }
 
     fn unknown<T>(&self) -> Observed<T> {
-        let why = self.last.as_ref().and_then(|(_, why)| why.clone());
+        let why = self.last_refresh.as_ref().and_then(|(_, why)| why.clone());
         Observed::Unknown(why.unwrap_or_else(|| "nobody has found it out yet".to_owned()))
     }
 }
@@ -130,72 +132,78 @@ fn is_canary_database(path: &str) -> bool {
 
 impl UsageCache {
     fn lock(&self) -> MutexGuard<'_, UsageState> {
-        self.known.lock()
+        self.state.lock()
     }
 }
 
 impl Prober {
     /// The storage engines of the site's databases, refreshed first if that finishes in time.
     pub(crate) async fn current_engines(&self) -> Observed<BTreeSet<String>> {
-        let listed = |known: &UsageState, since| known.listed.is_some_and(|at| at >= since);
-        self.await_usage(true, NOW_WAIT, listed).await;
-        let known = self.0.used.lock();
-        let is_good = known.listed.is_some_and(|at| at.elapsed() < GOOD_FOR);
-        if is_good { Observed::Known(known.engines()) } else { known.unknown() }
+        let is_listed_since =
+            |state: &UsageState, since| state.listed_at.is_some_and(|at| at >= since);
+        self.await_usage(true, NOW_WAIT, is_listed_since).await;
+        let state = self.0.usage.lock();
+        let is_fresh = state.listed_at.is_some_and(|at| at.elapsed() < GOOD_FOR);
+        if is_fresh { Observed::Known(state.engines()) } else { state.unknown() }
     }
 
-    /// Starts a background refresh if `ask` is set. Waits up to `wait` for a running one to finish, or for `is_enough`
-    /// to hold.
+    /// Starts a background refresh if `refresh` is set. Waits up to `wait` for a running one to
+    /// finish, or for `is_enough` to hold.
     async fn await_usage(
         &self,
-        ask: bool,
+        refresh: bool,
         wait: Duration,
         is_enough: impl Fn(&UsageState, Instant) -> bool,
     ) {
         let now = Instant::now();
-        let used = &self.0.used;
-        let mut asked = used.asked.subscribe();
-        asked.borrow_and_update();
-        if ask && let Ok(turn) = Arc::clone(&used.turn).try_acquire_owned() {
+        let cache = &self.0.usage;
+        let mut updates = cache.updates.subscribe();
+        updates.borrow_and_update();
+
+        if refresh && let Ok(permit) = Arc::clone(&cache.refresh_slot).try_acquire_owned() {
             let prober = self.clone();
             tokio::spawn(async move {
                 prober.refresh_usage().await;
-                drop(turn);
-                prober.0.used.asked.send_modify(|count| *count += 1);
+                drop(permit);
+                prober.0.usage.updates.send_modify(|count| *count += 1);
             });
         }
-        let news = async {
-            while used.turn.available_permits() == 0 && !is_enough(&used.lock(), now) {
-                if asked.changed().await.is_err() {
+
+        let wait_for_update = async {
+            while cache.refresh_slot.available_permits() == 0 && !is_enough(&cache.lock(), now) {
+                if updates.changed().await.is_err() {
                     return;
                 }
             }
         };
         // On a timeout the cached state has to do.
-        drop(tokio::time::timeout(wait, news).await);
+        drop(tokio::time::timeout(wait, wait_for_update).await);
     }
 
     /// A database's storage engine, if cached.
     pub(crate) fn engine_of(&self, database: &str) -> Option<String> {
-        self.0.used.lock().databases.get(database).cloned()
+        self.0.usage.lock().databases.get(database).cloned()
     }
 
-    /// All features that the cluster uses, including those in the leading controller's configuration.
+    /// All features that the cluster uses, including those in the leading controller's
+    /// configuration.
     pub(super) async fn features_in_use(
         &self,
         groups: &Observed<Vec<RaftGroup>>,
         replicates: &Observed<bool>,
         may_wait: bool,
     ) -> Observed<FeaturesInUse> {
-        let (due, first) = {
-            let known = self.0.used.lock();
-            (known.is_due(), known.last.is_none())
+        let (is_due, is_first) = {
+            let state = self.0.usage.lock();
+            (state.is_due(), state.last_refresh.is_none())
         };
-        let wait = if first && may_wait { FIRST_WAIT } else { Duration::ZERO };
-        let ended =
-            |known: &UsageState, since| known.last.as_ref().is_some_and(|(at, _)| *at >= since);
-        self.await_usage(due, wait, ended).await;
-        let mut uses = match self.0.used.lock().features_in_use() {
+        let wait = if is_first && may_wait { FIRST_WAIT } else { Duration::ZERO };
+        let is_refreshed_since = |state: &UsageState, since| {
+            state.last_refresh.as_ref().is_some_and(|(at, _)| *at >= since)
+        };
+        self.await_usage(is_due, wait, is_refreshed_since).await;
+
+        let mut uses = match self.0.usage.lock().features_in_use() {
             Observed::Known(uses) => uses,
             Observed::Unknown(why) => return Observed::Unknown(why),
         };
@@ -205,37 +213,44 @@ impl Prober {
                 return Observed::Unknown(why.clone());
             }
         };
+
         let kinds = [("streaming", features::STREAMS_HA), ("mvcc", features::MVCC_HA)];
-        let kept = kinds.iter().filter(|(kind, _)| groups.iter().any(|group| group.kind == *kind));
-        uses.features.extend(kept.map(|(_, feature)| (*feature).to_owned()));
+        let kinds_in_use =
+            kinds.iter().filter(|(kind, _)| groups.iter().any(|group| group.kind == *kind));
+        uses.features.extend(kinds_in_use.map(|(_, feature)| (*feature).to_owned()));
         uses.features.extend(replicates.then(|| features::REPLICATION.to_owned()));
         Observed::Known(uses)
     }
 
     async fn refresh_usage(&self) {
         let nodes = self.nodes().await;
-        let of = |role| nodes.iter().filter(move |node| node.role == role);
-        let own = self.local_nodes().await;
+        let with_role = |role| nodes.iter().filter(move |node| node.role == role);
+        let local_nodes = self.local_nodes().await;
         // This host's own nodes first: no network is in between.
-        let mut data: Vec<&NodeSpec> = of(NodeRole::DataNode).collect();
-        data.sort_by_key(|node| !own.contains(node));
-        let controllers: Vec<&NodeSpec> = of(NodeRole::Controller).collect();
-        let mut why = Some("no data node is known".to_owned());
-        for node in data {
-            why = self.refresh_databases(node, &controllers).await.err();
-            if why.is_none() {
+        let mut data_nodes: Vec<&NodeSpec> = with_role(NodeRole::DataNode).collect();
+        data_nodes.sort_by_key(|node| !local_nodes.contains(node));
+        let controllers: Vec<&NodeSpec> = with_role(NodeRole::Controller).collect();
+
+        let mut error = Some("no data node is known".to_owned());
+        for node in data_nodes {
+            error = self.refresh_databases(node, &controllers).await.err();
+            if error.is_none() {
                 break;
             }
         }
-        if why.is_none() {
-            self.0.used.lock().listed = Some(Instant::now());
+
+        if error.is_none() {
+            self.0.usage.lock().listed_at = Some(Instant::now());
             // A writer needs no more than this.
-            self.0.used.asked.send_modify(|count| *count += 1);
-            let workers =
-                of(NodeRole::DataNode).chain(of(NodeRole::ComputeNode)).cloned().collect();
-            why = self.refresh_streams(workers).await.err();
+            self.0.usage.updates.send_modify(|count| *count += 1);
+            let workers = with_role(NodeRole::DataNode)
+                .chain(with_role(NodeRole::ComputeNode))
+                .cloned()
+                .collect();
+            error = self.refresh_streams(workers).await.err();
         }
-        self.0.used.lock().record_refresh(why);
+
+        self.0.usage.lock().record_refresh(error);
     }
 
     /// Refreshes the databases and their engines from one data node.
@@ -244,26 +259,31 @@ impl Prober {
         node: &NodeSpec,
         controllers: &[&NodeSpec],
     ) -> Result<(), String> {
-        let (pool, call) = (&self.0.pool, CallOptions::normal(self.0.options.probe));
-        let words = |name: &str, why: String| format!("`{name}` on `{}`: {why}", node.alias);
+        let pool = &self.0.pool;
+        let call = CallOptions::normal(self.0.options.probe);
+        let describe_failure =
+            |name: &str, why: String| format!("`{name}` on `{}`: {why}", node.alias);
         let licence = pool.query(node, &LICENSE, &[], &call).await;
-        let licence = licence.map_err(|error| words("license", error.describe()))?;
+        let licence = licence.map_err(|error| describe_failure("license", error.describe()))?;
         let client = licence.dictionary().and_then(|it| it.get_text("clientName"));
+
         self.require_admin(controllers, &call).await?;
         let name = GET_CLUSTER_DFS_DATABASES.name;
-        let answer = pool.query(node, &GET_CLUSTER_DFS_DATABASES, &[], &call).await;
-        let answer = answer.map_err(|error| words(name, error.describe()))?;
-        let listed = answer.vector().map(Vector::to_strings).unwrap_or_default();
-        let listed: BTreeSet<String> = listed.into_iter().filter(|path| !path.is_empty()).collect();
-        let asked: Vec<String> = {
-            let mut known = self.0.used.lock();
-            known.stand_in = client.as_deref() == Some(STAND_IN);
-            known.databases.retain(|path, _| listed.contains(path));
-            listed.iter().filter(|path| !known.databases.contains_key(*path)).cloned().collect()
+        let response = pool.query(node, &GET_CLUSTER_DFS_DATABASES, &[], &call).await;
+        let response = response.map_err(|error| describe_failure(name, error.describe()))?;
+        let databases = response.vector().map(Vector::to_strings).unwrap_or_default();
+        let databases: BTreeSet<String> =
+            databases.into_iter().filter(|path| !path.is_empty()).collect();
+
+        let uncached: Vec<String> = {
+            let mut state = self.0.usage.lock();
+            state.stand_in = client.as_deref() == Some(STAND_IN);
+            state.databases.retain(|path, _| databases.contains(path));
+            databases.iter().filter(|path| !state.databases.contains_key(*path)).cloned().collect()
         };
-        for paths in asked.chunks(AT_ONCE) {
-            let found = query_engines(pool, node, paths, &call).await?;
-            self.0.used.lock().databases.extend(found);
+        for paths in uncached.chunks(AT_ONCE) {
+            let engines = query_engines(pool, node, paths, &call).await?;
+            self.0.usage.lock().databases.extend(engines);
         }
         Ok(())
     }
@@ -275,16 +295,17 @@ impl Prober {
         call: &CallOptions,
     ) -> Result<(), String> {
         let generation = self.0.pool.credentials().generation();
-        if self.0.used.lock().sees_all == Some(generation) {
+        if self.0.usage.lock().admin_generation == Some(generation) {
             return Ok(());
         }
-        let mut why = "no controller is known".to_owned();
+
+        let mut last_error = "no controller is known".to_owned();
         for controller in controllers {
             match self.0.pool.query(controller, &GET_USER_ACCESS, &[], call).await {
-                Ok(answer) => {
-                    return match node::parse_admin_status(&answer) {
+                Ok(response) => {
+                    return match node::parse_admin_status(&response) {
                         Some((_, true)) => {
-                            self.0.used.lock().sees_all = Some(generation);
+                            self.0.usage.lock().admin_generation = Some(generation);
                             Ok(())
                         }
                         Some((user, false)) => Err(not_admin_message(&user)),
@@ -299,42 +320,45 @@ impl Prober {
                 {
                     return Err(not_admin_message(""));
                 }
-                Err(error) => why = format!("`{}`: {}", controller.alias, error.describe()),
+                Err(error) => last_error = format!("`{}`: {}", controller.alias, error.describe()),
             }
         }
-        Err(why)
+        Err(last_error)
     }
 
     /// Refreshes which nodes have streams. A node that does not respond keeps its previous value.
     async fn refresh_streams(&self, nodes: Vec<NodeSpec>) -> Result<(), String> {
         let call = CallOptions::normal(self.0.options.probe);
-        let found = self.fan_out(nodes, |prober, node| {
+        let queries = self.fan_out(nodes, |prober, node| {
             let call = call.clone();
             async move {
-                let has = memory::has_streams(&prober.0.pool, &node, &call).await;
-                (node.alias, has)
+                let has_streams = memory::has_streams(&prober.0.pool, &node, &call).await;
+                (node.alias, has_streams)
             }
         });
-        let found = found.await;
-        let mut known = self.0.used.lock();
-        let mut silent = None;
-        for (alias, has) in found {
-            match has {
-                Ok(has) => drop(known.streams.insert(alias, has)),
-                Err(why) if !known.streams.contains_key(&alias) => silent = Some(why),
+        let results = queries.await;
+
+        let mut state = self.0.usage.lock();
+        let mut error = None;
+        for (alias, result) in results {
+            match result {
+                Ok(has_streams) => drop(state.streams.insert(alias, has_streams)),
+                Err(why) if !state.streams.contains_key(&alias) => error = Some(why),
                 Err(_) => {}
             }
         }
+
         // If one node has streams, the others do not matter.
-        let any = known.streams.values().any(|has| *has);
-        silent.filter(|_| !any).map_or(Ok(()), Err)
+        let any_has_streams = state.streams.values().any(|has| *has);
+        error.filter(|_| !any_has_streams).map_or(Ok(()), Err)
     }
 }
 
 fn not_admin_message(user: &str) -> String {
     let user = if user.is_empty() { String::new() } else { format!(" (user `{user}`)") };
     format!(
-        "the account `operate`{user} is no administrator, so DolphinDB may not tell it of every database"
+        "the account `operate`{user} is no administrator, so DolphinDB may not tell it of every \
+         database"
     )
 }
 
@@ -343,48 +367,56 @@ pub(super) fn is_script_safe(path: &str) -> bool {
     !path.is_empty() && !path.contains(['"', '\\', '\n', '\r'])
 }
 
-/// Queries the engines of databases. If the batch fails, each is queried separately, so that the error names the
-/// database. It may have been dropped meanwhile, and then the next list lacks it.
+/// Queries the engines of databases. If the batch fails, each is queried separately, so that the
+/// error names the database. It may have been dropped meanwhile, and then the next list lacks it.
 async fn query_engines(
     pool: &Pool,
     node: &NodeSpec,
     paths: &[String],
     call: &CallOptions,
 ) -> Result<Vec<(String, String)>, String> {
-    if let Some(odd) = paths.iter().find(|path| !is_script_safe(path)) {
-        return Err(format!("the database {odd:?} has a name that Grayfin cannot ask for"));
+    if let Some(unsafe_path) = paths.iter().find(|path| !is_script_safe(path)) {
+        return Err(format!("the database {unsafe_path:?} has a name that Grayfin cannot ask for"));
     }
+
     let names: Vec<&str> = paths.iter().map(String::as_str).collect();
-    let answer = pool.run_script(node, &database_engines(&names), call).await;
-    let failed =
+    let response = pool.run_script(node, &database_engines(&names), call).await;
+    let describe_failure =
         |why: String| format!("the engine of `{}` on `{}`: {why}", names.join(", "), node.alias);
-    let answer = match answer {
-        Ok(answer) => answer,
+    let response = match response {
+        Ok(response) => response,
         Err(error)
             if paths.len() > 1 && error.call_error().is_some_and(crate::ddb::Error::is_server) =>
         {
-            let mut found = Vec::new();
+            let mut engines = Vec::new();
             for path in paths {
-                found.extend(
+                engines.extend(
                     Box::pin(query_engines(pool, node, std::slice::from_ref(path), call)).await?,
                 );
             }
-            return Ok(found);
+            return Ok(engines);
         }
-        Err(error) => return Err(failed(error.describe())),
+        Err(error) => return Err(describe_failure(error.describe())),
     };
-    let words = answer.vector().map(Vector::to_strings).unwrap_or_default();
-    if words.len() != paths.len() {
-        return Err(failed(format!("{} answers to {} questions", words.len(), paths.len())));
+
+    let engines = response.vector().map(Vector::to_strings).unwrap_or_default();
+    if engines.len() != paths.len() {
+        return Err(describe_failure(format!(
+            "{} answers to {} questions",
+            engines.len(),
+            paths.len()
+        )));
     }
-    let engine = |word: String| if word.is_empty() { OLAP.to_owned() } else { word.to_uppercase() };
-    Ok(paths.iter().cloned().zip(words.into_iter().map(engine)).collect())
+    let normalize =
+        |name: String| if name.is_empty() { OLAP.to_owned() } else { name.to_uppercase() };
+    Ok(paths.iter().cloned().zip(engines.into_iter().map(normalize)).collect())
 }
 
 /// Whether a live `cluster.cfg` has data nodes replicate to or from another cluster.
 pub(super) fn has_cluster_replication(cfg: &Properties) -> bool {
-    let mode = |value: &str| matches!(value.trim().to_lowercase().as_str(), "master" | "slave");
-    cfg.get_all("clusterReplicationMode").any(mode)
+    let is_replicating =
+        |value: &str| matches!(value.trim().to_lowercase().as_str(), "master" | "slave");
+    cfg.get_all("clusterReplicationMode").any(is_replicating)
 }
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
-//! The script that every node runs first, `dolphindb.dos`. It belongs to a version and is replaced with it, and yet sites
-//! add lines to it, or have nodes run another file in its place.
+//! The script that every node runs first, `dolphindb.dos`. It belongs to a version and is replaced
+//! with it, and yet sites add lines to it, or have nodes run another file in its place.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,56 +25,59 @@ const NAME: &str = "dolphindb.dos";
 const BYTES_MAX: u64 = 8 << 20;
 /// Maximum number of lines shown; the rest are counted.
 const SHOWN_MAX: usize = 3;
-/// Calls that sites add and no vendor script has. Without the original to compare with, they identify a site's own
-/// lines.
+/// Calls that sites add and no vendor script has. Without the original to compare with, they
+/// identify a site's own lines.
 const SITES: [&str; 2] = ["loadPlugin(", "loadModule("];
 
-/// Reports the files that nodes run instead of the package's script. They are not upgraded, and from 3.00.0 on a node
-/// does not start with another version's. A file in the home or work directory takes precedence over the one next to
-/// the executable, and `init` may name any file.
+/// Reports the files that nodes run instead of the package's script. They are not upgraded, and
+/// from 3.00.0 on a node does not start with another version's. A file in the home or work
+/// directory takes precedence over the one next to the executable, and `init` may name any file.
 pub(super) fn shadowing_scripts(
     installation: &Installation,
     nodes: &[NodeSettings],
 ) -> Vec<Problem> {
-    let mut found: BTreeMap<PathBuf, String> = BTreeMap::new();
+    let mut scripts: BTreeMap<PathBuf, String> = BTreeMap::new();
     for node in nodes {
         if let Some(file) = custom_init_file(installation, node) {
             let setting =
                 format!("`init` of `{}` names this file, and so ", node.source.spec.alias);
-            found.entry(file).or_insert(setting);
+            scripts.entry(file).or_insert(setting);
         }
     }
+
     let homes = nodes.iter().map(|node| &node.source.home);
     for folder in homes.chain([&installation.work_dir]) {
-        found.extend(
+        scripts.extend(
             foreign_script_path(installation, &folder.join(NAME)).map(|copy| (copy, String::new())),
         );
     }
-    let hides = |(file, why): (PathBuf, String)| Problem {
+
+    let to_problem = |(file, cause): (PathBuf, String)| Problem {
         code: Code::InitScriptHidden,
         subject: file.display().to_string(),
         detail: format!(
-            "{why}DolphinDB runs it instead of the `{NAME}` that the package brings: {}",
-            if why.is_empty() { "move it away" } else { "remove that setting" }
+            "{cause}DolphinDB runs it instead of the `{NAME}` that the package brings: {}",
+            if cause.is_empty() { "move it away" } else { "remove that setting" }
         ),
     };
-    found.into_iter().map(hides).collect()
+    scripts.into_iter().map(to_problem).collect()
 }
 
-/// Returns the file that a node runs first, if its configuration names one that no package replaces.
+/// Returns the file that a node runs first, if its configuration names one that no package
+/// replaces.
 fn custom_init_file(installation: &Installation, node: &NodeSettings) -> Option<PathBuf> {
     let name = node.get("init")?;
     // A node also reports the default.
     let name = Some(name.trim()).filter(|name| !name.is_empty() && *name != NAME)?;
     let folders = [&node.source.home, &installation.work_dir, &installation.server_dir];
-    let mut places = folders.into_iter().map(|folder| folder.join(name));
-    foreign_script_path(installation, &places.find(|place| place.is_file())?)
+    let mut candidates = folders.into_iter().map(|folder| folder.join(name));
+    foreign_script_path(installation, &candidates.find(|path| path.is_file())?)
 }
 
 /// A file's canonical path, unless it is the package's own script.
 fn foreign_script_path(installation: &Installation, file: &Path) -> Option<PathBuf> {
-    let own = fs::canonicalize(installation.server_dir.join(NAME)).ok();
-    fs::canonicalize(file).ok().filter(|file| own.as_ref() != Some(file))
+    let packaged_script = fs::canonicalize(installation.server_dir.join(NAME)).ok();
+    fs::canonicalize(file).ok().filter(|file| packaged_script.as_ref() != Some(file))
 }
 
 /// Reports the site's own lines in the installed script: an upgrade to `target` would replace them.
@@ -84,55 +87,65 @@ pub(crate) fn local_edits(
     target: Option<&DdbVersion>,
 ) -> Option<Problem> {
     let file = installation.server_dir.join(NAME);
-    let has = files::read_text(&file, BYTES_MAX).ok()??.text;
-    let of = |version: &DdbVersion| {
+    let current = files::read_text(&file, BYTES_MAX).ok()??.text;
+    let packaged_script = |version: &DdbVersion| {
         let package = packages::find(&installation.package_dir, version).ok()?;
         let bytes = read_file(&RealDisk, &package.path, NAME, BYTES_MAX).ok()??;
         Some(documents::decode(&bytes).text)
     };
-    let old = installed.known().and_then(of);
-    if old.as_ref() == Some(&has) {
+    let original = installed.known().and_then(packaged_script);
+    if original.as_ref() == Some(&current) {
         return None;
     }
-    let own = added_lines(&has, old.as_deref(), target.and_then(of).as_deref());
-    let shown: Vec<String> = own
+
+    let site_lines =
+        added_lines(&current, original.as_deref(), target.and_then(packaged_script).as_deref());
+    let excerpts: Vec<String> = site_lines
         .iter()
         .take(SHOWN_MAX)
         .map(|(number, line)| format!("line {number}, `{}`", redact_values(line)))
         .collect();
-    let more = own.len().saturating_sub(SHOWN_MAX);
-    let more = if more == 0 { String::new() } else { format!("; and {more} more") };
-    (!own.is_empty()).then(|| Problem {
+    let omitted_count = site_lines.len().saturating_sub(SHOWN_MAX);
+    let suffix =
+        if omitted_count == 0 { String::new() } else { format!("; and {omitted_count} more") };
+
+    (!site_lines.is_empty()).then(|| Problem {
         code: Code::InitScriptChanged,
         subject: file.display().to_string(),
         detail: format!(
-            "the upgrade replaces this file, and with it what was added here: {}{more}. Function views and jobs that \
-             need it would keep nodes from starting: move it to another place first",
-            shown.join("; ")
+            "the upgrade replaces this file, and with it what was added here: {}{suffix}. \
+             Function views and jobs that need it would keep nodes from starting: move it to \
+             another place first",
+            excerpts.join("; ")
         ),
     })
 }
 
-/// Lists the lines, with their numbers, that are in neither the installed version's script nor the new one's.
-fn added_lines<'a>(has: &'a str, old: Option<&str>, new: Option<&str>) -> Vec<(usize, &'a str)> {
-    let known: BTreeSet<&str> =
+/// Lists the lines, with their numbers, that are in neither the installed version's script nor the
+/// new one's.
+fn added_lines<'a>(
+    current: &'a str,
+    old: Option<&str>,
+    new: Option<&str>,
+) -> Vec<(usize, &'a str)> {
+    let vendor_lines: BTreeSet<&str> =
         old.iter().chain(&new).flat_map(|text| text.lines()).map(str::trim).collect();
-    let is_own = |line: &str| {
-        let says_something = !line.is_empty() && !line.starts_with("//");
-        says_something
-            && !known.contains(line)
+    let is_site_line = |line: &str| {
+        let is_code = !line.is_empty() && !line.starts_with("//");
+        is_code
+            && !vendor_lines.contains(line)
             && (old.is_some() || SITES.iter().any(|it| line.contains(it)))
     };
-    let lines = has.lines().map(str::trim).enumerate().map(|(at, line)| (at + 1, line));
-    lines.filter(|(_, line)| is_own(line)).collect()
+    let lines = current.lines().map(str::trim).enumerate().map(|(index, line)| (index + 1, line));
+    lines.filter(|(_, line)| is_site_line(line)).collect()
 }
 
 /// Truncates a line at its first value, which may be a password.
 fn redact_values(line: &str) -> String {
     let is_value = |letter: char| ['(', '=', '"', '\'', '`'].contains(&letter);
     let end = line.find(is_value).unwrap_or(line.len());
-    let said: String = line.get(..end).unwrap_or_default().chars().take(60).collect();
-    if said.len() < line.len() { format!("{}…", said.trim_end()) } else { said }
+    let prefix: String = line.get(..end).unwrap_or_default().chars().take(60).collect();
+    if prefix.len() < line.len() { format!("{}…", prefix.trim_end()) } else { prefix }
 }
 
 /// The installation's startup scripts, which may recreate memory-only objects (S13).
@@ -145,55 +158,60 @@ pub(crate) struct StartupScripts {
 impl StartupScripts {
     /// Reads the scripts. Blocks for a few small files.
     pub(crate) fn read(installation: &Installation, nodes: &[NodeSettings]) -> Self {
-        // A relative name is searched in the home directory, the work directory and next to the executable; only the
-        // first match is run.
-        let found = |home: Option<&Path>, name: &str| {
+        // A relative name is searched in the home directory, the work directory and next to the
+        // executable; only the first match is run.
+        let find_script = |home: Option<&Path>, name: &str| {
             let folders = [home, Some(&*installation.work_dir), Some(&*installation.server_dir)];
             let mut paths = folders.into_iter().flatten().map(|folder| folder.join(name));
             paths.find(|path| path.is_file())
         };
+
         // Each with the home directory of the node that runs it.
         let mut files: Vec<(Option<&Path>, PathBuf)> = Vec::new();
         let mut preload: Vec<String> = Vec::new();
         if nodes.is_empty() {
-            let usual = ["startup.dos", "postStart.dos"].into_iter();
-            files.extend(usual.filter_map(|name| Some((None, found(None, name)?))));
+            let default_names = ["startup.dos", "postStart.dos"].into_iter();
+            files.extend(default_names.filter_map(|name| Some((None, find_script(None, name)?))));
         }
         for node in nodes {
             let home = Some(node.source.home.as_path());
             for key in ["startup", "postStart"] {
                 let name = node.get(key).unwrap_or_else(|| format!("{key}.dos"));
-                files.extend(found(home, &name).map(|file| (home, file)));
+                files.extend(find_script(home, &name).map(|file| (home, file)));
             }
             // The script next to the executable is replaced, and additions to it are lost.
             files.extend(custom_init_file(installation, node).map(|file| (home, file)));
             let modules = node.get("preloadModules").unwrap_or_default();
             preload.extend(modules.split(',').map(|module| module.trim().to_ascii_lowercase()));
         }
+
         let mut texts: BTreeMap<PathBuf, String> = BTreeMap::new();
-        let mut seen = BTreeSet::new();
+        let mut visited = BTreeSet::new();
         while let Some((home, file)) = files.pop() {
             // Nodes share most of them, and two may run each other.
-            if !seen.insert((home, file.clone())) {
+            if !visited.insert((home, file.clone())) {
                 continue;
             }
             let text = texts.entry(file).or_insert_with_key(|file| {
-                let read = files::read_text(file, TEXT_MAX).ok().flatten().unwrap_or_default();
-                strip_comments(&read.text)
+                let contents = files::read_text(file, TEXT_MAX).ok().flatten().unwrap_or_default();
+                strip_comments(&contents.text)
             });
-            files
-                .extend(included_scripts(text).filter_map(|name| Some((home, found(home, name)?))));
+            files.extend(
+                included_scripts(text).filter_map(|name| Some((home, find_script(home, name)?))),
+            );
         }
         Self { text: texts.into_values().collect(), preload }
     }
 
-    /// Whether an object is recreated on start: a preloaded plugin, or an object that the scripts name.
+    /// Whether an object is recreated on start: a preloaded plugin, or an object that the scripts
+    /// name.
     pub(super) fn recreates(&self, kind: &str, name: &str) -> bool {
         if kind == "plugin" {
-            let wanted = format!("plugins::{}", name.to_ascii_lowercase());
-            return self.preload.contains(&wanted)
+            let module = format!("plugins::{}", name.to_ascii_lowercase());
+            return self.preload.contains(&module)
                 || (self.text.contains("loadPlugin") && self.contains_word(name));
         }
+
         // `host:port:alias/table/action`: table and action.
         let parts: Vec<&str> = name.split('/').skip(usize::from(name.contains('/'))).collect();
         let parts = if parts.is_empty() { vec![name] } else { parts };
@@ -203,11 +221,11 @@ impl StartupScripts {
 
     /// Whether a name occurs in the scripts as a whole word.
     fn contains_word(&self, name: &str) -> bool {
-        let word = |c: char| c.is_alphanumeric() || c == '_';
-        self.text.match_indices(name).any(|(at, _)| {
-            let before = self.text.get(..at).and_then(|text| text.chars().next_back());
-            let after = self.text.get(at + name.len()..).and_then(|text| text.chars().next());
-            !before.is_some_and(word) && !after.is_some_and(word)
+        let is_word_char = |c: char| c.is_alphanumeric() || c == '_';
+        self.text.match_indices(name).any(|(offset, _)| {
+            let before = self.text.get(..offset).and_then(|text| text.chars().next_back());
+            let after = self.text.get(offset + name.len()..).and_then(|text| text.chars().next());
+            !before.is_some_and(is_word_char) && !after.is_some_and(is_word_char)
         })
     }
 }

@@ -19,10 +19,10 @@ impl Prober {
     /// Queries a controller for the leader's alias.
     pub(super) async fn query_leader_alias(&self, spec: &NodeSpec) -> Result<NodeAlias, String> {
         let why = match self.call_guest_function(spec, &GET_ACTIVE_MASTER).await {
-            Ok(answer) if answer.is_null() => return Err("it knows no leader".to_owned()),
-            Ok(answer) => match answer.to_text().as_deref().and_then(parse_alias) {
+            Ok(response) if response.is_null() => return Err("it knows no leader".to_owned()),
+            Ok(response) => match response.to_text().as_deref().and_then(parse_alias) {
                 Some(alias) => return Ok(alias),
-                None => node::describe_response("getActiveMaster()", &answer.excerpt()),
+                None => node::describe_response("getActiveMaster()", &response.excerpt()),
             },
             Err(error) if error.is_unreadable() => error.describe(),
             Err(error) => return redirect_target(&error).ok_or_else(|| error.describe()),
@@ -39,25 +39,32 @@ impl Prober {
         if version.numbers() < PERF_IS_SAFE_SINCE {
             return None;
         }
-        let (all, call) = ([Value::bool(true)], CallOptions::urgent(self.0.options.probe));
-        let answer =
-            match self.0.pool.query_with_guest_fallback(spec, &GET_CLUSTER_PERF, &all, &call).await
-            {
-                Ok(answer) => answer,
-                Err(error) => return redirect_target(&error),
-            };
-        let table = answer.table()?;
-        let (names, leads) = (table.column("name")?, table.column("isLeader")?);
-        let mut leaders = (0..table.rows).filter(|at| leads.boolean(*at) == Some(true));
-        let (Some(at), None) = (leaders.next(), leaders.next()) else { return None };
-        parse_alias(names.str(at)?)
+
+        let arguments = [Value::bool(true)];
+        let call = CallOptions::urgent(self.0.options.probe);
+        let response = match self
+            .0
+            .pool
+            .query_with_guest_fallback(spec, &GET_CLUSTER_PERF, &arguments, &call)
+            .await
+        {
+            Ok(response) => response,
+            Err(error) => return redirect_target(&error),
+        };
+
+        let table = response.table()?;
+        let names = table.column("name")?;
+        let leader_flags = table.column("isLeader")?;
+        let mut leaders = (0..table.rows).filter(|row| leader_flags.boolean(*row) == Some(true));
+        let (Some(row), None) = (leaders.next(), leaders.next()) else { return None };
+        parse_alias(names.str(row)?)
     }
 
-    /// Calls a leader-only function: a follower redirects to the leader instead. If followers answer it too, each names
-    /// itself, and there is no majority.
+    /// Calls a leader-only function: a follower redirects to the leader instead. If followers
+    /// answer it too, each names itself, and there is no majority.
     async fn leader_from_redirect(&self, spec: &NodeSpec) -> Option<NodeAlias> {
         match self.call_guest_function(spec, &IS_CONTROLLER_INITIALIZED).await {
-            Ok(answer) => (answer.boolean() == Some(true)).then(|| spec.alias.clone()),
+            Ok(response) => (response.boolean() == Some(true)).then(|| spec.alias.clone()),
             Err(error) => redirect_target(&error),
         }
     }

@@ -23,9 +23,11 @@ use crate::{
     probe::{LocalFacts, Prober, SLOW, Topology, node::NodeSettings, run_blocking},
 };
 
-/// The file by which a node finds its licence server; next to the executable or in the node's home directory.
+/// The file by which a node finds its licence server; next to the executable or in the node's home
+/// directory.
 const SERVER_FILE: &str = "licenseServer.lic";
-/// No further node is queried after this time. Each one that hangs costs a timeout, and delays the whole probe.
+/// No further node is queried after this time. Each one that hangs costs a timeout, and delays the
+/// whole probe.
 const ASKED_MAX: Duration = Duration::from_secs(5);
 /// Connect timeout for a licence server.
 const SERVER_MAX: Duration = Duration::from_secs(2);
@@ -52,46 +54,52 @@ impl Licence {
             Observed::Known(facts) => facts,
             Observed::Unknown(why) => return vec![problem(Code::FactUnknown, why.clone())],
         };
-        let mut found = Vec::new();
+
+        let mut problems = Vec::new();
         if facts.days_left.known().is_some_and(|days| *days <= 0) {
             let detail = "it has expired, and a node that is stopped would not start again";
-            found.push(problem(Code::LicenceExpired, detail.to_owned()));
+            problems.push(problem(Code::LicenceExpired, detail.to_owned()));
         }
         let cap = facts.version_cap.known().and_then(Option::as_ref);
         if let Some(cap) = cap.filter(|cap| target.is_covered_by(cap) == Some(false)) {
             let detail = format!("it covers versions up to {cap}, not {target}");
-            found.push(problem(Code::LicenceCap, detail));
+            problems.push(problem(Code::LicenceCap, detail));
         }
-        found
+        problems
     }
 }
 
 impl Prober {
-    /// Probes the licence on the first local node that responds. The DolphinDB agent is queried last: it may need a
-    /// login that it does not have.
+    /// Probes the licence on the first local node that responds. The DolphinDB agent is queried
+    /// last: it may need a login that it does not have.
     pub(super) async fn probe_licence(
         &self,
         local: &LocalFacts,
         topology: &Topology,
         full: bool,
     ) -> Licence {
-        if let Some((at, licence)) = &self.0.host_cache.state().licence
+        if let Some((cached_at, licence)) = &self.0.host_cache.state().licence
             && !full
-            && at.elapsed() < SLOW
+            && cached_at.elapsed() < SLOW
             && licence.facts.known().is_some()
         {
             return licence.clone();
         }
-        let mut running: Vec<&NodeSpec> =
-            topology.own.iter().filter(|spec| local.processes.for_node(spec).is_some()).collect();
+
+        let mut running: Vec<&NodeSpec> = topology
+            .local_nodes
+            .iter()
+            .filter(|spec| local.processes.for_node(spec).is_some())
+            .collect();
         let settings = self.0.host_cache.state().settings.clone();
         // A node that has not even reported its settings may hang.
         let is_silent = |spec: &NodeSpec| {
-            let known = settings.get(spec.alias.as_str());
-            known.is_none_or(|(_, settings)| !settings.running)
+            let cached = settings.get(spec.alias.as_str());
+            cached.is_none_or(|(_, settings)| !settings.running)
         };
         running.sort_by_key(|spec| (spec.role == NodeRole::DdbAgent, is_silent(spec)));
-        let served = |spec: &NodeSpec| {
+
+        let server_settings = |spec: &NodeSpec| {
             let (_, settings) = settings.get(spec.alias.as_str())?;
             let value = settings.get("useLicenseServer")?.to_ascii_lowercase();
             matches!(value.as_str(), "1" | "true").then_some(settings)
@@ -99,45 +107,48 @@ impl Prober {
         let file = self.0.installation.licence_path();
         let why = "no node of this host runs that could tell it";
         let mut licence = Licence { facts: Observed::Unknown(why.to_owned()), problems: vec![] };
-        let until = Instant::now() + ASKED_MAX;
+        let deadline = Instant::now() + ASKED_MAX;
         for spec in running {
-            if Instant::now() >= until {
+            if Instant::now() >= deadline {
                 break;
             }
+
             let call = CallOptions::urgent(self.0.options.probe);
-            let server = served(spec);
-            let needed = Some(file.as_path()).filter(|_| server.is_none());
-            let there = match needed {
+            let server = server_settings(spec);
+            let required_file = Some(file.as_path()).filter(|_| server.is_none());
+            let existing_file = match required_file {
                 Some(file) if file_exists(file.to_owned()).await => Some(file),
                 Some(_) | None => None,
             };
-            let told = match query_licence(&self.0.pool, spec, there, &call).await {
-                Ok(told) => told,
+            let response = match query_licence(&self.0.pool, spec, existing_file, &call).await {
+                Ok(response) => response,
                 Err(why) => {
                     licence.facts = Observed::Unknown(why);
                     continue;
                 }
             };
-            licence.facts = Observed::Known(parse_licence(&told));
-            let problem = match (server, there) {
+
+            licence.facts = Observed::Known(parse_licence(&response));
+            let problem = match (server, existing_file) {
                 (Some(settings), _) => check_licence_server(spec, settings, &file).await,
                 (None, Some(file)) => {
-                    let wanted = |spec: &&NodeSpec| spec.role == NodeRole::DataNode;
-                    let data_nodes = topology.all.iter().filter(wanted).count();
+                    let is_data_node = |spec: &&NodeSpec| spec.role == NodeRole::DataNode;
+                    let data_nodes = topology.nodes.iter().filter(is_data_node).count();
                     let data_nodes = u64::try_from(data_nodes).unwrap_or(u64::MAX);
-                    self.check_licence_limits(spec, file, &told, data_nodes, &call).await
+                    self.check_licence_limits(spec, file, &response, data_nodes, &call).await
                 }
                 (None, None) => Some(missing_file_problem(spec, &file)),
             };
             licence.problems = problem.into_iter().collect();
             break;
         }
+
         self.0.host_cache.state().licence = Some((Instant::now(), licence.clone()));
         licence
     }
 
-    /// Reports a licence file that allows less than the licence in the node's memory. If the node does not report the
-    /// latter, its next start is evaluated by the file alone.
+    /// Reports a licence file that allows less than the licence in the node's memory. If the node
+    /// does not report the latter, its next start is evaluated by the file alone.
     async fn check_licence_limits(
         &self,
         spec: &NodeSpec,
@@ -147,29 +158,34 @@ impl Prober {
         call: &CallOptions,
     ) -> Option<Problem> {
         // Nodes may have been added while the cluster ran.
-        if let Some(most) = licence_limit(in_file, "maxNodes").filter(|most| *most < data_nodes) {
+        if let Some(max_nodes) =
+            licence_limit(in_file, "maxNodes").filter(|max_nodes| *max_nodes < data_nodes)
+        {
             let detail = format!(
-                "it allows {most} nodes, and the cluster has {data_nodes} data nodes: `{}` might not start again. \
-                 Ask the vendor for one that covers them",
+                "it allows {max_nodes} nodes, and the cluster has {data_nodes} data nodes: `{}` \
+                 might not start again. Ask the vendor for one that covers them",
                 spec.alias
             );
             let subject = file.display().to_string();
             return Some(Problem { code: Code::MayNotRestart, subject, detail });
         }
+
         let in_memory = query_licence(&self.0.pool, spec, None, call).await.ok()?;
-        let less = lowered_limits(in_file, &in_memory);
+        let lower_limits = lowered_limits(in_file, &in_memory);
         let detail = format!(
-            "it allows only {}: `{}` runs with another licence, and might not start again. Put that one back",
-            less.join(" and "),
+            "it allows only {}: `{}` runs with another licence, and might not start again. Put \
+             that one back",
+            lower_limits.join(" and "),
             spec.alias
         );
         let subject = file.display().to_string();
-        (!less.is_empty()).then_some(Problem { code: Code::MayNotRestart, subject, detail })
+        (!lower_limits.is_empty()).then_some(Problem { code: Code::MayNotRestart, subject, detail })
     }
 }
 
-/// Checks what a node that uses a licence server needs at its next start. Older versions name the server in their
-/// configuration; from 3.00.2 on its address is in a file that only DolphinDB reads.
+/// Checks what a node that uses a licence server needs at its next start. Older versions name the
+/// server in their configuration; from 3.00.2 on its address is in a file that only DolphinDB
+/// reads.
 async fn check_licence_server(
     spec: &NodeSpec,
     settings: &NodeSettings,
@@ -179,19 +195,22 @@ async fn check_licence_server(
     let problem = |subject: String, detail: String| {
         Some(Problem { code: Code::MayNotRestart, subject, detail })
     };
+
     if let Some(site) = settings.get("licenseServerSite") {
         let address = site.splitn(3, ':').take(2).collect::<Vec<_>>().join(":");
-        let connected = tokio::time::timeout(SERVER_MAX, dial::connect(&address)).await;
-        let why = match connected {
+        let connection = tokio::time::timeout(SERVER_MAX, dial::connect(&address)).await;
+        let why = match connection {
             Ok(Ok(_)) => return None,
             Ok(Err(error)) => error.to_string(),
             Err(_) => format!("no answer in {} s", SERVER_MAX.as_secs()),
         };
         let detail = format!(
-            "the licence server does not answer ({why}), and `{alias}` asks it at every start. Bring it up"
+            "the licence server does not answer ({why}), and `{alias}` asks it at every start. \
+             Bring it up"
         );
         return problem(address, detail);
     }
+
     let folders = [licence.parent(), Some(settings.source.home.as_path())];
     for folder in folders.into_iter().flatten() {
         if file_exists(folder.join(SERVER_FILE)).await {
@@ -199,7 +218,8 @@ async fn check_licence_server(
         }
     }
     let detail = format!(
-        "it is not there: `{alias}` finds its licence server by this file, and could not start again. Put the file back"
+        "it is not there: `{alias}` finds its licence server by this file, and could not start \
+         again. Put the file back"
     );
     problem(licence.with_file_name(SERVER_FILE).display().to_string(), detail)
 }
@@ -210,7 +230,8 @@ async fn file_exists(file: PathBuf) -> bool {
 
 fn missing_file_problem(spec: &NodeSpec, file: &Path) -> Problem {
     let detail = format!(
-        "it is not there: `{}` has its licence in memory, and could not start again. Put the file back",
+        "it is not there: `{}` has its licence in memory, and could not start again. Put the file \
+         back",
         spec.alias
     );
     Problem { code: Code::MayNotRestart, subject: file.display().to_string(), detail }
@@ -224,16 +245,16 @@ fn licence_limit(licence: &Dictionary, key: &str) -> Option<u64> {
 
 /// Describes the limits that are lower in `new` than in `old`.
 fn lowered_limits(new: &Dictionary, old: &Dictionary) -> Vec<String> {
-    let one = |(key, words): &(&str, &str)| {
+    let describe = |(key, unit): &(&str, &str)| {
         let (new, old) = (licence_limit(new, key)?, licence_limit(old, key)?);
-        let before = if old == u64::MAX { "no limit".to_owned() } else { old.to_string() };
-        (new < old).then(|| format!("{new} {words} instead of {before}"))
+        let old_limit = if old == u64::MAX { "no limit".to_owned() } else { old.to_string() };
+        (new < old).then(|| format!("{new} {unit} instead of {old_limit}"))
     };
-    LIMITS.iter().filter_map(one).collect()
+    LIMITS.iter().filter_map(describe).collect()
 }
 
-/// Queries a node for the licence in `file`, which it reads at its next start; without a file, for the one in its
-/// memory. A licence from a licence server is in no file.
+/// Queries a node for the licence in `file`, which it reads at its next start; without a file, for
+/// the one in its memory. A licence from a licence server is in no file.
 async fn query_licence(
     pool: &Pool,
     spec: &NodeSpec,
@@ -243,7 +264,7 @@ async fn query_licence(
     let from_file = match file.map(|file| file.display().to_string()) {
         Some(file) => {
             match pool.query(spec, &LICENSE_OF, &[Value::text(file.as_str())], call).await {
-                Ok(answer) => Some(answer),
+                Ok(response) => Some(response),
                 // A version that takes no file.
                 Err(QueryError::Call(error)) if is_argument_error(&error) => None,
                 Err(QueryError::Call(error)) if error.is_server() => {
@@ -258,11 +279,12 @@ async fn query_licence(
         }
         None => None,
     };
-    let answer = match from_file {
-        Some(answer) => answer,
+
+    let response = match from_file {
+        Some(response) => response,
         None => pool.query(spec, &LICENSE, &[], call).await.map_err(|error| error.describe())?,
     };
-    let licence = answer.dictionary().cloned();
+    let licence = response.dictionary().cloned();
     licence.ok_or_else(|| format!("`{LICENSE}` answered no dictionary"))
 }
 
@@ -270,14 +292,16 @@ async fn query_licence(
 fn parse_licence(licence: &Dictionary) -> LicenceFacts {
     let expires = licence.get_text("expiration");
     let expires =
-        expires.and_then(|told| told.parse().map_or_else(|_| parse_date(&told), date_from_days));
+        expires.and_then(|text| text.parse().map_or_else(|_| parse_date(&text), date_from_days));
     let expires = expires.ok_or_else(|| format!("`{LICENSE}` tells no expiry date"));
-    let version = licence.index_of("version").filter(|at| !licence.values.is_null(*at));
-    let version_cap = match version.map(|at| licence.values.str(at)) {
+
+    let version_index = licence.index_of("version").filter(|index| !licence.values.is_null(*index));
+    let version_cap = match version_index.map(|index| licence.values.str(index)) {
         None => Observed::Known(None),
         Some(Some(text)) => Observed::Known(Some(text.to_owned())),
         Some(None) => Observed::Unknown(format!("`{LICENSE}` has a version that is no text")),
     };
+
     let product = licence.get_text("productKey").unwrap_or_default().trim().to_ascii_uppercase();
     match expires {
         Ok(date) => LicenceFacts {

@@ -1,7 +1,8 @@
 //! The fallback for the live `cluster.cfg`, if the leading controller's response is unreadable.
 //!
-//! This host's file may be outdated: a cluster with several controllers stores its configuration in their Raft log. So
-//! every data and compute node is queried for the Raft groups that it runs with, and these are added to the file's.
+//! This host's file may be outdated: a cluster with several controllers stores its configuration in
+//! their Raft log. So every data and compute node is queried for the Raft groups that it runs with,
+//! and these are added to the file's.
 
 use std::collections::BTreeSet;
 
@@ -28,17 +29,23 @@ impl Prober {
         let is_worker =
             |spec: &&NodeSpec| matches!(spec.role, NodeRole::DataNode | NodeRole::ComputeNode);
         let workers = nodes.iter().filter(is_worker).cloned().collect();
-        let told = self.fan_out(workers, |prober, spec| async move {
+        let queries = self.fan_out(workers, |prober, spec| async move {
             let groups = prober.query_group_settings(&spec).await;
             (spec, groups)
         });
-        let (mut pairs, mut silent, mut any) = (file.pairs(), BTreeSet::new(), false);
-        for (spec, groups) in told.await {
+
+        let mut pairs = file.pairs();
+        let mut silent_hosts = BTreeSet::new();
+        let mut has_response = false;
+        for (spec, groups) in queries.await {
             let error = match groups {
                 Ok(groups) => {
-                    any = true;
+                    has_response = true;
                     for (key, value) in groups {
-                        if !pairs.iter().any(|(it, known)| it.ends_with(key) && *known == value) {
+                        if !pairs
+                            .iter()
+                            .any(|(name, existing)| name.ends_with(key) && *existing == value)
+                        {
                             pairs.push((format!("{}.{key}", spec.alias), value));
                         }
                     }
@@ -46,14 +53,16 @@ impl Prober {
                 }
                 Err(error) => error,
             };
-            silent.insert(spec.address.clone());
+
+            silent_hosts.insert(spec.address.clone());
             // One host may be down or starting: the other members name its groups.
-            let is_away = |it: &Error| !it.is_unreadable();
-            if silent.len() > 1 || !error.call_error().is_some_and(is_away) {
+            let is_unavailable = |it: &Error| !it.is_unreadable();
+            if silent_hosts.len() > 1 || !error.call_error().is_some_and(is_unavailable) {
                 return Err(format!("`{}`: {}", spec.alias, error.describe()));
             }
         }
-        if !any {
+
+        if !has_response {
             return Err("no data node tells its Raft groups".to_owned());
         }
         let text = pairs.iter().map(|(key, value)| [key, "=", value, "\n"].concat()).collect();
@@ -64,16 +73,17 @@ impl Prober {
         &self,
         spec: &NodeSpec,
     ) -> Result<Vec<(&'static str, String)>, QueryError> {
-        let (mut found, call) = (Vec::new(), CallOptions::urgent(self.0.options.probe));
+        let mut settings = Vec::new();
+        let call = CallOptions::urgent(self.0.options.probe);
         for (_, key) in GROUP_KEYS {
             let value = self.0.pool.query(spec, &GET_SETTING, &[Value::text(key)], &call).await?;
             if !value.is_null() {
-                found.push((
+                settings.push((
                     key,
                     value.vector().map(Vector::to_strings).unwrap_or_default().join(","),
                 ));
             }
         }
-        Ok(found)
+        Ok(settings)
     }
 }

@@ -11,7 +11,7 @@ impl Prober {
             let prober = self.clone();
             // The one attempt must not be lost with a cancelled probe.
             let confirmation = tokio::spawn(async move {
-                let _turn = prober.0.login_turn.lock().await;
+                let _guard = prober.0.login_lock.lock().await;
                 let mut nodes = prober.nodes().await;
                 nodes.retain(|it| it.role != NodeRole::DdbAgent);
                 // A follower may accept no logins at all.

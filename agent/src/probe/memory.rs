@@ -49,34 +49,35 @@ const KINDS: [&str; 8] = [
     "scheduled_job",
 ];
 
-/// Lists the in-memory objects of one data or compute node. `provides` says whether the startup script recreates an
-/// object of this kind and name; what DolphinDB itself persists counts as provided for. A query that fails leaves a gap,
-/// and the others still count.
+/// Lists the in-memory objects of one data or compute node. `is_recreated` says whether the startup
+/// script recreates an object of this kind and name; what DolphinDB itself persists counts as
+/// provided for. A query that fails leaves a gap, and the others still count.
 pub(super) async fn list_objects(
     pool: &Pool,
     spec: &NodeSpec,
     call: &CallOptions,
-    provides: &(dyn Fn(&str, &str) -> bool + Sync),
+    is_recreated: &(dyn Fn(&str, &str) -> bool + Sync),
 ) -> InMemoryState {
-    let mut list = ObjectCollector {
+    let mut collector = ObjectCollector {
         pool,
         spec,
         call,
-        provides,
+        is_recreated,
         inventory: MemoryInventory::default(),
-        unread: KINDS.to_vec(),
+        pending_kinds: KINDS.to_vec(),
         hides_subscriptions: false,
     };
+
     // A busy node may take a while for each of the queries.
-    let asked = tokio::time::timeout(call.deadline * 4, list.query_all()).await;
+    let result = tokio::time::timeout(call.deadline * 4, collector.query_all()).await;
     if let Err(why) =
-        asked.unwrap_or_else(|_| Err(format!("`{}` did not answer in time", spec.alias)))
+        result.unwrap_or_else(|_| Err(format!("`{}` did not answer in time", spec.alias)))
     {
-        for kind in list.unread.clone() {
-            list.add_gap(kind, why.clone());
+        for kind in collector.pending_kinds.clone() {
+            collector.add_gap(kind, why.clone());
         }
     }
-    list.finish()
+    collector.finish()
 }
 
 impl ObjectCollector<'_> {
@@ -87,39 +88,42 @@ impl ObjectCollector<'_> {
             Err(error) if !error.is_unreadable() => {
                 return Err(describe_failure(spec, &OBJS, &error));
             }
-            answer => answer.map_err(|error| describe_failure(spec, &OBJS, &error)),
+            response => response.map_err(|error| describe_failure(spec, &OBJS, &error)),
         };
         let shared = shared.as_ref().map_err(String::clone).and_then(|it| as_table(&OBJS, it));
-        let mut began = Instant::now();
+
+        let mut started_at = Instant::now();
         let tables = self.query_tables(shared).await;
-        self.settle(&["shared_table", "shared_dict", "stream_table"], tables, &mut began)?;
+        self.settle(&["shared_table", "shared_dict", "stream_table"], tables, &mut started_at)?;
         let subscriptions = self.query_subscriptions().await;
-        self.settle(&["subscription"], subscriptions, &mut began)?;
+        self.settle(&["subscription"], subscriptions, &mut started_at)?;
         let engines = self.query_engines().await;
-        self.settle(&["engine"], engines, &mut began)?;
+        self.settle(&["engine"], engines, &mut started_at)?;
         let plugins = self.query_plugins().await;
-        self.settle(&["plugin"], plugins, &mut began)?;
+        self.settle(&["plugin"], plugins, &mut started_at)?;
+
         let jobs = running_jobs(pool, spec, call).await;
         let jobs = jobs.map(|jobs| self.inventory.objects.extend(jobs));
-        self.settle(&["batch_job"], jobs, &mut began)?;
+        self.settle(&["batch_job"], jobs, &mut started_at)?;
         let scheduled = self.query_scheduled_jobs().await;
-        self.settle(&["scheduled_job"], scheduled, &mut began)
+        self.settle(&["scheduled_job"], scheduled, &mut started_at)
     }
 
-    /// Records how the queries for some kinds ended, and restarts the clock. Fails if they timed out.
+    /// Records how the queries for some kinds ended, and restarts the clock. Fails if they timed
+    /// out.
     fn settle(
         &mut self,
         kinds: &[&'static str],
         result: Result<(), String>,
-        began: &mut Instant,
+        started_at: &mut Instant,
     ) -> Result<(), String> {
-        let is_late = std::mem::replace(began, Instant::now()).elapsed() >= self.call.deadline;
+        let is_late = std::mem::replace(started_at, Instant::now()).elapsed() >= self.call.deadline;
         match result {
             Err(why) if is_late => return Err(why),
             Err(why) => kinds.iter().for_each(|kind| self.add_gap(kind, why.clone())),
             Ok(()) => {}
         }
-        self.unread.retain(|kind| !kinds.contains(kind));
+        self.pending_kinds.retain(|kind| !kinds.contains(kind));
         Ok(())
     }
 
@@ -135,16 +139,18 @@ impl ObjectCollector<'_> {
     async fn query_tables(&mut self, shared: Result<&Table, String>) -> Result<(), String> {
         let (streams, persisted) = match self.ask(&GET_STREAM_TABLES, &[Value::int(0)]).await {
             Ok(value) => loaded_stream_tables(as_table(&GET_STREAM_TABLES, &value)?),
-            // Fall back to the object's type. No stream table then counts as replicated by a Raft group.
+            // Fall back to the object's type. No stream table then counts as replicated by a Raft
+            // group.
             Err(error) if error.is_unreadable() => {
                 let shared = shared.clone()?;
                 (
-                    names_where(shared, "name", |at| cell_equals(shared, "type", at, "REALTIME")),
+                    names_where(shared, "name", |row| cell_equals(shared, "type", row, "REALTIME")),
                     vec![],
                 )
             }
             Err(error) => return Err(describe_failure(self.spec, &GET_STREAM_TABLES, &error)),
         };
+
         match shared {
             Ok(shared) => {
                 let tables = shared_objects(shared, "TABLE").into_iter();
@@ -156,9 +162,11 @@ impl ObjectCollector<'_> {
                 self.add_gap("shared_dict", why);
             }
         }
-        let of_groups = raft_backed_tables(self.pool, self.spec, &persisted, self.call).await?;
-        let (kept, streams) = streams.into_iter().partition(|name| of_groups.contains(name));
-        self.add_persisted("stream_table", kept);
+
+        let raft_backed = raft_backed_tables(self.pool, self.spec, &persisted, self.call).await?;
+        let (replicated, streams) =
+            streams.into_iter().partition(|name| raft_backed.contains(name));
+        self.add_persisted("stream_table", replicated);
         self.add("stream_table", streams);
         Ok(())
     }
@@ -214,15 +222,17 @@ impl ObjectCollector<'_> {
 
 /// The shared in-memory objects of one form in a response of `objs`.
 fn shared_objects(objects: &Table, form: &str) -> Vec<String> {
-    names_where(objects, "name", |at| {
-        let flag = |name: &str| objects.column(name).and_then(|column| column.boolean(at));
+    names_where(objects, "name", |row| {
+        let flag = |name: &str| objects.column(name).and_then(|column| column.boolean(row));
         // A table of a database is only a handle: it has a path.
-        let handle = objects.column("extra").and_then(|c| c.str(at)).is_some_and(|t| !t.is_empty());
-        flag("shared") == Some(true) && cell_equals(objects, "form", at, form) && !handle
+        let is_handle =
+            objects.column("extra").and_then(|c| c.str(row)).is_some_and(|t| !t.is_empty());
+        flag("shared") == Some(true) && cell_equals(objects, "form", row, form) && !is_handle
     })
 }
 
-/// Describes why the list is unknown. Names the query and quotes the response: an operator may have to vouch for it.
+/// Describes why the list is unknown. Names the query and quotes the response: an operator may have
+/// to vouch for it.
 fn describe_failure(spec: &NodeSpec, function: &Function, error: &QueryError) -> String {
     // `shared=true` is called as `true`; an argument without a value is left out.
     let argument = function.arguments.split_once('=').map_or("", |(_, value)| value);
@@ -233,30 +243,30 @@ fn describe_failure(spec: &NodeSpec, function: &Function, error: &QueryError) ->
     format!("`{function}` on `{}`: {why}", spec.alias)
 }
 
-/// Extracts names from a response. If there are any, and the node has Orca's filter, uses the filtered response
-/// instead: Orca restores its own engines and subscriptions.
+/// Extracts names from a response. If there are any, and the node has Orca's filter, uses the
+/// filtered response instead: Orca restores its own engines and subscriptions.
 async fn names_without_orca(
     pool: &Pool,
     spec: &NodeSpec,
     call: &CallOptions,
     (filter, stat): (&'static Function, &'static Function),
-    answer: &Value,
-    names: fn(&Value) -> Vec<String>,
+    response: &Value,
+    extract_names: fn(&Value) -> Vec<String>,
 ) -> Result<Vec<String>, String> {
-    let all = names(answer);
-    if all.is_empty() {
-        return Ok(all);
+    let unfiltered = extract_names(response);
+    if unfiltered.is_empty() {
+        return Ok(unfiltered);
     }
     match pool.run_script(spec, &catalogue::without_orca(filter, stat), call).await {
-        Ok(filtered) if stat.answer.check(&filtered).is_ok() => Ok(names(&filtered)),
-        Ok(_) => Ok(all),
-        Err(error) if error.is_unreadable() => Ok(all),
+        Ok(filtered) if stat.answer.check(&filtered).is_ok() => Ok(extract_names(&filtered)),
+        Ok(_) => Ok(unfiltered),
+        Err(error) if error.is_unreadable() => Ok(unfiltered),
         Err(error) => Err(describe_failure(spec, stat, &error)),
     }
 }
 
-/// Whether `getStreamingStat` failed because publishing is off: judged by the error code, or else by the setting that
-/// enables it.
+/// Whether `getStreamingStat` failed because publishing is off: judged by the error code, or else
+/// by the setting that enables it.
 async fn is_publishing_off(
     pool: &Pool,
     spec: &NodeSpec,
@@ -278,16 +288,19 @@ async fn running_jobs(
     spec: &NodeSpec,
     call: &CallOptions,
 ) -> Result<Vec<MemoryObject>, String> {
-    let failed = |error| describe_failure(spec, &GET_RECENT_JOBS, &error);
+    let describe = |error| describe_failure(spec, &GET_RECENT_JOBS, &error);
     match pool.run_script(spec, &catalogue::running_jobs(), call).await {
         Ok(Value::Table(jobs)) if jobs.column("jobId").is_some() => {
             return Ok(unfinished_jobs(spec, &jobs));
         }
-        Err(error) if !error.is_unreadable() => return Err(failed(error)),
+        Err(error) if !error.is_unreadable() => return Err(describe(error)),
         Ok(_) | Err(_) => {}
     }
-    let jobs =
-        pool.query(spec, &GET_RECENT_JOBS, &[Value::int(JOBS_MAX)], call).await.map_err(failed)?;
+
+    let jobs = pool
+        .query(spec, &GET_RECENT_JOBS, &[Value::int(JOBS_MAX)], call)
+        .await
+        .map_err(describe)?;
     let jobs = as_table(&GET_RECENT_JOBS, &jobs)?;
     // An older one may still run.
     if i32::try_from(jobs.rows).is_ok_and(|rows| rows < JOBS_MAX) {
@@ -297,15 +310,18 @@ async fn running_jobs(
 }
 
 fn unfinished_jobs(spec: &NodeSpec, jobs: &Table) -> Vec<MemoryObject> {
-    let text = |column: &str, at| {
-        let text = jobs.column(column)?.text_at(at)?;
+    let text = |column: &str, row| {
+        let text = jobs.column(column)?.text_at(row)?;
         (!text.is_empty()).then(|| text.into_owned())
     };
-    let job = |at| {
-        let (node, kind, name) = (spec.alias.clone(), "batch_job".to_owned(), text("jobId", at)?);
-        Some(MemoryObject { node, kind, name, provided_for: false, user: text("userID", at) })
+    let job = |row| {
+        let node = spec.alias.clone();
+        let kind = "batch_job".to_owned();
+        let name = text("jobId", row)?;
+        Some(MemoryObject { node, kind, name, provided_for: false, user: text("userID", row) })
     };
-    let is_running = |at: &usize| jobs.column("endTime").is_none_or(|ended| ended.is_null(*at));
+    let is_running =
+        |row: &usize| jobs.column("endTime").is_none_or(|end_times| end_times.is_null(*row));
     (0..jobs.rows).filter(is_running).filter_map(job).collect()
 }
 
@@ -315,36 +331,37 @@ pub(super) async fn has_streams(
     spec: &NodeSpec,
     call: &CallOptions,
 ) -> Result<bool, String> {
-    let failed = |name: &Function, why: String| format!("`{name}` on `{}`: {why}", spec.alias);
-    let tables = match pool.query(spec, &GET_STREAM_TABLES, &[Value::int(0)], call).await {
+    let describe = |name: &Function, why: String| format!("`{name}` on `{}`: {why}", spec.alias);
+    let table_count = match pool.query(spec, &GET_STREAM_TABLES, &[Value::int(0)], call).await {
         Ok(value) => as_table(&GET_STREAM_TABLES, &value)?.rows,
         Err(error) if error.is_unreadable() => {
             let shared = pool.query(spec, &OBJS, &[Value::bool(true)], call).await;
-            let shared = shared.map_err(|error| failed(&OBJS, error.describe()))?;
+            let shared = shared.map_err(|error| describe(&OBJS, error.describe()))?;
             let shared = as_table(&OBJS, &shared)?;
-            names_where(shared, "name", |at| cell_equals(shared, "type", at, "REALTIME")).len()
+            names_where(shared, "name", |row| cell_equals(shared, "type", row, "REALTIME")).len()
         }
-        Err(error) => return Err(failed(&GET_STREAM_TABLES, error.describe())),
+        Err(error) => return Err(describe(&GET_STREAM_TABLES, error.describe())),
     };
-    if tables > 0 {
+    if table_count > 0 {
         return Ok(true);
     }
+
     match pool.query(spec, &GET_STREAMING_STAT, &[], call).await {
         Ok(stat) => {
             let workers = stat.dictionary().and_then(|it| it.value("subWorkers"));
             Ok(workers.and_then(Value::table).is_some_and(|workers| workers.rows > 0))
         }
         Err(error) if is_publishing_off(pool, spec, call, &error).await => Ok(false),
-        Err(error) => Err(failed(&GET_STREAMING_STAT, error.describe())),
+        Err(error) => Err(describe(&GET_STREAMING_STAT, error.describe())),
     }
 }
 
-/// The stream tables that are in memory, and those of them that are also persisted. After a start, persisted ones are
-/// listed again, but the site's scripts must load them.
+/// The stream tables that are in memory, and those of them that are also persisted. After a start,
+/// persisted ones are listed again, but the site's scripts must load them.
 pub(super) fn loaded_stream_tables(tables: &Table) -> (Vec<String>, Vec<String>) {
-    let flag = |name: &str, at| tables.column(name).and_then(|column| column.boolean(at));
-    let is_loaded = |at| flag("loaded", at) != Some(false);
-    let is_persisted = |at| is_loaded(at) && flag("persisted", at) == Some(true);
+    let flag = |name: &str, row| tables.column(name).and_then(|column| column.boolean(row));
+    let is_loaded = |row| flag("loaded", row) != Some(false);
+    let is_persisted = |row| is_loaded(row) && flag("persisted", row) == Some(true);
     (names_where(tables, "name", is_loaded), names_where(tables, "name", is_persisted))
 }
 
@@ -353,8 +370,8 @@ pub(super) fn is_script_safe(name: &str) -> bool {
     name.chars().all(|c| c.is_alphanumeric() || c == '_')
 }
 
-/// The tables among `names` that a Raft group replicates, and that therefore survive a restart. If the node cannot
-/// tell, they must be provided for.
+/// The tables among `names` that a Raft group replicates, and that therefore survive a restart. If
+/// the node cannot tell, they must be provided for.
 async fn raft_backed_tables(
     pool: &Pool,
     spec: &NodeSpec,
@@ -362,23 +379,26 @@ async fn raft_backed_tables(
     call: &CallOptions,
 ) -> Result<BTreeSet<String>, String> {
     let names: Vec<&String> = names.iter().filter(|name| is_script_safe(name)).collect();
-    let mut found = BTreeSet::new();
+    let mut raft_backed = BTreeSet::new();
     for names in names.chunks(TABLES_AT_ONCE) {
         let script = catalogue::table_raft_groups(names);
         let groups = match pool.run_script(spec, &script, call).await {
             Ok(groups) => groups,
             Err(QueryError::Call(error)) if error.is_server() => {
-                let (alias, reason) = (&spec.alias, error_chain(&error));
+                let alias = &spec.alias;
+                let reason = error_chain(&error);
                 tracing::warn!(%alias, %reason, "whether a Raft group keeps a stream table is unknown");
                 continue;
             }
             Err(error) => return Err(format!("`{}`: {}", spec.alias, error.describe())),
         };
-        let group = |at| groups.vector().and_then(|groups| groups.integer(at));
-        let kept = names.iter().enumerate().filter(|(at, _)| group(*at).is_some_and(|id| id > 0));
-        found.extend(kept.map(|(_, name)| (*name).clone()));
+
+        let group_at = |index| groups.vector().and_then(|groups| groups.integer(index));
+        let replicated =
+            names.iter().enumerate().filter(|(index, _)| group_at(*index).is_some_and(|id| id > 0));
+        raft_backed.extend(replicated.map(|(_, name)| (*name).clone()));
     }
-    Ok(found)
+    Ok(raft_backed)
 }
 
 /// A data node's transactions that are not yet persisted in its files.
@@ -391,11 +411,12 @@ pub struct PendingTransactions {
 }
 
 impl PendingTransactions {
-    /// Whether everything that was pending at `before` has been flushed since. Under load there are always newer
-    /// transactions; an engine flushes all that it holds together, so the rest went with the oldest.
+    /// Whether everything that was pending at `earlier` has been flushed since. Under load there
+    /// are always newer transactions; an engine flushes all that it holds together, so the rest
+    /// went with the oldest.
     #[must_use]
-    pub fn has_flushed(&self, before: &Self) -> bool {
-        let oldest = (self.oldest, before.oldest);
+    pub fn has_flushed(&self, earlier: &Self) -> bool {
+        let oldest = (self.oldest, earlier.oldest);
         self.flush == 0 || matches!(oldest, (Some(now), Some(then)) if now > then)
     }
 }
@@ -410,12 +431,13 @@ pub(super) async fn pending_transactions(
     let Some(table) = value.table() else { return Ok(PendingTransactions::default()) };
     let numbers = |name: &str| {
         let column = table.column(name);
-        let rows = (0..table.rows).map(move |at| column.and_then(|column| column.integer(at)));
+        let rows = (0..table.rows).map(move |row| column.and_then(|column| column.integer(row)));
         rows.flatten().collect::<Vec<_>>()
     };
     let sum = |name: &str| {
         numbers(name).into_iter().filter_map(|count| u64::try_from(count).ok()).sum::<u64>()
     };
+
     Ok(PendingTransactions {
         flush: sum("numOfTxnPendingFlush"),
         oldest: numbers("minTidPendingFlush").into_iter().min(),
@@ -427,10 +449,10 @@ struct ObjectCollector<'a> {
     pool: &'a Pool,
     spec: &'a NodeSpec,
     call: &'a CallOptions,
-    provides: &'a (dyn Fn(&str, &str) -> bool + Sync),
+    is_recreated: &'a (dyn Fn(&str, &str) -> bool + Sync),
     inventory: MemoryInventory,
     /// The kinds whose queries have not ended.
-    unread: Vec<&'static str>,
+    pending_kinds: Vec<&'static str>,
     hides_subscriptions: bool,
 }
 
@@ -438,7 +460,7 @@ impl ObjectCollector<'_> {
     /// Adds objects that only the startup script recreates.
     fn add(&mut self, kind: &str, names: Vec<String>) {
         for name in names {
-            let provided_for = (self.provides)(kind, &name);
+            let provided_for = (self.is_recreated)(kind, &name);
             self.push(kind, name, provided_for);
         }
     }
@@ -461,7 +483,8 @@ impl ObjectCollector<'_> {
 
     fn add_gap(&mut self, kind: &str, why: String) {
         if self.inventory.gaps.iter().all(|gap| gap.kind != kind) {
-            let (node, kind) = (self.spec.alias.clone(), kind.to_owned());
+            let node = self.spec.alias.clone();
+            let kind = kind.to_owned();
             self.inventory.gaps.push(MemoryGap { node, kind, why });
         }
     }
@@ -490,25 +513,26 @@ fn as_table<'v>(name: &Function, value: &'v Value) -> Result<&'v Table, String> 
 fn names_where(table: &Table, column: &str, matches: impl Fn(usize) -> bool) -> Vec<String> {
     let Some(column) = table.column(column) else { return Vec::new() };
     (0..table.rows)
-        .filter(|at| matches(*at))
-        .filter_map(|at| column.text_at(at).map(std::borrow::Cow::into_owned))
+        .filter(|row| matches(*row))
+        .filter_map(|row| column.text_at(row).map(std::borrow::Cow::into_owned))
         .filter(|name| !name.is_empty())
         .collect()
 }
 
-fn cell_equals(table: &Table, column: &str, at: usize, text: &str) -> bool {
-    table.column(column).and_then(|column| column.str(at)) == Some(text)
+fn cell_equals(table: &Table, column: &str, row: usize, text: &str) -> bool {
+    table.column(column).and_then(|column| column.str(row)) == Some(text)
 }
 
-/// Topics (`publisher/table/action`) outside any Raft group; those in a group fail over to another member. From 3.00.5
-/// on, the name of a group's topic ends with the subscribing node.
+/// Topics (`publisher/table/action`) outside any Raft group; those in a group fail over to another
+/// member. From 3.00.5 on, the name of a group's topic ends with the subscribing node.
 fn ungrouped_topics(stat: &Value) -> Vec<String> {
     let workers = stat.dictionary().and_then(|tables| tables.value("subWorkers"));
     let Some(workers) = workers.and_then(Value::table) else { return Vec::new() };
     // Groups are numbered from 2, and nothing says whether "none" is -1, 0 or null.
-    let group = |at| workers.column("raftGroup").and_then(|c| c.integer(at)).is_some_and(|g| g > 0);
+    let is_grouped =
+        |row| workers.column("raftGroup").and_then(|c| c.integer(row)).is_some_and(|g| g > 0);
     let column = if workers.column("topic").is_some() { "topic" } else { "topics" };
-    names_where(workers, column, |at| !group(at))
+    names_where(workers, column, |row| !is_grouped(row))
         .iter()
         .flat_map(|topics| topics.split(','))
         .map(|topic| topic.trim().to_owned())
@@ -521,13 +545,13 @@ fn engine_names(stat: &Value) -> Vec<String> {
     let Some(dictionary) = stat.dictionary() else { return Vec::new() };
     let keys: &Vector = &dictionary.keys;
     (0..keys.len())
-        .filter_map(|at| dictionary.values.value(at).and_then(Value::table))
+        .filter_map(|index| dictionary.values.value(index).and_then(Value::table))
         .flat_map(|engines| names_where(engines, "name", |_| true))
         .collect()
 }
 
-// Subscriptions of nodes that do not report them: from 3.00.5 on, a node with publishing off, which is the default,
-// reports no streaming state at all. Publishers list their subscribers.
+// Subscriptions of nodes that do not report them: from 3.00.5 on, a node with publishing off, which
+// is the default, reports no streaming state at all. Publishers list their subscribers.
 
 /// One subscriber, as the publishing node lists it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -542,46 +566,52 @@ struct SubscriberRow {
 pub(crate) type HiddenSubscriptions = (Vec<ProcessIdentity>, Vec<MemoryObject>);
 
 impl Prober {
-    /// Merges the local nodes' objects, and adds the subscriptions of nodes that hide them. Those are cached between
-    /// full probes: otherwise every host would keep querying every node.
+    /// Merges the local nodes' objects, and adds the subscriptions of nodes that hide them. Those
+    /// are cached between full probes: otherwise every host would keep querying every node.
     pub(super) async fn merge_subscriptions(
         &self,
         topology: &Topology,
-        held: Vec<InMemoryState>,
+        states: Vec<InMemoryState>,
         running: &[(NodeSpec, ProcessIdentity)],
         startup: &StartupScripts,
         full: bool,
     ) -> MemoryInventory {
-        let hiding = held.iter().zip(running).filter(|(held, _)| held.hides_subscriptions);
-        let (silent, processes): (Vec<NodeSpec>, Vec<ProcessIdentity>) =
+        let hiding = states.iter().zip(running).filter(|(state, _)| state.hides_subscriptions);
+        let (hiding_nodes, processes): (Vec<NodeSpec>, Vec<ProcessIdentity>) =
             hiding.map(|(_, (spec, process))| (spec.clone(), process.clone())).unzip();
-        let mut all = MemoryInventory::default();
-        for InMemoryState { inventory, .. } in held {
-            all.objects.extend(inventory.objects);
-            all.gaps.extend(inventory.gaps);
+
+        let mut merged = MemoryInventory::default();
+        for InMemoryState { inventory, .. } in states {
+            merged.objects.extend(inventory.objects);
+            merged.gaps.extend(inventory.gaps);
         }
-        if silent.is_empty() {
-            return all;
+        if hiding_nodes.is_empty() {
+            return merged;
         }
-        let known = self.0.host_cache.state().published.clone();
-        if let Some((_, found)) = known.filter(|(of, _)| !full && *of == processes) {
-            all.objects.extend(found);
-            return all;
+
+        let cached = self.0.host_cache.state().published.clone();
+        if let Some((_, subscriptions)) =
+            cached.filter(|(cached_processes, _)| !full && *cached_processes == processes)
+        {
+            merged.objects.extend(subscriptions);
+            return merged;
         }
-        let found = match self.query_publishers(topology, silent.clone()).await {
-            Ok(found) => found,
+
+        let topics = match self.query_publishers(topology, hiding_nodes.clone()).await {
+            Ok(topics) => topics,
             Err(why) => {
                 let gap = |spec: NodeSpec| MemoryGap {
                     node: spec.alias,
                     kind: "subscription".to_owned(),
                     why: why.clone(),
                 };
-                all.gaps.extend(silent.into_iter().map(gap));
-                return all;
+                merged.gaps.extend(hiding_nodes.into_iter().map(gap));
+                return merged;
             }
         };
-        let object = |(at, name): (usize, String)| {
-            let node = silent.get(at)?.alias.clone();
+
+        let to_object = |(index, name): (usize, String)| {
+            let node = hiding_nodes.get(index)?.alias.clone();
             let provided_for = startup.recreates("subscription", &name);
             Some(MemoryObject {
                 node,
@@ -591,48 +621,52 @@ impl Prober {
                 user: None,
             })
         };
-        let found: Vec<MemoryObject> = found.into_iter().filter_map(object).collect();
-        self.0.host_cache.state().published = Some((processes, found.clone()));
-        all.objects.extend(found);
-        all
+
+        let subscriptions: Vec<MemoryObject> = topics.into_iter().filter_map(to_object).collect();
+        self.0.host_cache.state().published = Some((processes, subscriptions.clone()));
+        merged.objects.extend(subscriptions);
+        merged
     }
 
-    /// Queries all possible publishers for the subscriptions of the nodes in `silent`. Each name comes with its node's
-    /// index in `silent`.
+    /// Queries all possible publishers for the subscriptions of the nodes in `subscribers`. Each
+    /// name comes with its node's index in `subscribers`.
     async fn query_publishers(
         &self,
         topology: &Topology,
-        silent: Vec<NodeSpec>,
+        subscribers: Vec<NodeSpec>,
     ) -> Result<Vec<(usize, String)>, String> {
         let may_publish = |spec: &&NodeSpec| {
             matches!(spec.role, NodeRole::DataNode | NodeRole::ComputeNode)
-                && silent.iter().all(|own| own.alias != spec.alias)
+                && subscribers.iter().all(|subscriber| subscriber.alias != spec.alias)
         };
-        let publishers: Vec<NodeSpec> = topology.all.iter().filter(may_publish).cloned().collect();
-        let asked = self.fan_out(publishers, |prober, spec| async move {
+        let publishers: Vec<NodeSpec> =
+            topology.nodes.iter().filter(may_publish).cloned().collect();
+        let queries = self.fan_out(publishers, |prober, spec| async move {
             prober
                 .query_subscribers(&spec)
                 .await
                 .map_err(|it| describe_failure(&spec, &GET_STREAMING_STAT, &it))
         });
-        let rows = asked.await.into_iter().collect::<Result<Vec<_>, _>>()?.concat();
+
+        let rows = queries.await.into_iter().collect::<Result<Vec<_>, _>>()?.concat();
         if rows.is_empty() {
             return Ok(Vec::new());
         }
         // Host names may have to be resolved, which blocks.
-        Ok(run_blocking(move || match_subscribers(&silent, rows)).await)
+        Ok(run_blocking(move || match_subscribers(&subscribers, rows)).await)
     }
 
     async fn query_subscribers(&self, spec: &NodeSpec) -> Result<Vec<SubscriberRow>, QueryError> {
         let call = CallOptions::urgent(self.0.options.probe);
         let account = GET_STREAMING_STAT.account_on(spec.role);
         let mut lease = self.0.pool.checkout(spec, account, call.deadline).await?;
-        let told = lease.call_function(&GET_STREAMING_STAT, &[], &call).await;
+        let response = lease.call_function(&GET_STREAMING_STAT, &[], &call).await;
         // With every host querying, a large cluster would hold thousands of connections.
         lease.close();
-        match told.map_err(QueryError::Call) {
-            Ok(told) => {
-                let tables = told.dictionary().and_then(|tables| tables.value("pubTables"));
+
+        match response.map_err(QueryError::Call) {
+            Ok(response) => {
+                let tables = response.dictionary().and_then(|tables| tables.value("pubTables"));
                 Ok(tables
                     .and_then(Value::table)
                     .map(|it| parse_subscribers(spec, it))
@@ -648,11 +682,12 @@ impl Prober {
 }
 
 fn parse_subscribers(publisher: &NodeSpec, tables: &Table) -> Vec<SubscriberRow> {
-    let word = |name: &str, at| tables.column(name).and_then(|column| column.text_at(at));
+    let cell = |name: &str, index| tables.column(name).and_then(|column| column.text_at(index));
     let site = format!("{}:{}:{}", publisher.address, publisher.port, publisher.alias);
-    let of_row = |at| {
-        let (table, subscriber) = (word("tableName", at)?, word("subscriber", at)?);
-        let actions = word("actions", at).unwrap_or_default();
+    let parse_row = |index| {
+        let table = cell("tableName", index)?;
+        let subscriber = cell("subscriber", index)?;
+        let actions = cell("actions", index).unwrap_or_default();
         // One action, or `[one,other]`.
         let actions = actions.trim_matches(['[', ']']).split(',').map(str::trim);
         let row = |action| SubscriberRow {
@@ -661,25 +696,25 @@ fn parse_subscribers(publisher: &NodeSpec, tables: &Table) -> Vec<SubscriberRow>
         };
         Some(actions.map(row).collect::<Vec<_>>())
     };
-    (0..tables.rows).filter_map(of_row).flatten().collect()
+    (0..tables.rows).filter_map(parse_row).flatten().collect()
 }
 
 /// Selects the rows whose subscriber is one of `nodes`. Client applications subscribe too.
 fn match_subscribers(nodes: &[NodeSpec], rows: Vec<SubscriberRow>) -> Vec<(usize, String)> {
-    let places = |address: &str| -> BTreeSet<_> {
+    let resolve = |address: &str| -> BTreeSet<_> {
         address.to_socket_addrs().into_iter().flatten().collect()
     };
-    let is_of = |node: &NodeSpec, subscriber: &str| {
-        let own = format!("{}:{}", node.address, node.port);
-        own == subscriber
-            || (subscriber.rsplit_once(':').is_some_and(|(_, it)| it == node.port.to_string())
-                && !places(&own).is_disjoint(&places(subscriber)))
+    let is_same_node = |node: &NodeSpec, subscriber: &str| {
+        let node_address = format!("{}:{}", node.address, node.port);
+        node_address == subscriber
+            || (subscriber.rsplit_once(':').is_some_and(|(_, port)| port == node.port.to_string())
+                && !resolve(&node_address).is_disjoint(&resolve(subscriber)))
     };
-    let owner = |row: SubscriberRow| {
-        let at = nodes.iter().position(|node| is_of(node, &row.subscriber))?;
-        Some((at, row.name))
+    let with_node_index = |row: SubscriberRow| {
+        let index = nodes.iter().position(|node| is_same_node(node, &row.subscriber))?;
+        Some((index, row.name))
     };
-    rows.into_iter().filter_map(owner).collect()
+    rows.into_iter().filter_map(with_node_index).collect()
 }
 
 #[cfg(test)]

@@ -1,11 +1,12 @@
 //! Probing: the state of this host and, when this host is the observer, of its cluster.
 //!
-//! [`Prober`] gathers [`HostFacts`] and [`ClusterFacts`], and serves the individual queries of steps
-//! ([`node_control`]). It never acts on its own; the few commands that steps send to DolphinDB (start data nodes, flush
-//! caches) are here too, because they use the same accounts and connections.
+//! [`Prober`] gathers [`HostFacts`] and [`ClusterFacts`], and serves the individual queries of
+//! steps ([`node_control`]). It never acts on its own; the few commands that steps send to
+//! DolphinDB (start data nodes, flush caches) are here too, because they use the same accounts and
+//! connections.
 //!
-//! Whatever cannot be determined is unknown with a reason; unknown never means healthy. Every call has a timeout, and a
-//! whole probe finishes in bounded time.
+//! Whatever cannot be determined is unknown with a reason; unknown never means healthy. Every call
+//! has a timeout, and a whole probe finishes in bounded time.
 
 mod api_check;
 mod calendar;
@@ -86,8 +87,9 @@ pub use node::NodeResponse;
 pub use node_control::ProbedNodes;
 pub use queries::{RunningQueries, RunningQuery};
 
-/// No call that [`FactSource::apply_temporary_setting`] sends to the controller takes effect later than this after it was
-/// sent, whatever happens to the host agent. A healthy controller needs milliseconds.
+/// No call that [`FactSource::apply_temporary_setting`] sends to the controller takes effect later
+/// than this after it was sent, whatever happens to the host agent. A healthy controller needs
+/// milliseconds.
 pub const CALL_LIVES: Duration = Duration::from_secs(10);
 
 /// The running DolphinDB controller of this host.
@@ -108,25 +110,28 @@ pub enum ApplyOutcome {
     Done,
     /// This version does not support it, for this reason, and its host can go down without it.
     Unsupported(String),
-    /// The controller accepts it only as the leader, according to this message. Only a leader acts on it.
+    /// The controller accepts it only as the leader, according to this message. Only a leader acts
+    /// on it.
     OnlyAsLeader(String),
-    /// The call was not sent, or the controller is not ready for it. Unlike a plain failure, that has changed nothing.
+    /// The call was not sent, or the controller is not ready for it. Unlike a plain failure, that
+    /// has changed nothing.
     NotSent(String),
 }
 
-/// Probes hosts and clusters, and applies temporary settings. A probe always ends: what timed out is unknown. The
-/// caller numbers the results and adds the boot id.
+/// Probes hosts and clusters, and applies temporary settings. A probe always ends: what timed out
+/// is unknown. The caller numbers the results and adds the boot id.
 pub trait FactSource: Send + Sync + 'static {
-    /// Probes this host. Given a package version, also hashes and verifies that package and measures the backup
-    /// (preflight).
+    /// Probes this host. Given a package version, also hashes and verifies that package and
+    /// measures the backup (preflight).
     fn host_facts(
         &self,
         cluster: &ClusterId,
         status: AgentStatus,
         package: Option<&str>,
     ) -> impl Future<Output = HostFacts> + Send;
-    /// Probes the whole cluster, as its designated observer. Scans the chunks if requested, subject to its own rate
-    /// limit, and compares them with the baseline `list`. With `reads`, also queries every data and compute node.
+    /// Probes the whole cluster, as its designated observer. Scans the chunks if requested, subject
+    /// to its own rate limit, and compares them with the baseline `list`. With `reads`, also
+    /// queries every data and compute node.
     fn cluster_facts(
         &self,
         cluster: &ClusterId,
@@ -136,20 +141,23 @@ pub trait FactSource: Send + Sync + 'static {
     ) -> impl Future<Output = ClusterFacts> + Send;
     /// Names the data nodes through which this host's canary is to write in turn.
     fn set_write_targets(&self, cluster: &ClusterId, nodes: Vec<NodeAlias>);
-    /// Probes this host's controller; `None` on a host without one. The error says why that is unknown.
+    /// Probes this host's controller; `None` on a host without one. The error says why that is
+    /// unknown.
     fn probe_controller(
         &self,
         cluster: &ClusterId,
     ) -> impl Future<Output = Result<Option<LocalController>, String>> + Send;
-    /// Applies a temporary setting on this host's controller, or restores it (S10). Idempotent. Returns only when none
-    /// of its calls can still take effect, so whatever is done next is ordered after it.
+    /// Applies a temporary setting on this host's controller, or restores it (S10). Idempotent.
+    /// Returns only when none of its calls can still take effect, so whatever is done next is
+    /// ordered after it.
     fn apply_temporary_setting(
         &self,
         cluster: &ClusterId,
         effect: TemporarySetting,
         undo: bool,
     ) -> impl Future<Output = Result<ApplyOutcome, String>> + Send;
-    /// Queries the cluster's DolphinDB for a market's trading days: `YYYY-MM-DD`, of this year and the next.
+    /// Queries the cluster's DolphinDB for a market's trading days: `YYYY-MM-DD`, of this year and
+    /// the next.
     fn trading_days(
         &self,
         cluster: &ClusterId,
@@ -190,7 +198,8 @@ pub struct Options {
     pub scan: Duration,
     /// For starting and stopping data nodes and flushing caches.
     pub command: Duration,
-    /// For one call that changes a setting of this host's controller: it is over by then, with or without a reply.
+    /// For one call that changes a setting of this host's controller: it is over by then, with or
+    /// without a reply.
     pub effect: Duration,
     /// TLS towards the nodes, where they have it on.
     pub tls: Option<Tls>,
@@ -215,7 +224,8 @@ impl Default for Options {
 pub enum ProbeDepth {
     /// Probes what changes quickly; the rest comes from the cache.
     Cheap,
-    /// Everything, as for a preflight: the backup is measured, and the package of this version is verified.
+    /// Everything, as for a preflight: the backup is measured, and the package of this version is
+    /// verified.
     Full {
         /// The version, if there is one already.
         package: Option<DdbVersion>,
@@ -234,17 +244,17 @@ struct Inner {
     state_dir: PathBuf,
     options: Options,
     pool: Pool,
-    memo: Mutex<ProbeCache>,
+    cache: Mutex<ProbeCache>,
     markers: logs::LogFollower,
     scanner: chunks::Scanner,
-    used: features::UsageCache,
+    usage: features::UsageCache,
     read_probes: Mutex<Option<serving::ReadProbes>>,
     /// The nodes that the canary is to write through, and when the coordinator named them.
     write_targets: Mutex<Option<(Instant, Vec<NodeAlias>)>>,
     /// Serializes calls of `getClusterPerf`.
-    cluster_turn: tokio::sync::Mutex<()>,
+    cluster_probe_lock: tokio::sync::Mutex<()>,
     /// Held while a refused login is tried on another host.
-    login_turn: tokio::sync::Mutex<()>,
+    login_lock: tokio::sync::Mutex<()>,
     exits: crate::host::exits::ExitWatcher,
     host_cache: host::Cache,
     workloads: Mutex<BTreeMap<NodeAlias, workload::NodeWorkload>>,
@@ -254,12 +264,12 @@ struct Inner {
 /// Results that are reused between probes.
 #[derive(Debug)]
 struct ProbeCache {
-    places: ConfigPaths,
+    config_paths: ConfigPaths,
     /// The parsed configuration files, with their stamp and the sites seen here at the time.
     configured: Option<(ConfigStamp, SeenSites, Arc<DdbConfig>)>,
     /// The sites of nodes that run here, or did: that stays true while they are down.
-    seen: SeenSites,
-    live: Option<(Instant, ConfiguredNodes)>,
+    seen_sites: SeenSites,
+    live_nodes: Option<(Instant, ConfiguredNodes)>,
     /// The nodes' log files, as seen from their processes.
     logs: BTreeMap<NodeAlias, PathBuf>,
     /// When the last seen process of each node started, in Unix milliseconds.
@@ -295,12 +305,12 @@ impl LocalFacts {
 #[derive(Debug, Clone)]
 struct Topology {
     /// Every node, as the files name it or, without files, the live configuration.
-    pub(crate) all: Vec<NodeSpec>,
+    pub(crate) nodes: Vec<NodeSpec>,
     /// The nodes of this host.
-    pub(crate) own: Vec<NodeSpec>,
+    pub(crate) local_nodes: Vec<NodeSpec>,
     pub(crate) digest: Observed<String>,
     /// Processes of nodes that nobody configured.
-    strangers: Vec<NodeProcess>,
+    unclaimed_processes: Vec<NodeProcess>,
 }
 
 impl Prober {
@@ -312,31 +322,32 @@ impl Prober {
         options: Options,
     ) -> Self {
         let credentials = Arc::new(Credentials::new(installation.credentials_file.clone()));
-        let memo = ProbeCache {
-            places: ConfigPaths::for_work_dir(&installation.work_dir),
+        let cache = ProbeCache {
+            config_paths: ConfigPaths::for_work_dir(&installation.work_dir),
             configured: None,
-            seen: SeenSites::new(),
-            live: None,
+            seen_sites: SeenSites::new(),
+            live_nodes: None,
             logs: BTreeMap::new(),
             started_ms: BTreeMap::new(),
             cluster_cfg: None,
             groups: BTreeMap::new(),
             starts_by_site: false,
         };
+
         Self(Arc::new(Inner {
             host,
             pool: Pool::new(credentials, options.tls.clone()),
             installation,
             state_dir,
             options,
-            memo: Mutex::new(memo),
+            cache: Mutex::new(cache),
             markers: logs::LogFollower::default(),
             scanner: chunks::Scanner::default(),
-            used: features::UsageCache::default(),
+            usage: features::UsageCache::default(),
             read_probes: Mutex::new(None),
             write_targets: Mutex::new(None),
-            cluster_turn: tokio::sync::Mutex::new(()),
-            login_turn: tokio::sync::Mutex::new(()),
+            cluster_probe_lock: tokio::sync::Mutex::new(()),
+            login_lock: tokio::sync::Mutex::new(()),
             exits: crate::host::exits::ExitWatcher::default(),
             host_cache: host::Cache::default(),
             workloads: Mutex::default(),
@@ -356,19 +367,19 @@ impl Prober {
     /// Returns every node of the cluster, as the configuration names it. Empty if that is unknown.
     pub async fn nodes(&self) -> Vec<NodeSpec> {
         let local = self.0.probe_local().await;
-        self.topology(&local).await.all
+        self.topology(&local).await.nodes
     }
 
     /// Returns the nodes of this host.
     pub async fn local_nodes(&self) -> Vec<NodeSpec> {
         let local = self.0.probe_local().await;
-        self.topology(&local).await.own
+        self.topology(&local).await.local_nodes
     }
 
     /// Determines the cluster's nodes, and which of them are this host's.
     async fn topology(&self, local: &LocalFacts) -> Topology {
         let configured = &local.configured;
-        let (mut all, digest) = match &configured.nodes {
+        let (mut all_nodes, digest) = match &configured.nodes {
             Observed::Known(Some(nodes)) => (nodes.nodes.clone(), nodes.digest.clone()),
             Observed::Known(None) => match self.live_nodes(configured).await {
                 Ok(nodes) => (nodes.nodes, nodes.digest),
@@ -376,33 +387,40 @@ impl Prober {
             },
             Observed::Unknown(why) => (vec![], Observed::Unknown(why.clone())),
         };
-        configured.add_controllers(&mut all);
+        configured.add_controllers(&mut all_nodes);
+
         let processes = &local.processes;
-        let seen = |spec: &NodeSpec| processes.for_node(spec).is_some();
-        let own: Vec<NodeSpec> =
-            all.iter().filter(|s| configured.is_local(&all, s) || seen(s)).cloned().collect();
-        dial::avoid_ports(own.iter().map(|spec| spec.port));
-        let known = |process: &NodeProcess| {
-            own.iter().any(|spec| process.alias.as_ref() == Some(&spec.alias))
+        let has_process = |spec: &NodeSpec| processes.for_node(spec).is_some();
+        let local_nodes: Vec<NodeSpec> = all_nodes
+            .iter()
+            .filter(|s| configured.is_local(&all_nodes, s) || has_process(s))
+            .cloned()
+            .collect();
+        dial::avoid_ports(local_nodes.iter().map(|spec| spec.port));
+
+        let is_claimed = |process: &NodeProcess| {
+            local_nodes.iter().any(|spec| process.alias.as_ref() == Some(&spec.alias))
         };
-        let strangers = processes.as_slice().iter().filter(|p| !known(p)).cloned().collect();
-        Topology { all, own, digest, strangers }
+        let unclaimed_processes =
+            processes.as_slice().iter().filter(|p| !is_claimed(p)).cloned().collect();
+        Topology { nodes: all_nodes, local_nodes, digest, unclaimed_processes }
     }
 
     /// Queries the controllers in turn for the live node list; caches it for a while.
     async fn live_nodes(&self, configured: &DdbConfig) -> Result<ConfiguredNodes, String> {
-        if let Some((at, nodes)) = &self.0.lock_cache().live
-            && at.elapsed() < LIVE_AGE_MAX
+        if let Some((cached_at, nodes)) = &self.0.lock_cache().live_nodes
+            && cached_at.elapsed() < LIVE_AGE_MAX
         {
             return Ok(nodes.clone());
         }
+
         let mut why = "neither `cluster.nodes` nor `agent.cfg` names a controller".to_owned();
-        let own = configured.controller.iter();
-        for site in own.chain(&configured.known_controllers) {
+        let local_controller = configured.controller.iter();
+        for site in local_controller.chain(&configured.known_controllers) {
             let spec = site.to_spec(NodeRole::Controller);
             match self.query_node_list(&spec).await {
                 Ok(nodes) => {
-                    self.0.lock_cache().live = Some((Instant::now(), nodes.clone()));
+                    self.0.lock_cache().live_nodes = Some((Instant::now(), nodes.clone()));
                     return Ok(nodes);
                 }
                 Err(error) => why = format!("the live list of nodes is unknown: {error}"),
@@ -411,55 +429,62 @@ impl Prober {
         Err(why)
     }
 
-    /// Uses a pooled connection: with `enableAuditLog` on, each new one adds three lines to the audit log.
+    /// Uses a pooled connection: with `enableAuditLog` on, each new one adds three lines to the
+    /// audit log.
     async fn query_node_list(&self, controller: &NodeSpec) -> Result<ConfiguredNodes, String> {
-        let (pool, call) = (&self.0.pool, CallOptions::urgent(self.0.options.probe));
+        let pool = &self.0.pool;
+        let call = CallOptions::urgent(self.0.options.probe);
         let error = match pool.query(controller, &GET_CLUSTER_NODES_CFG, &[], &call).await {
             Ok(response) => return cluster::parse_nodes(&response),
             Err(error) => error,
         };
-        // Only the leader may be asked for the table: older versions hang if several controllers are.
+        // Only the leader may be asked for the table: older versions hang if several controllers
+        // are.
         if !error.is_unreadable() || self.query_leader_alias(controller).await? != controller.alias
         {
             return Err(error.describe());
         }
+
         let response = pool.query(controller, &GET_CLUSTER_PERF, &[Value::bool(true)], &call).await;
         let response = response.map_err(|error| error.describe())?;
         let table = response.table().ok_or_else(|| error.describe())?;
         // A list that lacks a node is worse than none.
-        let rows = (0..table.rows).map(|at| Ok(cluster::parse_perf_row(table, at, &[])?.spec));
+        let rows = (0..table.rows).map(|row| Ok(cluster::parse_perf_row(table, row, &[])?.spec));
         let nodes: Vec<NodeSpec> = rows.collect::<Result<_, String>>()?;
-        ConfiguredNodes::from_specs("getClusterPerf(true)", &nodes).map_err(|bad| bad.to_string())
+        ConfiguredNodes::from_specs("getClusterPerf(true)", &nodes)
+            .map_err(|error| error.to_string())
     }
 
-    /// Runs `ask` on each item concurrently, at most [`ASKED_AT_ONCE`] at a time; results keep the input order.
-    /// Dropping the future cancels all.
-    async fn fan_out<I, T, F>(&self, things: Vec<I>, ask: impl Fn(Self, I) -> F) -> Vec<T>
+    /// Runs `query` on each item concurrently, at most [`ASKED_AT_ONCE`] at a time; results keep
+    /// the input order. Dropping the future cancels all.
+    async fn fan_out<I, T, F>(&self, items: Vec<I>, query: impl Fn(Self, I) -> F) -> Vec<T>
     where
         T: Send + 'static,
         F: Future<Output = T> + Send + 'static,
     {
         let permits = Arc::new(Semaphore::new(ASKED_AT_ONCE));
-        let mut running = JoinSet::new();
-        for (at, thing) in things.into_iter().enumerate() {
-            let (permits, answer) = (Arc::clone(&permits), ask(self.clone(), thing));
-            running.spawn(async move {
+        let mut tasks = JoinSet::new();
+        for (index, item) in items.into_iter().enumerate() {
+            let permits = Arc::clone(&permits);
+            let future = query(self.clone(), item);
+            tasks.spawn(async move {
                 let _permit = permits.acquire_owned().await;
-                (at, answer.await)
+                (index, future.await)
             });
         }
-        let mut answers = Vec::new();
-        while let Some(ended) = running.join_next().await {
-            answers.push(unwrap_join(ended).await);
+
+        let mut results = Vec::new();
+        while let Some(join_result) = tasks.join_next().await {
+            results.push(unwrap_join(join_result).await);
         }
-        answers.sort_by_key(|(at, _)| *at);
-        answers.into_iter().map(|(_, answer)| answer).collect()
+        results.sort_by_key(|(index, _)| *index);
+        results.into_iter().map(|(_, result)| result).collect()
     }
 }
 
 impl Inner {
     fn lock_cache(&self) -> MutexGuard<'_, ProbeCache> {
-        self.memo.lock()
+        self.cache.lock()
     }
 
     /// Probes local processes and configuration files.
@@ -471,50 +496,53 @@ impl Inner {
     fn probe_local_blocking(&self) -> LocalFacts {
         self.pool.credentials().refresh();
         let mut processes = Processes::probe(&self.installation);
-        let (places, seen, known) = {
-            let mut memo = self.lock_cache();
+        let (paths, sites, cached) = {
+            let mut cache = self.lock_cache();
             // A running process shows where its files are; that stays true while it is down.
             for process in processes.as_slice() {
-                memo.places.update_from_process(process);
+                cache.config_paths.update_from_process(process);
                 if let Some(role @ (NodeRole::Controller | NodeRole::DdbAgent)) = process.role {
-                    memo.seen.insert(role, process.site.clone());
+                    cache.seen_sites.insert(role, process.site.clone());
                 }
             }
-            (memo.places.clone(), memo.seen.clone(), memo.configured.clone())
+            (cache.config_paths.clone(), cache.seen_sites.clone(), cache.configured.clone())
         };
+
         // Files on an unresponsive volume hang, so the cache lock is not held here.
-        let stamp = places.stamp();
+        let stamp = paths.stamp();
         let is_settled = stamp
             .iter()
             .flatten()
-            .all(|(_, _, changed, _)| config_files::is_timestamp_stable(*changed));
-        let configured = match known.filter(|_| is_settled) {
-            Some((before, then, configured))
-                if before == stamp && then == seen && configured.is_certain =>
+            .all(|(_, _, changed_at, _)| config_files::is_timestamp_stable(*changed_at));
+        let configured = match cached.filter(|_| is_settled) {
+            Some((cached_stamp, cached_sites, configured))
+                if cached_stamp == stamp && cached_sites == sites && configured.is_certain =>
             {
                 configured
             }
             Some(_) | None => {
-                let mut configured = DdbConfig::load(&places);
-                configured.reconcile_with_processes(&places, &seen, &is_local_address);
+                let mut configured = DdbConfig::load(&paths);
+                configured.reconcile_with_processes(&paths, &sites, &is_local_address);
                 Arc::new(configured)
             }
         };
+
         if processes.as_slice().iter().any(|process| process.site.is_none()) {
-            let live = || self.lock_cache().live.as_ref().map(|(_, nodes)| nodes.clone());
-            let all = configured.nodes.known().cloned().flatten().or_else(live);
-            let all = all.map(|nodes| nodes.nodes).unwrap_or_default();
-            let own = all.iter().filter(|spec| configured.is_local(&all, spec));
-            processes.resolve_aliases(&own.cloned().collect::<Vec<_>>());
+            let live = || self.lock_cache().live_nodes.as_ref().map(|(_, nodes)| nodes.clone());
+            let nodes = configured.nodes.known().cloned().flatten().or_else(live);
+            let nodes = nodes.map(|nodes| nodes.nodes).unwrap_or_default();
+            let local_nodes = nodes.iter().filter(|spec| configured.is_local(&nodes, spec));
+            processes.resolve_aliases(&local_nodes.cloned().collect::<Vec<_>>());
         }
+
         let start =
             |process: &NodeProcess| process.alias.clone().zip(started_ms(&process.identity));
         let starts: Vec<_> = processes.as_slice().iter().filter_map(start).collect();
-        let mut memo = self.lock_cache();
-        memo.started_ms.extend(starts);
+        let mut cache = self.lock_cache();
+        cache.started_ms.extend(starts);
         let log = |process: &NodeProcess| process.alias.clone().zip(process.log.clone());
-        memo.logs.extend(processes.as_slice().iter().filter_map(log));
-        memo.configured = Some((stamp, seen, Arc::clone(&configured)));
+        cache.logs.extend(processes.as_slice().iter().filter_map(log));
+        cache.configured = Some((stamp, sites, Arc::clone(&configured)));
         LocalFacts { processes, configured, moved: BTreeMap::new() }
     }
 }
@@ -531,9 +559,10 @@ async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stat
     unwrap_join(tokio::task::spawn_blocking(work).await).await
 }
 
-/// Unwraps a task's result. A panic is resumed here, because the other tasks' results alone are incomplete.
-async fn unwrap_join<T>(ended: Result<T, JoinError>) -> T {
-    match ended {
+/// Unwraps a task's result. A panic is resumed here, because the other tasks' results alone are
+/// incomplete.
+async fn unwrap_join<T>(join_result: Result<T, JoinError>) -> T {
+    match join_result {
         Ok(result) => result,
         Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
         // This process is shutting down, and nobody may act on a partial result.
@@ -609,7 +638,8 @@ impl FactSource for Probers {
 }
 
 impl Inner {
-    /// A node's log file: that of its current or last process, or else where the package's own scripts put it.
+    /// A node's log file: that of its current or last process, or else where the package's own
+    /// scripts put it.
     fn log_path(&self, local: &LocalFacts, spec: &NodeSpec) -> PathBuf {
         if let Some(log) = local.processes.for_node(spec).and_then(|process| process.log.clone()) {
             return log;
@@ -631,8 +661,8 @@ impl Inner {
             return String::new();
         }
         let since_ms = self.lock_cache().started_ms.get(&spec.alias).copied();
-        let said = logs::last_exit_error(&self.log_path(local, spec), since_ms);
-        said.map(|said| said.to_string()).unwrap_or_default()
+        let error = logs::last_exit_error(&self.log_path(local, spec), since_ms);
+        error.map(|error| error.to_string()).unwrap_or_default()
     }
 }
 

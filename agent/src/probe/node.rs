@@ -1,4 +1,5 @@
-//! Queries one node: its version, readiness and leader, its settings, and the rights of our accounts.
+//! Queries one node: its version, readiness and leader, its settings, and the rights of our
+//! accounts.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -67,11 +68,11 @@ impl Prober {
 
     /// The same within a probe. Takes at most twice the query timeout, whatever the node does.
     pub(super) async fn query_node(&self, spec: &NodeSpec) -> NodeResponse {
-        let limit = self.0.options.probe * 2;
-        match tokio::time::timeout(limit, self.query_node_unbounded(spec)).await {
-            Ok(answer) => answer,
+        let timeout = self.0.options.probe * 2;
+        match tokio::time::timeout(timeout, self.query_node_unbounded(spec)).await {
+            Ok(response) => response,
             Err(_) => {
-                let why = format!("it did not answer within {}", format_duration(millis(limit)));
+                let why = format!("it did not answer within {}", format_duration(millis(timeout)));
                 NodeResponse::unknown(spec.role, &why)
             }
         }
@@ -80,16 +81,17 @@ impl Prober {
     async fn query_node_unbounded(&self, spec: &NodeSpec) -> NodeResponse {
         let version = match self.query_version(spec).await {
             Ok(version) => version,
-            // A node that does not even report its version gets no more queries: a hung one would cost a timeout each
-            // time.
+            // A node that does not even report its version gets no more queries: a hung one would
+            // cost a timeout each time.
             Err(error) => {
-                let mut answer = NodeResponse::unknown(spec.role, &error.describe());
+                let mut response = NodeResponse::unknown(spec.role, &error.describe());
                 if is_not_ready_error(&error) {
-                    answer.ready = Observed::Known(false);
+                    response.ready = Observed::Known(false);
                 }
-                return answer;
+                return response;
             }
         };
+
         match spec.role {
             NodeRole::Controller => {
                 let leader = self.query_leader_alias(spec).await;
@@ -123,21 +125,21 @@ impl Prober {
         &self,
         spec: &NodeSpec,
     ) -> Result<Observed<DdbVersion>, QueryError> {
-        let answer = match self.call_guest_function(spec, &VERSION).await {
-            Ok(answer) => answer.excerpt(),
+        let text = match self.call_guest_function(spec, &VERSION).await {
+            Ok(response) => response.excerpt(),
             Err(QueryError::Call(Error::Form { excerpt, .. })) => excerpt,
             Err(error) if error.is_unreadable() => {
                 return Ok(Observed::Unknown(describe_unreadable("version()", &error)));
             }
             Err(error) => return Err(error),
         };
-        let unknown = || Observed::Unknown(describe_response("version()", &answer));
-        Ok(parse_version(&answer).map_or_else(unknown, Observed::Known))
+        let unknown = || Observed::Unknown(describe_response("version()", &text));
+        Ok(parse_version(&text).map_or_else(unknown, Observed::Known))
     }
 
     /// Tries boolean functions in order until one returns a value.
     async fn query_flag(&self, spec: &NodeSpec, functions: &[&Function]) -> Observed<bool> {
-        let mut unknown = None;
+        let mut first_error = None;
         for function in functions {
             let query = format!("{function}()");
             let why = match self.call_guest_function(spec, function).await {
@@ -152,10 +154,11 @@ impl Prober {
                 Err(error) if error.is_unreadable() => describe_unreadable(&query, &error),
                 Err(error) => return Observed::Unknown(error.describe()),
             };
-            unknown.get_or_insert(why);
+            first_error.get_or_insert(why);
         }
+
         // An old version has none of them: official clients take that for ready too.
-        unknown.map_or(Observed::Known(true), Observed::Unknown)
+        first_error.map_or(Observed::Known(true), Observed::Unknown)
     }
 
     /// A leader reports whether it is initialised; a follower is ready when it follows a leader.
@@ -170,8 +173,8 @@ impl Prober {
             }
             Ok(_) => match self.call_guest_function(spec, &IS_NODE_INITIALIZED).await {
                 Ok(value) if value.boolean() == Some(true) => Observed::Known(true),
-                // No source says that a follower ever returns `true`. Its log or the leader has to show that it is
-                // ready.
+                // No source says that a follower ever returns `true`. Its log or the leader has to
+                // show that it is ready.
                 Ok(value) => {
                     Observed::Unknown(describe_response("isNodeInitialized()", &value.excerpt()))
                 }
@@ -187,22 +190,22 @@ impl Prober {
 }
 
 impl Inner {
-    /// Fills in the unreadable parts of a local node's response. Its version is that of another process of the same
-    /// executable, and it is ready if its log has the start marker.
+    /// Fills in the unreadable parts of a local node's response. Its version is that of another
+    /// process of the same executable, and it is ready if its log has the start marker.
     pub(super) fn fill_gaps(
         &self,
-        answer: &mut NodeResponse,
+        response: &mut NodeResponse,
         process: Option<&ProcessIdentity>,
         has_marker: impl FnOnce() -> bool,
     ) {
-        let Some(process) = process.filter(|_| answer.answered) else { return };
-        if answer.version.known().is_none()
+        let Some(process) = process.filter(|_| response.answered) else { return };
+        if response.version.known().is_none()
             && let Some(version) = self.version_of_executable(process.pid)
         {
-            answer.version = Observed::Known(version);
+            response.version = Observed::Known(version);
         }
-        if answer.ready.known().is_none() && has_marker() {
-            answer.ready = Observed::Known(true);
+        if response.ready.known().is_none() && has_marker() {
+            response.ready = Observed::Known(true);
         }
     }
 }
@@ -225,9 +228,10 @@ pub(super) fn describe_unreadable(query: &str, error: &QueryError) -> String {
     }
 }
 
-/// Finds the version in the result of `version()`: the first word, or else the only one that looks like a version.
-fn parse_version(answer: &str) -> Option<DdbVersion> {
-    let words = answer.split(|c: char| !(c.is_ascii_alphanumeric() || c == '.' || c == '_'));
+/// Finds the version in the result of `version()`: the first word, or else the only one that looks
+/// like a version.
+fn parse_version(response: &str) -> Option<DdbVersion> {
+    let words = response.split(|c: char| !(c.is_ascii_alphanumeric() || c == '.' || c == '_'));
     let words: Vec<&str> = words.filter(|word| !word.is_empty()).collect();
     let as_version = |word: &&str| {
         let word = word.trim_start_matches(['v', 'V']).trim_end_matches('.');
@@ -237,17 +241,19 @@ fn parse_version(answer: &str) -> Option<DdbVersion> {
         let text = Some(format!("{major}.{minor:0>2}.{rest}")).filter(|_| major.len() == 1)?;
         text.parse::<DdbVersion>().ok()
     };
-    let found: BTreeSet<DdbVersion> = words.iter().filter_map(as_version).collect();
-    let only = || found.first().cloned().filter(|_| found.len() == 1);
-    let version = words.first().and_then(as_version).or_else(only)?;
+
+    let versions: BTreeSet<DdbVersion> = words.iter().filter_map(as_version).collect();
+    let sole_version = || versions.first().cloned().filter(|_| versions.len() == 1);
+    let version = words.first().and_then(as_version).or_else(sole_version)?;
     // The other words name the build.
     DdbVersion::from_server_reply(&format!("{version} {}", words.join(" "))).ok()
 }
 
 // Where each local node stores its state, and so what a backup of this host would contain.
 //
-// Every node is queried for its running configuration; only for one that does not respond is it derived from the files,
-// and its parts say so. `backup::find` decides what belongs in a backup, as it does for the backup step.
+// Every node is queried for its running configuration; only for one that does not respond is it
+// derived from the files, and its parts say so. `backup::find` decides what belongs in a backup, as
+// it does for the backup step.
 
 /// Appended to the description of a part whose path comes from the configuration files.
 const FROM_FILES: &str = " (place from the configuration files: the node does not answer)";
@@ -269,23 +275,25 @@ impl NodeSettings {
         process: Option<&NodeProcess>,
         call: &CallOptions,
     ) -> Result<Self, String> {
-        // A following controller may refuse logins for good. Other nodes take one later, and then tell more.
+        // A following controller may refuse logins for good. Other nodes take one later, and then
+        // tell more.
         let is_controller = spec.role == NodeRole::Controller;
         let account = GET_CONFIG.account_on(spec.role);
         let response = match is_controller {
             true => pool.query_as_anybody(spec, &GET_CONFIG, &[], call).await,
             false => pool.query(spec, &GET_CONFIG, &[], call).await.map(|it| (account, it)),
         };
-        let (account, answer) = response.map_err(|error| error.describe())?;
-        let dictionary = answer.dictionary().ok_or("`getConfig` answered no dictionary")?;
+        let (account, response) = response.map_err(|error| error.describe())?;
+
+        let dictionary = response.dictionary().ok_or("`getConfig` answered no dictionary")?;
         let config: BTreeMap<String, String> = (0..dictionary.keys.len())
-            .filter_map(|at| {
-                let key = dictionary.keys.text_at(at)?.into_owned();
+            .filter_map(|index| {
+                let key = dictionary.keys.text_at(index)?.into_owned();
                 // Several paths may come as a vector.
-                let many = dictionary.values.value(at).and_then(Value::vector);
-                let text = match many.filter(|vector| vector.len() > 1) {
+                let values = dictionary.values.value(index).and_then(Value::vector);
+                let text = match values.filter(|vector| vector.len() > 1) {
                     Some(vector) => vector.to_strings().join(","),
-                    None => dictionary.values.text_at(at)?.into_owned(),
+                    None => dictionary.values.text_at(index)?.into_owned(),
                 };
                 (!text.is_empty()).then_some((key, text))
             })
@@ -294,7 +302,9 @@ impl NodeSettings {
         if is_controller && account == Account::Guest && !config.contains_key("localSite") {
             return Err("it hides its settings from a guest".to_owned());
         }
-        // DolphinDB's agents are queried without a login, and a guest may not be allowed to call this.
+
+        // DolphinDB's agents are queried without a login, and a guest may not be allowed to call
+        // this.
         let home = match GET_HOME_DIR.on.includes(spec.role) {
             true => pool.query_as(spec, account, &GET_HOME_DIR, &[], call).await.ok(),
             false => None,
@@ -302,9 +312,10 @@ impl NodeSettings {
         let home = home.and_then(|value| value.to_text()).filter(|home| home.starts_with('/'));
         let home = home.map(PathBuf::from).or_else(|| process.and_then(|p| p.home.clone()));
         let home = home.ok_or("its home directory is unknown")?;
-        let told = NodeSource { spec: spec.clone(), home, config };
-        let started_in = process.and_then(|process| process.home.clone());
-        let source = run_blocking(move || homes::resolve_home(told, started_in)).await;
+
+        let reported_source = NodeSource { spec: spec.clone(), home, config };
+        let process_home = process.and_then(|process| process.home.clone());
+        let source = run_blocking(move || homes::resolve_home(reported_source, process_home)).await;
         Ok(Self { source, running: true })
     }
 
@@ -316,12 +327,12 @@ impl NodeSettings {
         process: Option<&NodeProcess>,
     ) -> Self {
         let alias = spec.alias.as_str();
-        let data = installation.work_dir.join("data");
+        let data_dir = installation.work_dir.join("data");
         let (home, file) = match spec.role {
-            NodeRole::Controller => (data, &configured.controller_cfg),
-            NodeRole::DdbAgent => (data, &configured.agent_cfg),
+            NodeRole::Controller => (data_dir, &configured.controller_cfg),
+            NodeRole::DdbAgent => (data_dir, &configured.agent_cfg),
             NodeRole::DataNode | NodeRole::ComputeNode => {
-                (data.join(alias), &configured.cluster_cfg)
+                (data_dir.join(alias), &configured.cluster_cfg)
             }
         };
         let config: BTreeMap<String, String> = effective_settings(&file.pairs(), alias);
@@ -336,7 +347,8 @@ impl NodeSettings {
     }
 }
 
-/// Reads a controller's `lanCluster`, which is on by default; `None` if it does not report its configuration.
+/// Reads a controller's `lanCluster`, which is on by default; `None` if it does not report its
+/// configuration.
 pub(super) fn lan_cluster(nodes: &[NodeSettings], spec: &NodeSpec) -> Option<bool> {
     let node = nodes.iter().find(|node| node.source.spec == *spec && node.running)?;
     let value = node.get("lanCluster");
@@ -347,8 +359,8 @@ pub(super) fn lan_cluster(nodes: &[NodeSettings], spec: &NodeSpec) -> Option<boo
 /// The sources of a backup, each with its reported form.
 pub(super) type BackupParts = Vec<(BackupSource, BackupPart)>;
 
-/// Lists the parts of a backup, as the backup step selects them. Optional parts that do not exist are omitted. Blocks
-/// for a few dozen path lookups.
+/// Lists the parts of a backup, as the backup step selects them. Optional parts that do not exist
+/// are omitted. Blocks for a few dozen path lookups.
 pub(super) fn list_backup_parts(
     installation: &Installation,
     nodes: &[NodeSettings],
@@ -361,22 +373,23 @@ pub(super) fn list_backup_parts(
         unit_files: unit_files(installation),
     };
     let sources: Vec<NodeSource> = nodes.iter().map(|node| node.source.clone()).collect();
-    let guessed = |alias: &str| {
+    let is_from_files = |alias: &str| {
         nodes.iter().any(|node| node.source.spec.alias.as_str() == alias && !node.running)
     };
+
     find_parts(&source, &sources)
         .into_iter()
         .filter(|part| part.required || part.path().symlink_metadata().is_ok())
         .map(|part| {
-            let note = if guessed(&part.node) { FROM_FILES } else { "" };
-            let shown = BackupPart {
+            let note = if is_from_files(&part.node) { FROM_FILES } else { "" };
+            let report = BackupPart {
                 node: part.node.clone(),
                 class: part.class,
                 what: format!("{}{note}", part.what),
                 path: part.path().display().to_string(),
                 bytes: Observed::Unknown("it has not been weighed yet".to_owned()),
             };
-            (part, shown)
+            (part, report)
         })
         .collect()
 }
@@ -384,20 +397,20 @@ pub(super) fn list_backup_parts(
 /// The files of the configured units, where systemd usually has them.
 fn unit_files(installation: &Installation) -> Vec<PathBuf> {
     let units = installation.units.names.values();
-    let found = |unit: &String| {
+    let find_file = |unit: &String| {
         UNITS.iter().map(|folder| PathBuf::from(folder).join(unit)).find(|path| path.exists())
     };
-    units.filter_map(found).collect()
+    units.filter_map(find_file).collect()
 }
 
-// Checks in advance that the account that stops and starts nodes has the right to. At worst a missing right leaves a
-// host whose data nodes were stopped and cannot be started again.
+// Checks in advance that the account that stops and starts nodes has the right to. At worst a
+// missing right leaves a host whose data nodes were stopped and cannot be started again.
 
 /// What the account `operate` must be able to call. DolphinDB lets administrators do so only.
 const NEEDED: &str = "startDataNode";
 
-/// Queries one controller for the account's rights; all controllers of a cluster know the same accounts. A refused
-/// login is reported by the credentials instead.
+/// Queries one controller for the account's rights; all controllers of a cluster know the same
+/// accounts. A refused login is reported by the credentials instead.
 pub(super) async fn missing_rights(
     pool: &Pool,
     spec: &NodeSpec,
@@ -410,8 +423,9 @@ pub(super) async fn missing_rights(
         let detail = format!("whether the account `operate` may call {NEEDED} is unknown: {why}");
         vec![Problem { code: Code::FactUnknown, subject: subject.clone(), detail }]
     };
-    let answer = match pool.query(spec, &GET_USER_ACCESS, &[], call).await {
-        Ok(answer) => answer,
+
+    let response = match pool.query(spec, &GET_USER_ACCESS, &[], call).await {
+        Ok(response) => response,
         Err(QueryError::Login(_)) => return Vec::new(),
         Err(QueryError::Call(Error::Refused { .. })) => return Vec::new(),
         // Only administrators may ask.
@@ -420,7 +434,8 @@ pub(super) async fn missing_rights(
         }
         Err(error) => return unknown(error.describe()),
     };
-    match parse_admin_status(&answer) {
+
+    match parse_admin_status(&response) {
         Some((_, true)) => Vec::new(),
         Some((user, false)) => vec![not_admin_problem(&format!(" (user `{user}`)"), file)],
         None => unknown(format!("`{name}` does not say whether it is an administrator")),
@@ -432,7 +447,9 @@ fn not_admin_problem(user: &str, file: &Path) -> Problem {
         code: Code::RightMissing,
         subject: NEEDED.to_owned(),
         detail: format!(
-            "the account `operate`{user} is not an administrator and may not call {NEEDED}: this host's data nodes could be stopped by signal and not be started again. Use an administrator's account in `{}`: DolphinDB makes nobody one later",
+            "the account `operate`{user} is not an administrator and may not call {NEEDED}: this \
+             host's data nodes could be stopped by signal and not be started again. Use an \
+             administrator's account in `{}`: DolphinDB makes nobody one later",
             file.display()
         ),
     }
@@ -444,9 +461,9 @@ pub(super) fn has_unknown(problems: &[Problem]) -> bool {
 }
 
 /// The account's name, and whether it is an administrator.
-pub(super) fn parse_admin_status(answer: &Value) -> Option<(String, bool)> {
-    let table = answer.table()?;
+pub(super) fn parse_admin_status(response: &Value) -> Option<(String, bool)> {
+    let table = response.table()?;
     let user = table.column("userId").and_then(|column| column.str(0).map(str::to_owned));
-    let admin = table.column("isAdmin").and_then(|column| column.boolean(0))?;
-    Some((user.unwrap_or_default(), admin))
+    let is_admin = table.column("isAdmin").and_then(|column| column.boolean(0))?;
+    Some((user.unwrap_or_default(), is_admin))
 }

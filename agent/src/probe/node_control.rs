@@ -1,7 +1,7 @@
 //! The interface through which steps probe and command DolphinDB nodes.
 //!
-//! Steps decide by what they see here and on the host; they speak no protocol. The real implementation queries the
-//! nodes (`crate::probe`); the one in the tests fakes a small cluster.
+//! Steps decide by what they see here and on the host; they speak no protocol. The real
+//! implementation queries the nodes (`crate::probe`); the one in the tests fakes a small cluster.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -73,24 +73,26 @@ pub trait NodeControl: Send + Sync + 'static {
     /// process of the installation is no configured node.
     fn local_nodes<'a>(&'a self, ctx: &'a Context) -> Boxed<'a, Result<Vec<LocalNode>, StepError>>;
 
-    /// Checks S4 from this host with fresh, direct probes: may the nodes in `gone` go down, together with those of this
-    /// host that are down already?
+    /// Checks S4 from this host with fresh, direct probes: may the nodes in `gone` go down,
+    /// together with those of this host that are down already?
     fn guard<'a>(
         &'a self,
         ctx: &'a Context,
         gone: &'a [NodeAlias],
     ) -> Boxed<'a, Result<StepSummary, StepError>>;
 
-    /// Waits for a chunk scan that [`Self::guard`] has started: in a large cluster it takes minutes, and a guard has
-    /// seconds. Returns whether one finished.
+    /// Waits for a chunk scan that [`Self::guard`] has started: in a large cluster it takes
+    /// minutes, and a guard has seconds. Returns whether one finished.
     fn await_chunk_scan<'a>(&'a self, _ctx: &'a Context) -> Boxed<'a, bool> {
         Box::pin(std::future::ready(false))
     }
 
-    /// Re-probes what would keep this host's nodes from restarting (S14), except for checks that an operator overrode.
+    /// Re-probes what would keep this host's nodes from restarting (S14), except for checks that an
+    /// operator overrode.
     fn restart_blockers<'a>(&'a self, ctx: &'a Context) -> Boxed<'a, Vec<Problem>>;
 
-    /// What differs between the running nodes and their configuration; nothing if that cannot be compared.
+    /// What differs between the running nodes and their configuration; nothing if that cannot be
+    /// compared.
     fn pending_settings<'a>(&'a self, ctx: &'a Context) -> Boxed<'a, Vec<PendingSetting>>;
 
     /// The home directory and running configuration of each node of this host.
@@ -99,8 +101,8 @@ pub trait NodeControl: Send + Sync + 'static {
         ctx: &'a Context,
     ) -> Boxed<'a, Result<Vec<NodeSource>, StepError>>;
 
-    /// Asks data nodes to flush their caches, and waits a bounded time for transactions and redo logs. Whatever is
-    /// still pending is noted in the summary, and is not an error.
+    /// Asks data nodes to flush their caches, and waits a bounded time for transactions and redo
+    /// logs. Whatever is still pending is noted in the summary, and is not an error.
     fn flush<'a>(
         &'a self,
         ctx: &'a Context,
@@ -130,7 +132,8 @@ pub trait NodeControl: Send + Sync + 'static {
         Box::pin(std::future::ready(false))
     }
 
-    /// Whether each of these controllers confirms that it does not restart stopped nodes automatically.
+    /// Whether each of these controllers confirms that it does not restart stopped nodes
+    /// automatically.
     fn is_auto_restart_off<'a>(&'a self, _controllers: &'a [NodeSpec]) -> Boxed<'a, bool> {
         Box::pin(std::future::ready(false))
     }
@@ -145,27 +148,29 @@ pub trait NodeControl: Send + Sync + 'static {
         Box::pin(std::future::ready(None))
     }
 
-    /// Takes this for the version of the installed executable, until a node that runs it has answered.
+    /// Takes this for the version of the installed executable, until a node that runs it has
+    /// answered.
     fn assume_version<'a>(&'a self, _version: &'a DdbVersion) -> Boxed<'a, ()> {
         Box::pin(std::future::ready(()))
     }
 
-    /// A probe's cached inspection of this package and version, if it verified the package as intact. May block.
+    /// A probe's cached inspection of this package and version, if it verified the package as
+    /// intact. May block.
     fn cached_inspection(&self, package: &Path, version: &DdbVersion) -> Option<Inspection>;
 
     /// Queries the leading controller for the live settings. The error says why they are unknown.
     fn live_settings<'a>(&'a self, ctx: &'a Context) -> Boxed<'a, Result<LiveSettings, String>>;
 
-    /// Records the current end of each node's log, to tell a later start marker from an earlier one. The result is
-    /// stored verbatim.
+    /// Records the current end of each node's log, to tell a later start marker from an earlier
+    /// one. The result is stored verbatim.
     fn mark_logs<'a>(
         &'a self,
         ctx: &'a Context,
         nodes: &'a [LocalNode],
     ) -> Boxed<'a, Result<Value, StepError>>;
 
-    /// Whether a node's log shows that it still runs a startup script of the site. `marks` is what [`Self::mark_logs`]
-    /// returned.
+    /// Whether a node's log shows that it still runs a startup script of the site. `marks` is what
+    /// [`Self::mark_logs`] returned.
     fn is_running_script<'a>(&'a self, _node: &'a LocalNode, _marks: &'a Value) -> Boxed<'a, bool> {
         Box::pin(std::future::ready(false))
     }
@@ -187,27 +192,29 @@ pub trait NodeControl: Send + Sync + 'static {
 /// Checks that an operator may override.
 const CAPACITY_GATE: &str = "partition-capacity";
 const LICENCE_GATE: &str = "licence";
-/// How long to wait for transactions that were pending when a node was told to flush. The engines flush automatically
-/// every 30 and 60 s; what is left after that only makes the stop and the next start longer.
+/// How long to wait for transactions that were pending when a node was told to flush. The engines
+/// flush automatically every 30 and 60 s; what is left after that only makes the stop and the next
+/// start longer.
 const FLUSH_MAX: Duration = Duration::from_secs(75);
 /// That wait may take at most the step's remaining time divided by this.
 const FLUSH_SHARE: u32 = 4;
 
 /// Returns a finding of `host-checks`, unless the plan's override covers it.
 fn unless_accepted(ctx: &Context, mut problem: Problem) -> Option<Problem> {
-    let (plan, input) = (ctx.plan(), ctx.input());
+    let plan = ctx.plan();
+    let input = ctx.input();
     if is_hard_blocker(&problem, ctx.mode()) || !plan.is_overridden(HOST_CHECKS) {
         return Some(problem);
     }
     if plan.accepts_finding(&input.host, problem.code, &problem.subject) {
         return None;
     }
-    let (detail, accept) = (
-        &problem.detail,
-        plan.accept_finding_commands(&input.rollout, grayfin_proto::clock::wall_ms()),
-    );
+
+    let detail = &problem.detail;
+    let commands = plan.accept_finding_commands(&input.rollout, grayfin_proto::clock::wall_ms());
     problem.detail = format!(
-        "{detail}. The override covers only what was found at the start. To accept this too: {accept}"
+        "{detail}. The override covers only what was found at the start. To accept this too: \
+         {commands}"
     );
     Some(problem)
 }
@@ -225,20 +232,22 @@ impl ProbedNodes {
     async fn list_local_nodes(&self, ctx: &Context) -> Result<Vec<LocalNode>, StepError> {
         let local = self.0.0.probe_local().await;
         let topology = self.0.topology(&local).await;
-        if let Some(bad) = &local.configured.unclear {
-            return Err(StepError::new(Code::ConfigUnreadable, bad.to_string()));
+        if let Some(bad_line) = &local.configured.unclear {
+            return Err(StepError::new(Code::ConfigUnreadable, bad_line.to_string()));
         }
-        if let Some(stranger) = topology.strangers.first() {
-            let text = format!("{} is no configured node of this host", stranger.describe());
+        if let Some(unclaimed) = topology.unclaimed_processes.first() {
+            let text = format!("{} is no configured node of this host", unclaimed.describe());
             return Err(StepError::new(Code::NodeUnclaimed, text));
         }
-        let own = local_or_planned(topology, &ctx.host_plan().nodes);
-        if own.is_empty() {
+
+        let specs = local_or_planned(topology, &ctx.host_plan().nodes);
+        if specs.is_empty() {
             let text = "which nodes are this host's is unknown";
             return Err(StepError::new(Code::FactUnknown, text));
         }
-        let mut here = Vec::new();
-        for spec in own {
+
+        let mut nodes = Vec::new();
+        for spec in specs {
             let process = match local.processes.state(&spec) {
                 ProcessState::Running(identity) => Some(identity),
                 ProcessState::Absent => None,
@@ -248,21 +257,22 @@ impl ProbedNodes {
                 }
             };
             let log = Some(self.0.0.log_path(&local, &spec));
-            here.push(LocalNode { spec, process, log });
+            nodes.push(LocalNode { spec, process, log });
         }
-        Ok(here)
+        Ok(nodes)
     }
 
     async fn evaluate_guard(
         &self,
         ctx: &Context,
-        gone: &[NodeAlias],
+        stopping: &[NodeAlias],
     ) -> Result<StepSummary, StepError> {
-        let mut all: BTreeSet<NodeAlias> = gone.iter().cloned().collect();
-        let here = self.list_local_nodes(ctx).await?;
-        let runs = here.iter().any(|node| node.process.is_some());
+        let mut going_down: BTreeSet<NodeAlias> = stopping.iter().cloned().collect();
+        let local_nodes = self.list_local_nodes(ctx).await?;
+        let is_any_running = local_nodes.iter().any(|node| node.process.is_some());
         // A node of this host that the plan did not know goes down with it all the same.
-        all.extend(here.into_iter().map(|node| node.spec.alias));
+        going_down.extend(local_nodes.into_iter().map(|node| node.spec.alias));
+
         let facts = self.0.guard_facts().await;
         let plan = ctx.plan();
         let hosts: BTreeMap<_, _> = plan
@@ -270,17 +280,18 @@ impl ProbedNodes {
             .iter()
             .flat_map(|host| host.nodes.iter().map(|n| (n.alias.clone(), host.host.clone())))
             .collect();
-        let question = GuardInput {
+        let input = GuardInput {
             facts: &facts,
-            gone: &all,
-            runs,
+            gone: &going_down,
+            runs: is_any_running,
             is_rollback: plan.kind().is_rollback(),
             hosts: &hosts,
             fact_age_max_ms: plan.policy.fact_age_max_ms,
             capacity_overridden: plan.is_overridden(CAPACITY_GATE),
         };
-        match check_safety(&question) {
-            Ok(seen) => Ok(seen.into()),
+
+        match check_safety(&input) {
+            Ok(summary) => Ok(summary.into()),
             Err(refusal) => {
                 let text =
                     format!("as seen from this host, its nodes must stay up: {}", refusal.message);
@@ -291,43 +302,45 @@ impl ProbedNodes {
 
     async fn find_restart_blockers(&self, ctx: &Context) -> Vec<Problem> {
         let plan = ctx.plan();
-        let found = self.0.probe_blockers(Some(&plan.target)).await;
-        let next = self.0.next_config(plan).await;
-        let checks = found
+        let blockers = self.0.probe_blockers(Some(&plan.target)).await;
+        let next_config = self.0.next_config(plan).await;
+        let checks = blockers
             .checks
             .into_iter()
-            .chain(next.missing_plugins.iter().cloned())
+            .chain(next_config.missing_plugins.iter().cloned())
             .filter_map(|problem| unless_accepted(ctx, problem));
-        let licence = found.licence.into_iter().filter(|_| !plan.is_overridden(LICENCE_GATE));
-        let mut all: Vec<Problem> = checks.chain(licence).collect();
-        all.extend(self.0.identity_changes(plan, &next).await);
-        all
+        let licence = blockers.licence.into_iter().filter(|_| !plan.is_overridden(LICENCE_GATE));
+        let mut problems: Vec<Problem> = checks.chain(licence).collect();
+        problems.extend(self.0.identity_changes(plan, &next_config).await);
+        problems
     }
 
-    /// Flushes the caches and waits a bounded time for what was pending then. Clients keep writing meanwhile; later
-    /// writes are left to the stop itself.
+    /// Flushes the caches and waits a bounded time for what was pending then. Clients keep writing
+    /// meanwhile; later writes are left to the stop itself.
     async fn flush_nodes(
         &self,
         ctx: &Context,
         nodes: &[NodeSpec],
     ) -> Result<StepSummary, StepError> {
-        let until = Instant::now() + FLUSH_MAX.min(ctx.remaining() / FLUSH_SHARE);
-        let mut words = Vec::new();
+        let deadline = Instant::now() + FLUSH_MAX.min(ctx.remaining() / FLUSH_SHARE);
+        let mut summaries = Vec::new();
         for node in nodes {
-            let flushed = match node.role {
-                NodeRole::DataNode => self.flush_data_node(ctx, node, until).await?,
+            let summary = match node.role {
+                NodeRole::DataNode => self.flush_data_node(ctx, node, deadline).await?,
                 NodeRole::ComputeNode => {
                     ctx.check_cancelled()?;
-                    let flushed = ctx.with_deadline(self.0.flush_caches(node)).await?;
-                    flushed
+                    let result = ctx.with_deadline(self.0.flush_caches(node)).await?;
+                    result
                         .map_err(|error| error.to_string())
-                        .map(|why| describe_flush(&node.alias, &why))
+                        .map(|refusals| describe_flush(&node.alias, &refusals))
                 }
                 NodeRole::Controller | NodeRole::DdbAgent => continue,
             };
-            words.push(flushed.unwrap_or_else(|why| format!("`{}`: {why}", node.alias)));
+            summaries.push(summary.unwrap_or_else(|why| format!("`{}`: {why}", node.alias)));
         }
-        let text = if words.is_empty() { "nothing to flush".to_owned() } else { words.join("; ") };
+
+        let text =
+            if summaries.is_empty() { "nothing to flush".to_owned() } else { summaries.join("; ") };
         Ok(text.into())
     }
 
@@ -336,28 +349,31 @@ impl ProbedNodes {
         &self,
         ctx: &Context,
         node: &NodeSpec,
-        until: Instant,
+        deadline: Instant,
     ) -> Result<Result<String, String>, StepError> {
         ctx.check_cancelled()?;
         let alias = &node.alias;
-        let before = ctx.with_deadline(self.0.pending_transactions(node)).await?;
-        let refused = match ctx.with_deadline(self.0.flush_caches(node)).await? {
-            Ok(refused) => refused,
+        let pending_before = ctx.with_deadline(self.0.pending_transactions(node)).await?;
+        let refusals = match ctx.with_deadline(self.0.flush_caches(node)).await? {
+            Ok(refusals) => refusals,
             Err(error) => return Ok(Err(error.to_string())),
         };
-        let before = match before {
-            Ok(before) => before,
+        let pending_before = match pending_before {
+            Ok(pending) => pending,
             Err(why) => return Ok(Err(why)),
         };
+
         let mut poller = Poller::default();
         loop {
             match ctx.with_deadline(self.0.pending_transactions(node)).await? {
-                Ok(now) if now.has_flushed(&before) => {
-                    return Ok(Ok(describe_flush(alias, &refused)));
+                Ok(pending) if pending.has_flushed(&pending_before) => {
+                    return Ok(Ok(describe_flush(alias, &refusals)));
                 }
-                Ok(now) if Instant::now() >= until => {
-                    let left = now.flush;
-                    return Ok(Ok(format!("`{alias}` still has {left} transactions to write out")));
+                Ok(pending) if Instant::now() >= deadline => {
+                    let remaining = pending.flush;
+                    return Ok(Ok(format!(
+                        "`{alias}` still has {remaining} transactions to write out"
+                    )));
                 }
                 Ok(_) => {
                     poller.pause(ctx).await?;
@@ -370,31 +386,33 @@ impl ProbedNodes {
     async fn list_memory_objects(&self) -> Result<MemoryInventory, StepError> {
         let local = self.0.0.probe_local().await;
         let topology = self.0.topology(&local).await;
-        let read = self.0.probe_memory(&local, &topology, true).await;
-        read.map_err(|why| StepError::new(Code::FactUnknown, why))
+        let inventory = self.0.probe_memory(&local, &topology, true).await;
+        inventory.map_err(|why| StepError::new(Code::FactUnknown, why))
     }
 
-    /// A data node that does not respond is omitted, and not compared. This is not an urgent call: a node has one
-    /// worker for those, which also serves logins.
+    /// A data node that does not respond is omitted, and not compared. This is not an urgent call:
+    /// a node has one worker for those, which also serves logins.
     async fn count_local_chunks(&self) -> BTreeMap<NodeAlias, u64> {
-        let (pool, call) = (self.0.pool(), CallOptions::normal(self.0.0.options.scan));
-        let mut all = BTreeMap::new();
+        let pool = self.0.pool();
+        let call = CallOptions::normal(self.0.0.options.scan);
+        let mut counts = BTreeMap::new();
         for spec in self.0.local_nodes().await {
             if spec.role == NodeRole::DataNode {
-                let told = pool.run_script(&spec, &count_own_chunks(), &call).await;
-                let count = told.ok().and_then(|answer| u64::try_from(answer.integer()?).ok());
-                all.extend(count.map(|count| (spec.alias, count)));
+                let response = pool.run_script(&spec, &count_own_chunks(), &call).await;
+                let count = response.ok().and_then(|value| u64::try_from(value.integer()?).ok());
+                counts.extend(count.map(|count| (spec.alias, count)));
             }
         }
-        all
+        counts
     }
 
-    /// All or nothing: otherwise a backup would be verified without the state of a node that is missing here.
+    /// All or nothing: otherwise a backup would be verified without the state of a node that is
+    /// missing here.
     async fn collect_sources(&self) -> Result<Vec<NodeSource>, StepError> {
         let local = self.0.0.probe_local().await;
         let topology = self.0.topology(&local).await;
         let settings = self.0.probe_settings(&local, &topology).await;
-        if settings.is_empty() || settings.len() != topology.own.len() {
+        if settings.is_empty() || settings.len() != topology.local_nodes.len() {
             let text = "where the nodes of this host keep their state is unknown";
             return Err(StepError::new(Code::FactUnknown, text));
         }
@@ -402,51 +420,56 @@ impl ProbedNodes {
     }
 
     async fn inspect_node(&self, node: &LocalNode, marks: &Value) -> NodeSelfReport {
-        let mut answer = self.0.probe_node(&node.spec).await;
-        let (inner, node, marks) = (Arc::clone(&self.0.0), node.clone(), marks.clone());
-        let (answer, start_marker) = run_blocking(move || {
+        let mut response = self.0.probe_node(&node.spec).await;
+        let inner = Arc::clone(&self.0.0);
+        let node = node.clone();
+        let marks = marks.clone();
+        let (response, start_marker) = run_blocking(move || {
             let marker = match inner.host_cache.is_log_quiet(&node.spec) {
                 true => Observed::Unknown("its `logLevel` leaves the marker out".to_owned()),
                 false => find_start_marker(&inner.markers, &node, &marks),
             };
-            let unmarked = || {
+            let is_in_unmarked_log = || {
                 let log = node.log.as_ref().filter(|_| marks.is_null());
                 log.is_some_and(|log| has_start_marker(&inner.markers, &node, log))
             };
-            let has_marker = || marker == Observed::Known(true) || unmarked();
-            inner.fill_gaps(&mut answer, node.process.as_ref(), has_marker);
-            (answer, marker)
+            let has_marker = || marker == Observed::Known(true) || is_in_unmarked_log();
+            inner.fill_gaps(&mut response, node.process.as_ref(), has_marker);
+            (response, marker)
         })
         .await;
+
         NodeSelfReport {
-            version: answer.version,
-            ready: answer.ready,
-            leader: answer.leader,
+            version: response.version,
+            ready: response.ready,
+            leader: response.leader,
             start_marker,
-            answered: answer.answered,
+            answered: response.answered,
         }
     }
 }
 
-/// The nodes of this host, plus the planned ones that are down now. Those may be recognizable as local only by their
-/// process, if `cluster.nodes` gives them another host name or network than their neighbours.
+/// The nodes of this host, plus the planned ones that are down now. Those may be recognizable as
+/// local only by their process, if `cluster.nodes` gives them another host name or network than
+/// their neighbours.
 fn local_or_planned(topology: Topology, planned: &[NodeSpec]) -> Vec<NodeSpec> {
-    let Topology { all, own, .. } = topology;
-    let same = |one: &NodeSpec, other: &NodeSpec| {
-        (&one.alias, &one.address, one.port) == (&other.alias, &other.address, other.port)
+    let Topology { nodes: all, local_nodes: own, .. } = topology;
+    let is_same_node = |node: &NodeSpec, other: &NodeSpec| {
+        (&node.alias, &node.address, node.port) == (&other.alias, &other.address, other.port)
     };
-    let is_here = |spec: &NodeSpec| {
-        own.iter().any(|it| it.alias == spec.alias) || planned.iter().any(|it| same(it, spec))
+    let is_local = |spec: &NodeSpec| {
+        own.iter().any(|it| it.alias == spec.alias)
+            || planned.iter().any(|it| is_same_node(it, spec))
     };
-    all.into_iter().filter(is_here).collect()
+    all.into_iter().filter(is_local).collect()
 }
 
 /// Describes a node's flush, including the engines that refused.
-fn describe_flush(alias: &NodeAlias, refused: &[String]) -> String {
-    if refused.is_empty() {
+fn describe_flush(alias: &NodeAlias, refusals: &[String]) -> String {
+    if refusals.is_empty() {
         return format!("`{alias}` has flushed");
     }
-    format!("`{alias}` has flushed, but not everything: {}", refused.join("; "))
+    format!("`{alias}` has flushed, but not everything: {}", refusals.join("; "))
 }
 
 /// The end of a log at some time, to read only what follows.
@@ -462,19 +485,19 @@ fn mark_all(nodes: &[LocalNode]) -> Result<Value, StepError> {
     let mut marks: BTreeMap<String, LogMark> = BTreeMap::new();
     for node in nodes {
         let Some(log) = &node.log else { continue };
-        let at = logs::LogPosition::end_of(log).map_err(|error| {
+        let end = logs::LogPosition::end_of(log).map_err(|error| {
             let text = format!("inspect the log `{}`: {error}", log.display());
             StepError::new(Code::FactUnknown, text)
         })?;
-        let at = at.map(|position| (position.file.0, position.file.1, position.bytes));
+        let at = end.map(|position| (position.file.0, position.file.1, position.bytes));
         marks.insert(node.spec.alias.to_string(), LogMark { log: log.clone(), at });
     }
     serde_json::to_value(marks)
         .map_err(|error| StepError::new(Code::Internal, format!("log marks: {error}")))
 }
 
-/// A node's log, and the marked position in it. If the process logs to another file than before, all of that file
-/// counts.
+/// A node's log, and the marked position in it. If the process logs to another file than before,
+/// all of that file counts.
 fn marked_position(
     node: &LocalNode,
     marks: &Value,
@@ -488,8 +511,9 @@ fn marked_position(
     Some((log, since))
 }
 
-/// Searches for the start marker after a mark, as a substitute for an unreadable readiness flag. Data and compute nodes
-/// respond before their startup script has run, and write the marker afterwards.
+/// Searches for the start marker after a mark, as a substitute for an unreadable readiness flag.
+/// Data and compute nodes respond before their startup script has run, and write the marker
+/// afterwards.
 fn find_start_marker(
     markers: &logs::LogFollower,
     node: &LocalNode,
@@ -506,24 +530,27 @@ fn find_start_marker(
     if node.process.as_ref().is_some_and(|process| logs::is_logging_elsewhere(&log, process)) {
         return Observed::Unknown(format!("it does not write to `{}`", log.display()));
     }
-    let found = logs::has_marker_since(&log, since)
-        .map(|found| found || (is_rotated(&log, since) && has_start_marker(markers, node, &log)));
-    match found {
-        Ok(found) => Observed::Known(found),
+
+    let result = logs::has_marker_since(&log, since).map(|has_marker| {
+        has_marker || (is_rotated(&log, since) && has_start_marker(markers, node, &log))
+    });
+    match result {
+        Ok(has_marker) => Observed::Known(has_marker),
         Err(error) => Observed::Unknown(format!("`{}`: {error}", log.display())),
     }
 }
 
-/// Whether a log is no longer the file that was marked: a full one is rotated, perhaps days after the start.
+/// Whether a log is no longer the file that was marked: a full one is rotated, perhaps days after
+/// the start.
 fn is_rotated(log: &Path, since: Option<logs::LogPosition>) -> bool {
-    let now = logs::LogPosition::end_of(log).ok().flatten();
-    now.zip(since).is_none_or(|(now, then)| now.file != then.file || now.bytes < then.bytes)
+    let end = logs::LogPosition::end_of(log).ok().flatten();
+    end.zip(since).is_none_or(|(end, mark)| end.file != mark.file || end.bytes < mark.bytes)
 }
 
 /// Whether a node's process has written its start marker, to this log or to one rotated since.
 fn has_start_marker(markers: &logs::LogFollower, node: &LocalNode, log: &Path) -> bool {
-    let look = |process| markers.scan(&node.spec.alias, process, log);
-    node.process.as_ref().map(look) == Some(Observed::Known(true))
+    let scan = |process| markers.scan(&node.spec.alias, process, log);
+    node.process.as_ref().map(scan) == Some(Observed::Known(true))
 }
 
 fn to_start_outcome(outcome: Result<(), CommandError>) -> StartRequestOutcome {
@@ -574,9 +601,9 @@ impl NodeControl for ProbedNodes {
     fn guard<'a>(
         &'a self,
         ctx: &'a Context,
-        gone: &'a [NodeAlias],
+        stopping: &'a [NodeAlias],
     ) -> Boxed<'a, Result<StepSummary, StepError>> {
-        Box::pin(self.evaluate_guard(ctx, gone))
+        Box::pin(self.evaluate_guard(ctx, stopping))
     }
 
     fn await_chunk_scan<'a>(&'a self, ctx: &'a Context) -> Boxed<'a, bool> {
@@ -654,16 +681,17 @@ impl NodeControl for ProbedNodes {
     fn is_running_script<'a>(&'a self, node: &'a LocalNode, marks: &'a Value) -> Boxed<'a, bool> {
         let (node, marks) = (node.clone(), marks.clone());
         Box::pin(run_blocking(move || {
-            let place = marked_position(&node, &marks);
-            place.is_some_and(|(log, since)| logs::is_running_script(&log, since).unwrap_or(false))
+            let position = marked_position(&node, &marks);
+            position
+                .is_some_and(|(log, since)| logs::is_running_script(&log, since).unwrap_or(false))
         }))
     }
 
     fn has_log_grown<'a>(&'a self, node: &'a LocalNode, marks: &'a Value) -> Boxed<'a, bool> {
         let (node, marks) = (node.clone(), marks.clone());
         Box::pin(run_blocking(move || {
-            let place = marked_position(&node, &marks);
-            place.is_none_or(|(log, since)| logs::has_grown(&log, since).unwrap_or(true))
+            let position = marked_position(&node, &marks);
+            position.is_none_or(|(log, since)| logs::has_grown(&log, since).unwrap_or(true))
         }))
     }
 
@@ -772,7 +800,10 @@ mod tests {
         let here = |planned: &[NodeSpec]| {
             let (all, own) = (all.clone(), all[..1].to_vec());
             let digest = Observed::Known(String::new());
-            local_or_planned(Topology { all, own, digest, strangers: Vec::new() }, planned)
+            local_or_planned(
+                Topology { nodes: all, local_nodes: own, digest, unclaimed_processes: Vec::new() },
+                planned,
+            )
         };
         assert_eq!(here(&all[..2]), all[..2]);
         assert_eq!(here(&[spec("db1:8902:n3")]), all[..1], "it has moved to another host");

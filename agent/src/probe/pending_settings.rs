@@ -65,15 +65,16 @@ impl Prober {
         };
         let running: Vec<(NodeSettings, ProcessIdentity)> =
             settings.iter().filter_map(with_process).collect();
+
         let has_workers = running.iter().any(|(node, _)| {
             matches!(node.source.spec.role, NodeRole::DataNode | NodeRole::ComputeNode)
         });
-        let live = match has_workers {
+        let live_settings = match has_workers {
             true => self.complete_live_settings().await,
             false => Ok(Vec::new()),
         };
         let installation = Arc::clone(&self.0.installation);
-        run_blocking(move || compare_all(&installation, &running, live.as_deref())).await
+        run_blocking(move || compare_all(&installation, &running, live_settings.as_deref())).await
     }
 
     /// The same on fresh facts. A failed node that does not answer counts as down.
@@ -85,40 +86,44 @@ impl Prober {
         self.pending_settings(&local, &settings).await
     }
 
-    /// What would give a node another identity; in a restart, also an executable of another version.
+    /// What would give a node another identity; in a restart, also an executable of another
+    /// version.
     pub(super) async fn identity_changes(&self, plan: &Plan, next: &NextConfig) -> Vec<Problem> {
-        let problem = |it: &PendingSetting| Problem {
+        let to_problem = |setting: &PendingSetting| Problem {
             code: Code::NodeWouldChange,
-            subject: it.node.to_string(),
-            detail: format!("{}: {}", it.describe(), it.remedy()),
+            subject: setting.node.to_string(),
+            detail: format!("{}: {}", setting.describe(), setting.remedy()),
         };
-        let mut found: Vec<Problem> = next
+        let mut problems: Vec<Problem> = next
             .pending
             .known()
             .into_iter()
             .flatten()
             .filter(|it| it.blocks_stop(&plan.accepted_losses))
-            .map(problem)
+            .map(to_problem)
             .collect();
         if !plan.kind().is_restart() {
-            return found;
+            return problems;
         }
-        let (host, version, local) =
-            (self.0.host.to_string(), &plan.target, self.0.probe_local().await);
+
+        let host = self.0.host.to_string();
+        let version = &plan.target;
+        let local = self.0.probe_local().await;
         let blockers = UncomparedNode::restart_blockers(&next.uncompared, &plan.accepted_losses);
-        found.extend(blockers.into_iter().map(|reason| Problem {
+        problems.extend(blockers.into_iter().map(|reason| Problem {
             code: reason.code,
             detail: format!("{}: {}", reason.evidence, reason.remedy),
             subject: reason.subject,
         }));
+
         let inner = Arc::clone(&self.0);
         let installed = run_blocking(move || inner.installed_version(&local, &[], &[])).await;
         if !installed.known().is_some_and(|it| it.has_same_numbers(version)) {
             let detail =
                 format!("its executable is no longer that of {version}: abort, and plan again");
-            found.push(Problem { code: Code::VersionsMixed, subject: host, detail });
+            problems.push(Problem { code: Code::VersionsMixed, subject: host, detail });
         }
-        found
+        problems
     }
 }
 
@@ -128,13 +133,17 @@ fn compare_all(
     running: &[(NodeSettings, ProcessIdentity)],
     live: Result<&[(String, String)], &String>,
 ) -> NextConfig {
-    let (mut found, mut config) = (Vec::new(), NextConfig::default());
+    let mut pending = Vec::new();
+    let mut config = NextConfig::default();
     for (NodeSettings { source, running }, identity) in running {
-        let (alias, role) = (&source.spec.alias, source.spec.role);
-        // A DolphinDB agent is queried as a guest, who may be told next to nothing. It keeps no data.
+        let alias = &source.spec.alias;
+        let role = source.spec.role;
+        // A DolphinDB agent is queried as a guest, who may be told next to nothing. It keeps no
+        // data.
         if role == NodeRole::DdbAgent && !(*running && source.config.contains_key("localSite")) {
             continue;
         }
+
         let file = config_file(installation, role, identity.pid);
         let lines = match &file {
             Some(file) => {
@@ -147,22 +156,27 @@ fn compare_all(
             config.preloaded.extend(preloads::preloaded_plugins(lines, alias.as_str()));
             config.missing_plugins.extend(preloads::check(installation, source, lines));
         }
+
         let lines =
             if *running { lines } else { Err("it does not report its settings".to_owned()) };
         match (lines, file) {
-            (Ok(lines), Some(file)) => found.extend(compare_file(source, identity, &file, &lines)),
-            (Ok(lines), None) => found.extend(compare(source, &lines, LIVE_CONFIG, &[])),
+            (Ok(lines), Some(file)) => {
+                pending.extend(compare_file(source, identity, &file, &lines));
+            }
+            (Ok(lines), None) => pending.extend(compare(source, &lines, LIVE_CONFIG, &[])),
             (Err(why), _) => {
                 config.uncompared.push(UncomparedNode { node: alias.clone(), role, why });
             }
         }
     }
-    found.sort_by_key(|it| !it.changes_identity);
-    found.truncate(REPORTED_MAX);
-    NextConfig { pending: Observed::Known(found), ..config }
+
+    pending.sort_by_key(|it| !it.changes_identity);
+    pending.truncate(REPORTED_MAX);
+    NextConfig { pending: Observed::Known(pending), ..config }
 }
 
-/// A node may report the default of its present version, so only its configuration tells what the next one will have.
+/// A node may report the default of its present version, so only its configuration tells what the
+/// next one will have.
 fn orca_setting(
     source: &NodeSource,
     identity: &ProcessIdentity,
@@ -170,20 +184,22 @@ fn orca_setting(
     lines: &[(String, String)],
 ) -> Option<OrcaSetting> {
     let is_on = |value: &str| value.trim() == "1" || value.trim().eq_ignore_ascii_case("true");
-    let find = |settings: &BTreeMap<String, String>| {
+    let orca_flag = |settings: &BTreeMap<String, String>| {
         settings
             .iter()
-            .find(|(key, it)| key.eq_ignore_ascii_case(ENABLE_ORCA) && !it.is_empty())
-            .map(|(_, it)| is_on(it))
+            .find(|(key, value)| key.eq_ignore_ascii_case(ENABLE_ORCA) && !value.is_empty())
+            .map(|(_, value)| is_on(value))
     };
+
     // The command line of another node is made anew at each start.
     let arguments = file.and_then(|_| process::arguments(identity.pid).ok()).unwrap_or_default();
     let argument = option_value(&arguments, &["-", ENABLE_ORCA].concat()).map(is_on);
     let place = file.and_then(Path::file_name).map(|it| it.to_string_lossy().into_owned());
     (source.spec.role != NodeRole::DdbAgent).then(|| OrcaSetting {
         node: source.spec.alias.clone(),
-        running: find(&source.config),
-        next: argument.or_else(|| find(&effective_settings(lines, source.spec.alias.as_str()))),
+        running: orca_flag(&source.config),
+        next: argument
+            .or_else(|| orca_flag(&effective_settings(lines, source.spec.alias.as_str()))),
         place: place.unwrap_or_else(|| LIVE_CONFIG.to_owned()),
     })
 }
@@ -194,9 +210,9 @@ fn compare_file(
     file: &Path,
     lines: &[(String, String)],
 ) -> Vec<PendingSetting> {
-    let place = file.file_name().unwrap_or_default().to_string_lossy();
+    let file_name = file.file_name().unwrap_or_default().to_string_lossy();
     let arguments = process::arguments(identity.pid).unwrap_or_default();
-    let mut settings = compare(source, lines, &place, &arguments);
+    let mut settings = compare(source, lines, &file_name, &arguments);
     // Of an unchanged file's two lines, the node will take the same one again.
     if changed_since(file, identity) == Some(false) {
         for setting in settings.iter_mut().filter(|it| it.caveat == Some(SettingCaveat::Repeated)) {

@@ -50,10 +50,10 @@ const STATUS_MAX: usize = 100;
 
 #[derive(Debug)]
 pub(super) struct PipelineProbe {
-    created: Instant,
-    last: Option<(Instant, PipelineFacts)>,
+    created_at: Instant,
+    last_sample: Option<(Instant, PipelineFacts)>,
     /// Progress must be seen anew whenever these change.
-    up: BTreeSet<NodeAlias>,
+    up_nodes: BTreeSet<NodeAlias>,
     /// By standby or by queue.
     trackers: BTreeMap<String, ProgressTracker>,
     next_graph_query: Instant,
@@ -79,9 +79,9 @@ impl Default for PipelineProbe {
     fn default() -> Self {
         let now = Instant::now();
         Self {
-            created: now,
-            last: None,
-            up: BTreeSet::new(),
+            created_at: now,
+            last_sample: None,
+            up_nodes: BTreeSet::new(),
             trackers: BTreeMap::new(),
             next_graph_query: now,
             has_seen_graphs: false,
@@ -97,13 +97,13 @@ impl PipelineProbe {
         tracker.record(
             position,
             u64::try_from(backlog).unwrap_or(0),
-            millis(self.created.elapsed()),
+            millis(self.created_at.elapsed()),
         )
     }
 
     /// `None` if a row cannot be read.
     fn judge_standbys(&mut self, standbys: &Table, newest: i64) -> Option<Vec<Pipeline>> {
-        let mut pipelines: BTreeMap<String, i64> = BTreeMap::new();
+        let mut last_tasks: BTreeMap<String, i64> = BTreeMap::new();
         for row in 0..standbys.rows {
             // The connected controller changes with each election over there.
             let controllers = text(standbys, "allControllersInRaft", row)
@@ -111,14 +111,15 @@ impl PipelineProbe {
             let name =
                 Vec::from_iter(controllers.split(',').map(str::trim).collect::<BTreeSet<_>>())
                     .join(",");
-            let finished = integer(standbys, "lastFinishedTaskId", row)?;
-            pipelines.entry(name).and_modify(|it| *it = finished.max(*it)).or_insert(finished);
+            let last_task = integer(standbys, "lastFinishedTaskId", row)?;
+            last_tasks.entry(name).and_modify(|it| *it = last_task.max(*it)).or_insert(last_task);
         }
-        let judge = |(name, finished): (String, i64)| {
-            let health = self.record(&name, finished, newest.saturating_sub(finished.max(0)));
+
+        let judge = |(name, last_task): (String, i64)| {
+            let health = self.record(&name, last_task, newest.saturating_sub(last_task.max(0)));
             Pipeline::new(PipelineId::ToStandby(name), health)
         };
-        Some(pipelines.into_iter().map(judge).collect())
+        Some(last_tasks.into_iter().map(judge).collect())
     }
 
     /// The worst queue counts.
@@ -183,22 +184,24 @@ impl Prober {
     pub(super) async fn probe_pipelines(&self, facts: &ClusterFacts) -> PipelineFacts {
         let Observed::Known(nodes) = &facts.nodes else { return PipelineFacts::default() };
         let mut probe = self.0.pipelines.lock().await;
-        let (up, age) = (up_nodes(nodes), probe.last.as_ref().map(|(at, _)| at.elapsed()));
-        if probe.up != up || age.is_none_or(|age| age > EXPIRY) {
+        let up = up_nodes(nodes);
+        let age = probe.last_sample.as_ref().map(|(at, _)| at.elapsed());
+        if probe.up_nodes != up || age.is_none_or(|age| age > EXPIRY) {
             probe.trackers.clear();
-            probe.up = up;
+            probe.up_nodes = up;
         } else if let Some((_, last)) =
-            probe.last.as_ref().filter(|(at, _)| at.elapsed() < INTERVAL)
+            probe.last_sample.as_ref().filter(|(at, _)| at.elapsed() < INTERVAL)
         {
             return last.clone();
         }
+
         let replication = self.sample_replication(&mut probe, facts, nodes).await;
-        let sampled = PipelineFacts {
+        let sample = PipelineFacts {
             replication,
             graphs: self.sample_graphs(&mut probe, facts, nodes).await,
         };
-        probe.last = Some((Instant::now(), sampled.clone()));
-        sampled
+        probe.last_sample = Some((Instant::now(), sample.clone()));
+        sample
     }
 
     async fn query_table(
@@ -226,23 +229,27 @@ impl Prober {
             (false, true) => &GET_SLAVE_REPLICATION_QUEUE_STATUS,
             (false, false) => return None,
         };
+
         let leader = facts.leader.known()?;
-        let is_asked = |it: &&ClusterNode| {
-            it.spec.alias == *leader
-                || it.spec.role == NodeRole::Controller && probe.up.contains(&it.spec.alias)
+        let is_candidate = |node: &&ClusterNode| {
+            node.spec.alias == *leader
+                || node.spec.role == NodeRole::Controller
+                    && probe.up_nodes.contains(&node.spec.alias)
         };
-        let mut controllers = Vec::from_iter(nodes.iter().filter(is_asked));
+        let mut controllers = Vec::from_iter(nodes.iter().filter(is_candidate));
         controllers.sort_by_key(|it| it.spec.alias != *leader);
-        let (deadline, mut first_error) = (Instant::now() + ATTEMPTS_DEADLINE, None);
+
+        let deadline = Instant::now() + ATTEMPTS_DEADLINE;
+        let mut first_error = None;
         for ClusterNode { spec, version, .. } in controllers {
-            let sampled = match version.known() {
+            let result = match version.known() {
                 Some(version) if !function.exists_in(version) => {
                     Err(format!("{version} has no `{function}`"))
                 }
                 _ if is_mode("master") => self.sample_master(probe, spec).await,
                 _ => self.sample_standby(probe, spec).await,
             };
-            match sampled {
+            match result {
                 // A follower that lists nothing may know nothing.
                 Ok(pipelines) if spec.alias != *leader && pipelines.is_empty() => {}
                 Ok(pipelines) if pipelines.is_empty() && !is_mode("master") => {
@@ -282,8 +289,9 @@ impl Prober {
         if standbys.rows == 0 {
             return Ok(Vec::new());
         }
-        let (script, call) =
-            (catalogue::newest_replication_task(), CallOptions::normal(SAMPLE_MAX));
+
+        let script = catalogue::newest_replication_task();
+        let call = CallOptions::normal(SAMPLE_MAX);
         let response =
             self.0.pool.run_script(controller, &script, &call).await.map_err(|e| e.describe())?;
         let column = response
@@ -291,8 +299,8 @@ impl Prober {
             .and_then(|it| it.column("newest"))
             .ok_or_else(|| unreadable(&GET_MASTER_REPLICATION_STATUS))?;
         // It is null before the first task.
-        let judged = probe.judge_standbys(&standbys, column.integer(0).unwrap_or(0));
-        judged.ok_or_else(|| unreadable(&GET_RECENT_SLAVE_REPLICATION_INFO))
+        let pipelines = probe.judge_standbys(&standbys, column.integer(0).unwrap_or(0));
+        pipelines.ok_or_else(|| unreadable(&GET_RECENT_SLAVE_REPLICATION_INFO))
     }
 
     async fn sample_graphs(
@@ -302,37 +310,40 @@ impl Prober {
         nodes: &[ClusterNode],
     ) -> Option<Observed<Vec<Pipeline>>> {
         let function = &GET_STREAM_GRAPH_META;
-        let can_tell = |node: &&ClusterNode| {
+        let can_list_graphs = |node: &&ClusterNode| {
             function.on.includes(node.spec.role)
-                && probe.up.contains(&node.spec.alias)
+                && probe.up_nodes.contains(&node.spec.alias)
                 && node.version.known().is_some_and(|it| function.exists_in(it))
         };
-        let mut candidates = Vec::from_iter(nodes.iter().filter(can_tell));
+        let mut candidates = Vec::from_iter(nodes.iter().filter(can_list_graphs));
         let oldest = candidates.iter().filter_map(|it| it.version.known()).min()?;
+
         let is_expected = probe.has_seen_graphs || has_setting(facts, ENABLE_ORCA, "true");
         // A site that may not use Orca gets no call while a node is down.
-        if !is_expected && probe.up.len() < nodes.len() {
+        if !is_expected && probe.up_nodes.len() < nodes.len() {
             let may_be_on =
                 is_orca_on_by_default(oldest) && !has_setting(facts, ENABLE_ORCA, "false");
             return may_be_on.then(|| Observed::Unknown("a node is down".to_owned()));
         }
         if !is_expected && Instant::now() < probe.next_graph_query {
-            return probe.last.as_ref().and_then(|(_, last)| last.graphs.clone());
+            return probe.last_sample.as_ref().and_then(|(_, last)| last.graphs.clone());
         }
+
         probe.next_graph_query = Instant::now() + UNUSED_INTERVAL;
         candidates.sort_by_key(|it| probe.failures.get(&it.spec.alias).copied());
         let attempts_max = if is_expected { ATTEMPTS_PER_VERSION } else { 1 };
-        let (deadline, mut attempts, mut first_error) =
-            (Instant::now() + ATTEMPTS_DEADLINE, BTreeMap::new(), None);
+        let deadline = Instant::now() + ATTEMPTS_DEADLINE;
+        let mut attempts = BTreeMap::new();
+        let mut first_error = None;
         for ClusterNode { spec: node, version, .. } in candidates {
             let count = attempts.entry(version.known()).or_insert(0);
             *count += 1;
             if *count > attempts_max || Instant::now() >= deadline {
                 continue;
             }
-            let sampled = tokio::time::timeout(SAMPLE_MAX, self.query_graphs(probe, node)).await;
-            match sampled
-                .unwrap_or_else(|_| Err(format!("`{}` did not answer in time", node.alias)))
+
+            let result = tokio::time::timeout(SAMPLE_MAX, self.query_graphs(probe, node)).await;
+            match result.unwrap_or_else(|_| Err(format!("`{}` did not answer in time", node.alias)))
             {
                 Ok(graphs) => return Some(Observed::Known(graphs)),
                 Err(why) => first_error = first_error.or(Some(why)),
@@ -348,10 +359,12 @@ impl Prober {
         probe: &mut PipelineProbe,
         node: &NodeSpec,
     ) -> Result<Vec<Pipeline>, String> {
-        let started = Instant::now();
+        let started_at = Instant::now();
         let table = self.query_table(node, &GET_STREAM_GRAPH_META, &[]).await?;
         probe.has_seen_graphs |= table.rows > 0;
-        let (mut graphs, mut keys) = (Vec::new(), BTreeSet::new());
+
+        let mut graphs = Vec::new();
+        let mut keys = BTreeSet::new();
         for row in 0..table.rows {
             let cell = |column| text(&table, column, row);
             let (name, status) = cell("fqn")
@@ -362,17 +375,19 @@ impl Prober {
                 if keys.len() == GRAPHS_MAX {
                     return Err(format!("the cluster has more than {GRAPHS_MAX} stream graphs"));
                 }
+
                 let key = format!("{name} {:?} {:?}", cell("id"), cell("checkpointConfig"));
                 // The graphs' health must be reported in time, however many there are.
                 let cached = probe.durability.get(&key).copied();
                 let is_due = match cached {
                     Some(Durability::Safe | Durability::Volatile) => false,
-                    Some(Durability::Unsaved) => started.elapsed() < SAMPLE_MAX / 3,
-                    None => started.elapsed() < SAMPLE_MAX * 2 / 3,
+                    Some(Durability::Unsaved) => started_at.elapsed() < SAMPLE_MAX / 3,
+                    None => started_at.elapsed() < SAMPLE_MAX * 2 / 3,
                 };
                 let durability =
                     if is_due { self.query_durability(node, &name).await } else { cached };
                 probe.durability.extend(durability.map(|it| (key.clone(), it)));
+
                 graph.is_volatile = durability.is_some_and(|it| it != Durability::Safe);
                 graph.is_volatility_unknown = durability.is_none();
                 graph.nodes = task_nodes(&cell("tasks").unwrap_or_default());
@@ -380,23 +395,28 @@ impl Prober {
             }
             graphs.push(graph);
         }
+
         probe.durability.retain(|key, _| keys.contains(key));
         Ok(graphs)
     }
 
     /// `None` if that cannot be read.
     async fn query_durability(&self, node: &NodeSpec, name: &str) -> Option<Durability> {
-        let (name, call) = ([Value::text(name)], CallOptions::normal(SAMPLE_MAX));
+        let arguments = [Value::text(name)];
+        let call = CallOptions::normal(SAMPLE_MAX);
         let settings =
-            self.0.pool.query(node, &GET_ORCA_CHECKPOINT_CONFIG, &name, &call).await.ok()?;
+            self.0.pool.query(node, &GET_ORCA_CHECKPOINT_CONFIG, &arguments, &call).await.ok()?;
         let has_checkpoints = settings.dictionary()?.value("enable")?.boolean()?;
         if has_checkpoints {
-            let jobs = self.query_table(node, &GET_ORCA_CHECKPOINT_JOB_INFO, &name).await.ok()?;
+            let jobs =
+                self.query_table(node, &GET_ORCA_CHECKPOINT_JOB_INFO, &arguments).await.ok()?;
             if texts(&jobs, "status")?.iter().any(|it| it.eq_ignore_ascii_case("SUCCESS")) {
                 return Some(Durability::Safe);
             }
         }
-        let engines = self.query_table(node, &GET_ORCA_STREAM_ENGINE_META, &name).await.ok()?;
+
+        let engines =
+            self.query_table(node, &GET_ORCA_STREAM_ENGINE_META, &arguments).await.ok()?;
         let has_state =
             texts(&engines, "type")?.iter().any(|it| !it.to_lowercase().contains("stateless"));
         Some(match (has_state, has_checkpoints) {
@@ -441,9 +461,9 @@ mod tests {
         assert_eq!(standby(&mut probe, 7, 900, "EXECUTING"), PipelineHealth::Unconfirmed);
         assert_eq!(standby(&mut probe, 7, 950, "EXECUTING"), PipelineHealth::Unconfirmed);
         assert_eq!(standby(&mut probe, 8, 90_000, "EXECUTING"), PipelineHealth::Healthy);
-        probe.created = probe.created.checked_sub(Duration::from_millis(RECENT_MS)).unwrap();
+        probe.created_at = probe.created_at.checked_sub(Duration::from_millis(RECENT_MS)).unwrap();
         assert_eq!(standby(&mut probe, 8, 90_000, "EXECUTING"), PipelineHealth::Unconfirmed);
-        probe.created = probe.created.checked_sub(Duration::from_millis(STALL_MS)).unwrap();
+        probe.created_at = probe.created_at.checked_sub(Duration::from_millis(STALL_MS)).unwrap();
         assert_eq!(standby(&mut probe, 8, 90_001, "EXECUTING"), PipelineHealth::Stalled);
         assert_eq!(
             standby(&mut probe, -1, 0, "STOPPED"),

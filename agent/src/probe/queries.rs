@@ -43,6 +43,7 @@ impl Prober {
         let call = CallOptions::urgent(self.0.options.probe);
         let response = self.0.pool.query(spec, &GET_CONSOLE_JOBS, &[], &call).await.ok()?;
         let table = response.table()?;
+
         let text = |column, row| table.column(column)?.str(row).filter(|it| !it.is_empty());
         let is_batch_job =
             |row| text("queue", row).is_some_and(|queue| queue.starts_with("batchJob"));

@@ -1,5 +1,6 @@
-//! The replication progress of the data nodes' Raft group members (S7). A member that was offline has to catch up.
-//! Until then the group may have a quorum of running members, but none that can commit a write.
+//! The replication progress of the data nodes' Raft group members (S7). A member that was offline
+//! has to catch up. Until then the group may have a quorum of running members, but none that can
+//! commit a write.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -29,11 +30,12 @@ use crate::{
 
 /// A node with more persisted stream tables than this is not queried for their progress.
 const TABLES_MAX: usize = 2_000;
-/// A write reaches the other members within milliseconds, so lagging ones are queried again after these delays.
+/// A write reaches the other members within milliseconds, so lagging ones are queried again after
+/// these delays.
 const PAUSES: [Duration; 3] =
     [Duration::from_millis(50), Duration::from_millis(150), Duration::from_millis(300)];
-/// A member that had caught up counts as lagging again if it has not reached its target by the next probe, 5 s later.
-/// This also detects a member that was offline between two probes.
+/// A member that had caught up counts as lagging again if it has not reached its target by the next
+/// probe, 5 s later. This also detects a member that was offline between two probes.
 const LAG_MAX: Duration = Duration::from_secs(4);
 /// The tracked state is discarded after a gap this long between two probes.
 const FORGET: Duration = Duration::from_secs(30);
@@ -55,14 +57,14 @@ enum IndexQueryError {
 
 impl From<QueryError> for IndexQueryError {
     fn from(error: QueryError) -> Self {
-        let never = |call: &Error| {
-            let is_odd = matches!(call, Error::Form { .. });
-            is_odd
+        let is_permanent = |call: &Error| {
+            let is_malformed = matches!(call, Error::Form { .. });
+            is_malformed
                 || call.is_unknown_function()
                 || call.is_permission_denied()
                 || call.is_streaming_off()
         };
-        if error.call_error().is_some_and(never) {
+        if error.call_error().is_some_and(is_permanent) {
             return Self::Refused(error.describe());
         }
         tracing::debug!(reason = %error.describe(), "how far a member of a Raft group is, is not known now");
@@ -74,7 +76,7 @@ impl From<QueryError> for IndexQueryError {
 #[derive(Debug, Default)]
 pub(super) struct CatchUpTracker {
     leader: Option<NodeAlias>,
-    looked: Option<Instant>,
+    probed_at: Option<Instant>,
     members: BTreeMap<NodeAlias, MemberProgress>,
 }
 
@@ -88,43 +90,46 @@ struct MemberProgress {
 }
 
 impl CatchUpTracker {
-    /// Begins a probe round: `there` are the members that respond, other than the leader.
+    /// Begins a probe round: `followers` are the members that respond, other than the leader.
     fn begin_round(
         &mut self,
         leader: &NodeAlias,
-        there: &BTreeSet<NodeAlias>,
-        has: &LastIndexes,
+        followers: &BTreeSet<NodeAlias>,
+        leader_indexes: &LastIndexes,
         now: Instant,
     ) {
-        if self.looked.is_none_or(|looked| now.duration_since(looked) > FORGET) {
+        if self.probed_at.is_none_or(|probed_at| now.duration_since(probed_at) > FORGET) {
             self.members.clear();
         }
-        self.looked = Some(now);
+        self.probed_at = Some(now);
+
         if self.leader.as_ref() != Some(leader) {
             // Entries that only the previous leader had may never arrive.
             self.members.values_mut().for_each(|member| member.target = None);
             self.leader = Some(leader.clone());
         }
-        self.members.retain(|alias, _| there.contains(alias));
-        for alias in there {
+
+        self.members.retain(|alias, _| followers.contains(alias));
+        for alias in followers {
             let member = self.members.entry(alias.clone()).or_default();
-            let (_, numbers) = member.target.get_or_insert_with(|| (now, has.clone()));
+            let (_, target) = member.target.get_or_insert_with(|| (now, leader_indexes.clone()));
             // Tables may have been dropped since.
-            numbers.retain(|table, _| has.contains_key(table));
+            target.retain(|table, _| leader_indexes.contains_key(table));
         }
     }
 
-    /// Compares a member's indexes with its target. If it lags, returns how, and whether to retry in a moment.
+    /// Compares a member's indexes with its target. If it lags, returns how, and whether to retry
+    /// in a moment.
     fn check_lag(
         &mut self,
         alias: &NodeAlias,
-        has: &LastIndexes,
+        indexes: &LastIndexes,
         now: Instant,
     ) -> Option<(LaggingMember, bool)> {
         let member = self.members.get_mut(alias)?;
-        let (since, numbers) = member.target.as_ref()?;
-        let lacks = |(table, needs): &(&String, &i64)| has.get(*table) < Some(*needs);
-        let Some((table, needs)) = numbers.iter().find(lacks) else {
+        let (since, target) = member.target.as_ref()?;
+        let is_behind = |(table, required): &(&String, &i64)| indexes.get(*table) < Some(*required);
+        let Some((table, needs)) = target.iter().find(is_behind) else {
             member.target = None;
             member.caught_up = true;
             return None;
@@ -132,10 +137,12 @@ impl CatchUpTracker {
         if member.caught_up && now.duration_since(*since) <= LAG_MAX {
             return None;
         }
-        let (table, needs) = (table.clone(), *needs);
-        let behind =
-            LaggingMember { node: alias.clone(), has: has.get(&table).copied(), table, needs };
-        Some((behind, self.looked == Some(*since)))
+
+        let table = table.clone();
+        let needs = *needs;
+        let lagging =
+            LaggingMember { node: alias.clone(), has: indexes.get(&table).copied(), table, needs };
+        Some((lagging, self.probed_at == Some(*since)))
     }
 }
 
@@ -151,63 +158,67 @@ impl Prober {
         else {
             return facts;
         };
-        let there = nodes.iter().filter(|node| node.answers == Observed::Known(true));
-        let there: BTreeMap<&NodeAlias, &NodeSpec> =
-            there.map(|node| (&node.spec.alias, &node.spec)).collect();
-        let mut all: Vec<GroupProgress> = self.query_group_leaders(groups, &there).await;
-        self.measure_lag(&mut all, groups, &there).await;
-        ClusterFacts { group_progress: Some(all), ..facts }
+        let responsive = nodes.iter().filter(|node| node.answers == Observed::Known(true));
+        let responsive: BTreeMap<&NodeAlias, &NodeSpec> =
+            responsive.map(|node| (&node.spec.alias, &node.spec)).collect();
+        let mut progress: Vec<GroupProgress> = self.query_group_leaders(groups, &responsive).await;
+        self.measure_lag(&mut progress, groups, &responsive).await;
+        ClusterFacts { group_progress: Some(progress), ..facts }
     }
 
     /// Queries every member of every group for its leader.
     async fn query_group_leaders(
         &self,
         groups: &[RaftGroup],
-        there: &BTreeMap<&NodeAlias, &NodeSpec>,
+        responsive: &BTreeMap<&NodeAlias, &NodeSpec>,
     ) -> Vec<GroupProgress> {
-        let members = groups.iter().enumerate().flat_map(|(at, group)| {
-            let specs = group.members.iter().filter_map(|member| there.get(member));
-            specs.map(move |spec| (at, group.clone(), (*spec).clone()))
+        let members = groups.iter().enumerate().flat_map(|(index, group)| {
+            let specs = group.members.iter().filter_map(|member| responsive.get(member));
+            specs.map(move |spec| (index, group.clone(), (*spec).clone()))
         });
-        let ask = |prober: Self, (at, group, spec): (usize, RaftGroup, NodeSpec)| async move {
-            (at, spec.alias.clone(), prober.query_member_leader(&group, &spec).await)
+        let query = |prober: Self, (index, group, spec): (usize, RaftGroup, NodeSpec)| async move {
+            (index, spec.alias.clone(), prober.query_member_leader(&group, &spec).await)
         };
-        let said = self.fan_out(members.collect(), ask).await;
-        let of = |(at, group): (usize, &RaftGroup)| {
-            let said: Vec<_> = said.iter().filter(|(of, ..)| *of == at).collect();
+        let responses = self.fan_out(members.collect(), query).await;
+
+        let progress_of = |(index, group): (usize, &RaftGroup)| {
+            let responses: Vec<_> =
+                responses.iter().filter(|(group_index, ..)| *group_index == index).collect();
             let mut votes: BTreeMap<&NodeAlias, usize> = BTreeMap::new();
-            for (_, _, named) in &said {
-                if let Ok(Some(leader)) = named {
+            for (_, _, vote) in &responses {
+                if let Ok(Some(leader)) = vote {
                     *votes.entry(leader).or_default() += 1;
                 }
             }
             let leader =
-                votes.into_iter().max_by_key(|(_, count)| *count).map(|(it, _)| it.clone());
-            let refused = said.iter().find_map(|(_, _, named)| match named {
+                votes.into_iter().max_by_key(|(_, count)| *count).map(|(alias, _)| alias.clone());
+
+            let refusal = responses.iter().find_map(|(_, _, vote)| match vote {
                 Err(IndexQueryError::Refused(why)) => Some(why.clone()),
                 Ok(_) | Err(IndexQueryError::Silent) => None,
             });
-            let apart = said
+            let leaderless = responses
                 .iter()
-                .filter(|(.., named)| matches!(named, Ok(None) | Err(IndexQueryError::Silent)));
+                .filter(|(.., vote)| matches!(vote, Ok(None) | Err(IndexQueryError::Silent)));
+
             GroupProgress {
                 kind: group.kind.clone(),
                 id: group.id.clone(),
-                behind: match &refused {
+                behind: match &refusal {
                     Some(why) => Observed::Unknown(why.clone()),
                     None if group.kind == "mvcc" => {
                         Observed::Unknown(MVCC_TELLS_NOTHING.to_owned())
                     }
                     None => Observed::Known(Vec::new()),
                 },
-                apart: apart.map(|(_, alias, _)| alias.clone()).collect(),
-                leader: match (leader, refused) {
+                apart: leaderless.map(|(_, alias, _)| alias.clone()).collect(),
+                leader: match (leader, refusal) {
                     (None, Some(why)) => Observed::Unknown(why),
                     (leader, _) => Observed::Known(leader),
                 },
             }
         };
-        groups.iter().enumerate().map(of).collect()
+        groups.iter().enumerate().map(progress_of).collect()
     }
 
     /// Queries a member for its group's leader; `None` while there is no leader.
@@ -221,76 +232,85 @@ impl Prober {
         let functions: [&Function; 2] = [&GET_HA_MVCC_LEADER, &GET_STREAMING_LEADER];
         let function = functions[usize::from(group.kind != "mvcc")];
         let call = CallOptions::urgent(self.0.options.probe);
-        let answer = match self.0.pool.query(spec, function, &[Value::int(id)], &call).await {
+        let response = match self.0.pool.query(spec, function, &[Value::int(id)], &call).await {
             Err(QueryError::Call(error)) if error.is_leaderless() => return Ok(None),
-            answer => answer?,
+            response => response?,
         };
-        let alias = answer.to_text().unwrap_or_default();
+
+        let alias = response.to_text().unwrap_or_default();
         if alias.is_empty() {
             return Ok(None);
         }
         NodeAlias::new(alias).map(Some).map_err(|error| refused(format!("`{function}`: {error}")))
     }
 
-    /// Queries the leaders of streaming groups for their indexes, then the other members until they have caught up or
-    /// the retries are exhausted.
+    /// Queries the leaders of streaming groups for their indexes, then the other members until they
+    /// have caught up or the retries are exhausted.
     async fn measure_lag(
         &self,
-        all: &mut [GroupProgress],
+        progress: &mut [GroupProgress],
         groups: &[RaftGroup],
-        there: &BTreeMap<&NodeAlias, &NodeSpec>,
+        responsive: &BTreeMap<&NodeAlias, &NodeSpec>,
     ) {
-        let compared = |one: &GroupProgress| one.behind.known().is_some();
-        let led = all.iter().filter(|one| compared(one));
+        let is_comparable = |entry: &GroupProgress| entry.behind.known().is_some();
+        let comparable = progress.iter().filter(|entry| is_comparable(entry));
         let leaders: BTreeSet<&NodeAlias> =
-            led.filter_map(|one| one.leader.known()?.as_ref()).collect();
-        let leaders = leaders.into_iter().filter_map(|alias| there.get(alias));
+            comparable.filter_map(|entry| entry.leader.known()?.as_ref()).collect();
+        let leaders = leaders.into_iter().filter_map(|alias| responsive.get(alias));
         let leaders = leaders.map(|spec| (*spec).clone()).collect();
-        let ask = |prober: Self, spec: NodeSpec| async move {
+        let query = |prober: Self, spec: NodeSpec| async move {
             (spec.alias.clone(), prober.indexes_by_group(&spec).await)
         };
-        let had: BTreeMap<NodeAlias, _> = self.fan_out(leaders, ask).await.into_iter().collect();
+        let leader_indexes: BTreeMap<NodeAlias, _> =
+            self.fan_out(leaders, query).await.into_iter().collect();
 
         let now = Instant::now();
-        let mut open: BTreeSet<NodeAlias> = BTreeSet::new();
-        for (one, group) in all.iter_mut().zip(groups).filter(|(one, _)| compared(one)) {
-            let Observed::Known(Some(leader)) = &one.leader else { continue };
-            let numbers = match had.get(leader) {
-                Some(Ok(tables)) => tables.get(&one.id).cloned().unwrap_or_default(),
+        let mut pending: BTreeSet<NodeAlias> = BTreeSet::new();
+        for (entry, group) in
+            progress.iter_mut().zip(groups).filter(|(entry, _)| is_comparable(entry))
+        {
+            let Observed::Known(Some(leader)) = &entry.leader else { continue };
+            let indexes = match leader_indexes.get(leader) {
+                Some(Ok(tables)) => tables.get(&entry.id).cloned().unwrap_or_default(),
                 Some(Err(IndexQueryError::Refused(why))) => {
-                    one.behind = Observed::Unknown(why.clone());
+                    entry.behind = Observed::Unknown(why.clone());
                     continue;
                 }
                 Some(Err(IndexQueryError::Silent)) | None => {
-                    one.apart.push(leader.clone());
+                    entry.apart.push(leader.clone());
                     continue;
                 }
             };
+
             let members = group.members.iter().filter(|alias| *alias != leader);
-            let members = members.filter(|it| there.contains_key(it) && !one.apart.contains(it));
+            let members =
+                members.filter(|it| responsive.contains_key(it) && !entry.apart.contains(it));
             let members: BTreeSet<NodeAlias> = members.cloned().collect();
-            let key = (one.kind.clone(), one.id.clone());
+            let key = (entry.kind.clone(), entry.id.clone());
             self.0
                 .lock_cache()
                 .groups
                 .entry(key)
                 .or_default()
-                .begin_round(leader, &members, &numbers, now);
-            open.extend(members);
+                .begin_round(leader, &members, &indexes, now);
+            pending.extend(members);
         }
+
         for pause in PAUSES.iter().map(Some).chain([None]) {
-            let asked = open.iter().filter_map(|alias| there.get(alias));
-            let asked = asked.map(|spec| (*spec).clone()).collect();
-            let ask = |prober: Self, spec: NodeSpec| async move {
+            let specs = pending.iter().filter_map(|alias| responsive.get(alias));
+            let specs = specs.map(|spec| (*spec).clone()).collect();
+            let query = |prober: Self, spec: NodeSpec| async move {
                 (spec.alias.clone(), prober.last_indexes(&spec).await)
             };
-            let has: BTreeMap<NodeAlias, _> = self.fan_out(asked, ask).await.into_iter().collect();
-            open.clear();
-            for one in all.iter_mut() {
-                open.extend(self.record_lag(one, &has, now));
+            let member_indexes: BTreeMap<NodeAlias, _> =
+                self.fan_out(specs, query).await.into_iter().collect();
+
+            pending.clear();
+            for entry in progress.iter_mut() {
+                pending.extend(self.record_lag(entry, &member_indexes, now));
             }
             match pause {
-                Some(pause) if !open.is_empty() => tokio::time::sleep(*pause).await,
+                Some(pause) if !pending.is_empty() => tokio::time::sleep(*pause).await,
                 Some(_) | None => break,
             }
         }
@@ -299,36 +319,40 @@ impl Prober {
     /// Records which members of a group lag. Returns those that may catch up in a moment.
     fn record_lag(
         &self,
-        one: &mut GroupProgress,
-        has: &BTreeMap<NodeAlias, Result<LastIndexes, IndexQueryError>>,
+        progress: &mut GroupProgress,
+        member_indexes: &BTreeMap<NodeAlias, Result<LastIndexes, IndexQueryError>>,
         now: Instant,
     ) -> Vec<NodeAlias> {
-        let Observed::Known(behind) = &mut one.behind else { return Vec::new() };
-        let mut memo = self.0.lock_cache();
-        let Some(watch) = memo.groups.get_mut(&(one.kind.clone(), one.id.clone())) else {
+        let Observed::Known(behind) = &mut progress.behind else { return Vec::new() };
+        let mut cache = self.0.lock_cache();
+        let Some(tracker) = cache.groups.get_mut(&(progress.kind.clone(), progress.id.clone()))
+        else {
             return Vec::new();
         };
-        let (mut again, mut refused) = (Vec::new(), None);
-        let members: Vec<NodeAlias> = watch.members.keys().cloned().collect();
+
+        let mut to_retry = Vec::new();
+        let mut refusal = None;
+        let members: Vec<NodeAlias> = tracker.members.keys().cloned().collect();
         for alias in members {
-            let Some(answer) = has.get(&alias) else { continue };
+            let Some(response) = member_indexes.get(&alias) else { continue };
             behind.retain(|earlier| earlier.node != alias);
-            match answer {
-                Ok(numbers) => {
-                    if let Some((lack, soon)) = watch.check_lag(&alias, numbers, now) {
-                        behind.push(lack);
-                        again.extend(soon.then_some(alias));
+            match response {
+                Ok(indexes) => {
+                    if let Some((lagging, should_retry)) = tracker.check_lag(&alias, indexes, now) {
+                        behind.push(lagging);
+                        to_retry.extend(should_retry.then_some(alias));
                     }
                 }
-                Err(IndexQueryError::Silent) if one.apart.contains(&alias) => {}
-                Err(IndexQueryError::Silent) => one.apart.push(alias),
-                Err(IndexQueryError::Refused(why)) => refused = Some(why.clone()),
+                Err(IndexQueryError::Silent) if progress.apart.contains(&alias) => {}
+                Err(IndexQueryError::Silent) => progress.apart.push(alias),
+                Err(IndexQueryError::Refused(why)) => refusal = Some(why.clone()),
             }
         }
-        if let Some(why) = refused {
-            one.behind = Observed::Unknown(why);
+
+        if let Some(why) = refusal {
+            progress.behind = Observed::Unknown(why);
         }
-        again
+        to_retry
     }
 
     /// A node's last indexes of each Raft group's tables, by group id.
@@ -338,13 +362,15 @@ impl Prober {
     ) -> Result<BTreeMap<String, LastIndexes>, IndexQueryError> {
         let names = self.persisted_tables(spec).await?;
         let groups = self.query_per_table(spec, &names, catalogue::table_raft_groups).await?;
-        let kept: Vec<(String, i64)> = groups.into_iter().filter(|(_, group)| *group > 0).collect();
-        let names: Vec<String> = kept.iter().map(|(name, _)| name.clone()).collect();
-        let numbers = self.query_per_table(spec, &names, catalogue::table_log_positions).await?;
+        let raft_backed: Vec<(String, i64)> =
+            groups.into_iter().filter(|(_, group)| *group > 0).collect();
+        let names: Vec<String> = raft_backed.iter().map(|(name, _)| name.clone()).collect();
+        let indexes = self.query_per_table(spec, &names, catalogue::table_log_positions).await?;
+
         let mut tables: BTreeMap<String, LastIndexes> = BTreeMap::new();
-        for (name, group) in kept {
-            if let Some(number) = numbers.get(&name) {
-                tables.entry(group.to_string()).or_default().insert(name, *number);
+        for (name, group) in raft_backed {
+            if let Some(index) = indexes.get(&name) {
+                tables.entry(group.to_string()).or_default().insert(name, *index);
             }
         }
         Ok(tables)
@@ -378,14 +404,17 @@ impl Prober {
         script: fn(&[&String]) -> Script,
     ) -> Result<BTreeMap<String, i64>, IndexQueryError> {
         let call = CallOptions::urgent(self.0.options.probe);
-        let mut told = BTreeMap::new();
+        let mut values = BTreeMap::new();
         for names in names.chunks(TABLES_AT_ONCE) {
             let names: Vec<&String> = names.iter().collect();
-            let answer = self.0.pool.run_script(spec, &script(&names), &call).await?;
-            let numbers = |at| answer.vector().and_then(|found: &Vector| found.integer(at));
-            let known = names.iter().enumerate();
-            told.extend(known.filter_map(|(at, name)| Some(((*name).clone(), numbers(at)?))));
+            let response = self.0.pool.run_script(spec, &script(&names), &call).await?;
+            let value_at =
+                |index| response.vector().and_then(|vector: &Vector| vector.integer(index));
+            let indexed_names = names.iter().enumerate();
+            values.extend(
+                indexed_names.filter_map(|(index, name)| Some(((*name).clone(), value_at(index)?))),
+            );
         }
-        Ok(told)
+        Ok(values)
     }
 }

@@ -22,14 +22,16 @@ impl Prober {
     }
 
     async fn confirmed_interval_s(&self, controller: &NodeSpec) -> Option<i64> {
-        let (pool, call) = (&self.0.pool, CallOptions::urgent(self.0.options.probe));
+        let pool = &self.0.pool;
+        let call = CallOptions::urgent(self.0.options.probe);
         match pool.query(controller, &GET_DATANODE_RESTART_INTERVAL, &[], &call).await {
             Ok(seconds) => seconds.integer(),
-            // A version without this function cannot change the interval at runtime, so its configured value holds.
+            // A version without this function cannot change the interval at runtime, so its
+            // configured value holds.
             Err(error) if error.call_error().is_some_and(Error::is_unknown_function) => {
-                let answer = pool.query(controller, &GET_CONFIG, &[], &call).await.ok()?;
-                let config = answer.dictionary()?;
-                let is_key = |at: &usize| config.keys.text_at(*at).as_deref() == Some(KEY);
+                let response = pool.query(controller, &GET_CONFIG, &[], &call).await.ok()?;
+                let config = response.dictionary()?;
+                let is_key = |index: &usize| config.keys.text_at(*index).as_deref() == Some(KEY);
                 config.values.text_at((0..config.keys.len()).find(is_key)?)?.parse().ok()
             }
             Err(_) => None,

@@ -1,6 +1,7 @@
 //! Reads when a node's scheduled jobs run.
 //!
-//! The manual does not say how several times or days are returned, so rows, vectors and text are all accepted.
+//! The manual does not say how several times or days are returned, so rows, vectors and text are
+//! all accepted.
 
 use std::collections::BTreeSet;
 
@@ -39,7 +40,8 @@ impl Prober {
     }
 }
 
-/// The node shares this host's clock, but perhaps not its time zone. Zones differ by quarters of an hour.
+/// The node shares this host's clock, but perhaps not its time zone. Zones differ by quarters of an
+/// hour.
 fn utc_offset_minutes(local_ms: i64, utc_ms: u64) -> Option<i16> {
     const QUARTER_MS: i64 = 900_000;
     let quarters =
@@ -54,10 +56,10 @@ fn parse_jobs(node: &NodeAlias, table: &Table, utc_offset_minutes: i16) -> JobLi
             list.is_complete = false;
             continue;
         };
-        if let Some(same) = list.jobs.iter_mut().rev().find(|it| it.id == job.id) {
-            same.minutes.extend(job.minutes);
-            same.weekdays.extend(job.weekdays);
-            same.month_days.extend(job.month_days);
+        if let Some(existing) = list.jobs.iter_mut().rev().find(|it| it.id == job.id) {
+            existing.minutes.extend(job.minutes);
+            existing.weekdays.extend(job.weekdays);
+            existing.month_days.extend(job.month_days);
         } else if list.jobs.len() < JOBS_MAX {
             list.jobs.push(job);
         } else {
@@ -79,6 +81,7 @@ fn parse_job(
             text.parse().ok().filter(|day| range.contains(day))
         })
     };
+
     let frequency = table.column("frequency")?;
     // A CHAR arrives as its code.
     let code = frequency.integer(row).and_then(|code| u8::try_from(code).ok());
@@ -91,6 +94,7 @@ fn parse_job(
         b'M' => (BTreeSet::new(), days(1..=31)?),
         _ => return None,
     };
+
     let times = table.column("scheduleTime").or_else(|| table.column("scheduledTime"))?;
     Some(ScheduledJob {
         node: node.clone(),
@@ -104,7 +108,8 @@ fn parse_job(
     })
 }
 
-/// Parses each item of a cell. `None` if there is none, if one is unreadable, or if the text is cut short.
+/// Parses each item of a cell. `None` if there is none, if one is unreadable, or if the text is cut
+/// short.
 fn parse_list<T: Ord>(
     column: &Vector,
     row: usize,

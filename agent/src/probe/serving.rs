@@ -1,7 +1,7 @@
 //! The read probe: queries the canary's table through each data and compute node, without failover.
 //!
-//! The queries run in the background, so a node that hangs delays no other fact. Each probe of the cluster starts those
-//! that are due, and reports the results so far.
+//! The queries run in the background, so a node that hangs delays no other fact. Each probe of the
+//! cluster starts those that are due, and reports the results so far.
 
 use std::{
     collections::BTreeMap,
@@ -34,14 +34,15 @@ use crate::{
 const INTERVAL: Duration = Duration::from_secs(1);
 /// How long a rollout's probe of the cluster waits for a node's first result.
 const FIRST_WAIT: Duration = Duration::from_millis(250);
-/// Results are dropped if nobody has asked for so long: another host agent was the observer meanwhile.
+/// Results are dropped if nobody has asked for so long: another host agent was the observer
+/// meanwhile.
 const EXPIRY: Duration = Duration::from_secs(60);
 
 /// The probes of the request that was seen last.
 #[derive(Debug)]
 pub(super) struct ReadProbes {
     request: ReadProbe,
-    asked: Instant,
+    requested_at: Instant,
     /// The database and table, once a node has confirmed that they exist.
     table: Arc<Mutex<Option<(String, String)>>>,
     nodes: BTreeMap<NodeAlias, NodeProbe>,
@@ -51,14 +52,14 @@ pub(super) struct ReadProbes {
 struct NodeProbe {
     spec: NodeSpec,
     version: Observed<DdbVersion>,
-    created: Instant,
+    created_at: Instant,
     window: Arc<Mutex<ProbeWindow>>,
-    last: Option<ProbeTask>,
+    last_task: Option<ProbeTask>,
 }
 
 #[derive(Debug)]
 struct ProbeTask {
-    started: Instant,
+    started_at: Instant,
     task: JoinHandle<()>,
     /// Its sender is dropped when the task ends.
     ended: watch::Receiver<()>,
@@ -71,20 +72,23 @@ impl Drop for ProbeTask {
 }
 
 impl Prober {
-    /// Probes the cluster as [`Self::cluster_facts`] does, and runs the read probe if it is requested.
+    /// Probes the cluster as [`Self::cluster_facts`] does, and runs the read probe if it is
+    /// requested.
     pub async fn observe_cluster(
         &self,
-        chunks: bool,
-        list: Option<&BaselineRequest>,
+        with_chunks: bool,
+        baseline: Option<&BaselineRequest>,
         request: Option<&ReadProbe>,
     ) -> ClusterFacts {
         {
             let mut probes = self.0.read_probes.lock();
-            probes.take_if(|it| Some(&it.request) != request || it.asked.elapsed() > EXPIRY);
-            // Before the other calls: a node that has just answered one is awake, and would hide its stalls.
+            probes.take_if(|it| Some(&it.request) != request || it.requested_at.elapsed() > EXPIRY);
+            // Before the other calls: a node that has just answered one is awake, and would hide
+            // its stalls.
             probes.iter_mut().for_each(|probes| self.start_due_reads(probes, false));
         }
-        let facts = self.cluster_facts(chunks, list).await;
+
+        let facts = self.cluster_facts(with_chunks, baseline).await;
         if request.is_some_and(|it| it.rollout.is_some()) {
             self.login_failure().await;
         }
@@ -103,36 +107,40 @@ impl Prober {
     /// The data nodes through which the canary is to write in turn.
     pub(crate) fn write_targets(&self) -> Vec<NodeAlias> {
         let targets = self.0.write_targets.lock();
-        let fresh = targets.as_ref().filter(|(asked, _)| asked.elapsed() <= EXPIRY);
+        let fresh = targets.as_ref().filter(|(set_at, _)| set_at.elapsed() <= EXPIRY);
         fresh.map(|(_, nodes)| nodes.clone()).unwrap_or_default()
     }
 
     async fn collect_reads(&self, request: &ReadProbe, facts: &ClusterFacts) -> ReadFacts {
         let is_for_plan = request.rollout.is_none();
-        let awaited: Vec<watch::Receiver<()>> = {
+        let completions: Vec<watch::Receiver<()>> = {
             let mut probes = self.0.read_probes.lock();
             let probes = probes.get_or_insert_with(|| ReadProbes {
                 request: request.clone(),
-                asked: Instant::now(),
+                requested_at: Instant::now(),
                 table: Arc::default(),
                 nodes: BTreeMap::new(),
             });
-            probes.asked = Instant::now();
+            probes.requested_at = Instant::now();
             if let Some(nodes) = facts.nodes.known() {
                 probes.sync_nodes(nodes);
             }
+
             self.start_due_reads(probes, true);
-            let matters = |node: &&NodeProbe| is_for_plan || node.created.elapsed() < FIRST_WAIT;
-            let tasks = probes.nodes.values().filter(matters).flat_map(|node| &node.last);
+            let should_wait =
+                |node: &&NodeProbe| is_for_plan || node.created_at.elapsed() < FIRST_WAIT;
+            let tasks = probes.nodes.values().filter(should_wait).flat_map(|node| &node.last_task);
             tasks.map(|task| task.ended.clone()).collect()
         };
+
         let all_ended = async {
-            for mut ended in awaited {
-                ended.changed().await.ok();
+            for mut completion in completions {
+                completion.changed().await.ok();
             }
         };
-        let limit = if is_for_plan { self.0.options.read + FIRST_WAIT } else { FIRST_WAIT };
-        tokio::time::timeout(limit, all_ended).await.ok();
+        let timeout = if is_for_plan { self.0.options.read + FIRST_WAIT } else { FIRST_WAIT };
+        tokio::time::timeout(timeout, all_ended).await.ok();
+
         let probes = self.0.read_probes.lock();
         let nodes = probes.iter().flat_map(|probes| &probes.nodes);
         let nodes = nodes.map(|(alias, node)| (alias.clone(), node.window.lock().results()));
@@ -147,29 +155,34 @@ impl Prober {
 
     fn start_due_reads(&self, probes: &mut ReadProbes, only_new: bool) {
         let is_due = |last: &ProbeTask| {
-            !only_new && last.task.is_finished() && last.started.elapsed() >= INTERVAL
+            !only_new && last.task.is_finished() && last.started_at.elapsed() >= INTERVAL
         };
-        for node in probes.nodes.values_mut().filter(|node| node.last.as_ref().is_none_or(is_due)) {
-            let (prober, spec, canary) =
-                (self.clone(), node.spec.clone(), probes.request.canary.clone());
-            let (table, window, created) =
-                (Arc::clone(&probes.table), Arc::clone(&node.window), node.created);
+        for node in
+            probes.nodes.values_mut().filter(|node| node.last_task.as_ref().is_none_or(is_due))
+        {
+            let prober = self.clone();
+            let spec = node.spec.clone();
+            let canary = probes.request.canary.clone();
+            let table = Arc::clone(&probes.table);
+            let window = Arc::clone(&node.window);
+            let created_at = node.created_at;
             let is_for_plan = probes.request.rollout.is_none();
-            let (running, ended) = watch::channel(());
+
+            let (end_guard, ended) = watch::channel(());
             let task = tokio::spawn(async move {
-                let _running = running;
+                let _end_guard = end_guard;
                 let read = prober.read_through(&spec, &canary, &table);
-                let read = tokio::time::timeout(prober.0.options.read, read).await;
-                match read.unwrap_or_else(|_| Err("it did not answer in time".to_owned())) {
+                let result = tokio::time::timeout(prober.0.options.read, read).await;
+                match result.unwrap_or_else(|_| Err("it did not answer in time".to_owned())) {
                     Ok(latency) => window.lock().record_success(latency),
                     // A query that could not be sent says nothing about the node.
                     Err(_) if prober.is_login_at_fault(is_for_plan).await => {
                         *window.lock() = ProbeWindow::default();
                     }
-                    Err(why) => window.lock().record_failure(&why, millis(created.elapsed())),
+                    Err(why) => window.lock().record_failure(&why, millis(created_at.elapsed())),
                 }
             });
-            node.last = Some(ProbeTask { started: Instant::now(), task, ended });
+            node.last_task = Some(ProbeTask { started_at: Instant::now(), task, ended });
         }
     }
 
@@ -187,28 +200,31 @@ impl Prober {
         &self,
         spec: &NodeSpec,
         canary: &CanarySpec,
-        found: &Mutex<Option<(String, String)>>,
+        table_cache: &Mutex<Option<(String, String)>>,
     ) -> Result<Latency, String> {
-        let (pool, call) = (&self.0.pool, CallOptions::normal(self.0.options.read));
-        let known = found.lock().clone();
-        let (database, table) = match known {
+        let pool = &self.0.pool;
+        let call = CallOptions::normal(self.0.options.read);
+        let cached = table_cache.lock().clone();
+        let (database, table) = match cached {
             Some(names) => names,
             None => self.find_canary_table(spec, canary, &call).await?,
         };
         let query = catalogue::count_first_partition(&database, &table);
-        *found.lock() = Some((database, table));
-        let began = Instant::now();
+        *table_cache.lock() = Some((database, table));
+
+        let started_at = Instant::now();
         if let Err(error) = pool.query_as(spec, Account::Operate, &VERSION, &[], &call).await
             && !error.is_unreadable()
         {
             return Err(error.describe());
         }
-        let ping = began.elapsed();
+        let ping = started_at.elapsed();
         pool.run_script(spec, &query, &call).await.map_err(|error| error.describe())?;
+
         let micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
         Ok(Latency {
             ping_us: micros(ping),
-            query_us: micros(began.elapsed().saturating_sub(ping)),
+            query_us: micros(started_at.elapsed().saturating_sub(ping)),
         })
     }
 
@@ -229,6 +245,7 @@ impl Prober {
                 vec![(database.clone(), table.clone())]
             }
         };
+
         for (database, table) in candidates {
             let names = [Value::text(database.as_str()), Value::text(table.as_str())];
             let exists = self.0.pool.query(spec, &EXISTS_TABLE, &names, call).await;
@@ -244,20 +261,21 @@ impl ReadProbes {
     /// A node that was down, or has another version, begins without results.
     fn sync_nodes(&mut self, nodes: &[ClusterNode]) {
         let up = up_nodes(nodes);
-        let mut before = std::mem::take(&mut self.nodes);
+        let mut previous = std::mem::take(&mut self.nodes);
         for ClusterNode { spec, version, .. } in nodes {
-            let serves = matches!(spec.role, NodeRole::DataNode | NodeRole::ComputeNode);
-            if !serves || !up.contains(&spec.alias) {
+            let is_worker = matches!(spec.role, NodeRole::DataNode | NodeRole::ComputeNode);
+            if !is_worker || !up.contains(&spec.alias) {
                 continue;
             }
+
             let is_same =
                 |it: &NodeProbe| it.spec == *spec && it.version.known() == version.known();
-            let probe = before.remove(&spec.alias).filter(is_same).unwrap_or_else(|| NodeProbe {
+            let probe = previous.remove(&spec.alias).filter(is_same).unwrap_or_else(|| NodeProbe {
                 spec: spec.clone(),
                 version: version.clone(),
-                created: Instant::now(),
+                created_at: Instant::now(),
                 window: Arc::default(),
-                last: None,
+                last_task: None,
             });
             self.nodes.insert(spec.alias.clone(), probe);
         }

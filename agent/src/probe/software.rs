@@ -1,7 +1,7 @@
 //! The installed software: its version, and whether the nodes run it.
 //!
-//! The version is that of a process which runs the same files. It is persisted in the state directory, for a host whose
-//! nodes are all down when its agent restarts.
+//! The version is that of a process which runs the same files. It is persisted in the state
+//! directory, for a host whose nodes are all down when its agent restarts.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,7 +27,7 @@ use crate::{
 /// The last comparison of the processes with the disk. It holds until either changes.
 #[derive(Debug, Default)]
 pub(super) struct Comparison {
-    of: (InstalledFiles, Vec<ProcessIdentity>),
+    inputs: (InstalledFiles, Vec<ProcessIdentity>),
     replaced: BTreeMap<u32, BTreeSet<String>>,
 }
 
@@ -37,7 +37,8 @@ pub(super) fn linked_executable(installation: &Installation) -> Option<Problem> 
     let [from, to] =
         [&link.canonicalize().ok()?, &link].map(|it| shell_quote(&it.to_string_lossy()));
     let detail = format!(
-        "it is a link, and an upgrade replaces only a file: `cp -p --remove-destination {from} {to}`. The nodes may keep running"
+        "it is a link, and an upgrade replaces only a file: `cp -p --remove-destination {from} \
+         {to}`. The nodes may keep running"
     );
     Some(Problem { code: Code::UpgradeFailed, subject: link.display().to_string(), detail })
 }
@@ -47,13 +48,15 @@ impl Inner {
     pub(super) fn replaced_files(&self, local: &LocalFacts) -> BTreeMap<u32, BTreeSet<String>> {
         let processes =
             Vec::from_iter(local.processes.as_slice().iter().map(|it| it.identity.clone()));
-        let of = (InstalledFiles::list(&self.installation), processes);
-        if let Some(last) = Some(&self.host_cache.state().software).filter(|it| it.of == of) {
-            return last.replaced.clone();
+        let inputs = (InstalledFiles::list(&self.installation), processes);
+        if let Some(cached) =
+            Some(&self.host_cache.state().software).filter(|it| it.inputs == inputs)
+        {
+            return cached.replaced.clone();
         }
         let replaced: BTreeMap<_, _> =
-            of.1.iter().map(|it| (it.pid, of.0.replaced_under(it))).collect();
-        self.host_cache.state().software = Comparison { of, replaced: replaced.clone() };
+            inputs.1.iter().map(|it| (it.pid, inputs.0.replaced_under(it))).collect();
+        self.host_cache.state().software = Comparison { inputs, replaced: replaced.clone() };
         replaced
     }
 
@@ -61,30 +64,33 @@ impl Inner {
     pub(super) fn installed_version(
         &self,
         local: &LocalFacts,
-        own: &[NodeSpec],
-        answers: &[NodeResponse],
+        local_nodes: &[NodeSpec],
+        responses: &[NodeResponse],
     ) -> Observed<DdbVersion> {
         let path = self.installation.executable_path();
         let id = match file_id(&path) {
             Ok(id) => id,
             Err(error) => return Observed::Unknown(format!("`{}`: {error}", path.display())),
         };
+
         let replaced = self.replaced_files(local);
-        let running = || {
-            own.iter().zip(answers).filter_map(|(spec, answer)| {
+        let running_versions = || {
+            local_nodes.iter().zip(responses).filter_map(|(spec, response)| {
                 let process = &local.processes.for_node(spec)?.identity;
                 let is_installed = replaced.get(&process.pid)?.is_empty();
-                Some((answer.version.known().filter(|_| !has_exited(process))?, is_installed))
+                Some((response.version.known().filter(|_| !has_exited(process))?, is_installed))
             })
         };
-        if let Some((version, _)) = running().find(|(_, is_installed)| *is_installed) {
+
+        if let Some((version, _)) = running_versions().find(|(_, is_installed)| *is_installed) {
             self.store_version(id, version.clone());
         } else if let Some(recorded) = self.version_of_file(id)
-            && running().any(|(version, _)| *version == recorded)
+            && running_versions().any(|(version, _)| *version == recorded)
         {
             // A library was replaced. That must not be forgotten when the nodes are down.
             self.store_version(FileId::default(), recorded);
         }
+
         to_observed(self.version_of_file(id).ok_or_else(|| {
             format!("no node that runs `{}` has answered with its version", path.display())
         }))
@@ -101,7 +107,7 @@ impl Inner {
         let cached = self.host_cache.state().installed.clone();
         cached
             .or_else(|| self.load_version())
-            .filter(|(known, _)| *known == id)
+            .filter(|(cached_id, _)| *cached_id == id)
             .map(|(_, version)| version)
     }
 
@@ -111,17 +117,18 @@ impl Inner {
     }
 
     pub(super) fn store_version(&self, id: FileId, version: DdbVersion) {
-        let known = Some((id, version));
+        let record = Some((id, version));
         let mut state = self.host_cache.state();
-        if state.installed == known {
+        if state.installed == record {
             return;
         }
-        state.installed.clone_from(&known);
+        state.installed.clone_from(&record);
         drop(state);
-        let written = serde_json::to_vec(&known).map_err(|e| e.to_string()).and_then(|text| {
+
+        let result = serde_json::to_vec(&record).map_err(|e| e.to_string()).and_then(|text| {
             write_durably(&RealDisk, &self.version_file(), &text, 0o600).map_err(|e| e.to_string())
         });
-        if let Err(error) = written {
+        if let Err(error) = result {
             tracing::debug!(error, "the installed version is known until the next restart only");
         }
     }

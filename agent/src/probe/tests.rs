@@ -295,8 +295,8 @@ async fn both_formats_of_replicas_are_grouped_alike() {
 #[tokio::test]
 async fn scans_are_rationed_and_their_age_is_told() {
     let mut rationed = None;
-    // The first one took some milliseconds. Unless this machine stood still for twenty times that, the next look
-    // has the same scan.
+    // The first one took some milliseconds. Unless this machine stood still for twenty times that,
+    // the next look has the same scan.
     for _ in 0..20 {
         let cluster = Cluster::start(PASSWORD).await;
         let began = Instant::now();
@@ -331,8 +331,8 @@ async fn a_failed_scan_is_unknown_and_names_the_missing_right() {
     assert_eq!(problems[0].subject, "getClusterChunksStatus");
 }
 
-/// Looks at clusters with longer and longer limits for each question, until one look is as it should be: within the
-/// first a busy machine may not come far enough.
+/// Looks at clusters with longer and longer limits for each question, until one look is as it
+/// should be: within the first a busy machine may not come far enough.
 async fn within_some_limit(mut look: impl AsyncFnMut(Duration) -> Result<(), String>) {
     let mut why = String::new();
     for limit in [500, 4_000, 30_000] {

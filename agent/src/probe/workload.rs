@@ -60,19 +60,22 @@ impl NodeWorkload {
         let mut previous = std::mem::take(&mut self.subscriptions);
         let rows = || (0..workers.rows).filter_map(|row| parse_row(workers, row));
         // Also the subscriptions that are not judged keep a worker busy.
-        let mut handled: BTreeMap<i64, u64> = BTreeMap::new();
+        let mut handled_by_worker: BTreeMap<i64, u64> = BTreeMap::new();
         for WorkerRow { worker, counters, .. } in rows() {
-            if let Some(total) = worker.map(|id| handled.entry(id).or_default()) {
+            if let Some(total) = worker.map(|id| handled_by_worker.entry(id).or_default()) {
                 *total = total.wrapping_add(counters.processed).wrapping_add(counters.failed);
             }
         }
+
         for WorkerRow { worker, topic, mut counters, error } in
             rows().filter(|row| topics.contains(row.topic)).take(TOPICS_MAX)
         {
-            counters.worker_handled = worker.and_then(|id| handled.get(&id).copied()).unwrap_or(0);
+            counters.worker_handled =
+                worker.and_then(|id| handled_by_worker.get(&id).copied()).unwrap_or(0);
             if self.subscriptions.contains_key(topic) {
                 continue;
             }
+
             let mut tracker =
                 previous.remove(topic).map(|(tracker, _)| tracker).unwrap_or_default();
             let health = tracker.record(counters, millis(self.created.elapsed()));
@@ -119,6 +122,7 @@ fn parse_row(workers: &Table, row: usize) -> Option<WorkerRow<'_>> {
         if column.is_null(row) { Some(0) } else { column.number(row).map(|it| it as u64) }
     };
     let text = |name| workers.column(name)?.str(row);
+
     let counters = SubscriptionCounters {
         processed: count("processedMsgCount")?,
         failed: count("failedMsgCount")?,
@@ -149,11 +153,12 @@ impl Prober {
         let members = || facts.nodes.iter().filter(|node| node.spec.role != NodeRole::DdbAgent);
         let is_up = |node: &NodeFacts| node.ready == Observed::Known(true);
         let is_host_down = facts.standing.open_lock.is_some() && !members().all(is_up);
-        let mut due = Vec::new();
+
+        let mut due_queries = Vec::new();
         {
             let mut workloads = self.0.workloads.lock();
-            workloads.retain(|alias, it| {
-                members().any(|node| node.spec.alias == *alias && node.process == it.process)
+            workloads.retain(|alias, workload| {
+                members().any(|node| node.spec.alias == *alias && node.process == workload.process)
             });
             for node in members().filter(|node| is_up(node) && !is_host_down) {
                 let alias = &node.spec.alias;
@@ -162,24 +167,26 @@ impl Prober {
                     .or_insert_with(|| NodeWorkload::new(node.process.clone()));
                 let topics = Some(topics_of(facts, alias))
                     .filter(|it| !it.is_empty() && take_turn(&mut workload.next_sample, INTERVAL));
-                due.push((
+                due_queries.push((
                     node.spec.clone(),
                     topics,
                     take_turn(&mut workload.next_job_query, SLOW) || full,
                 ));
             }
         }
-        let queries = self.fan_out(due, |prober, (spec, topics, are_jobs_due)| async move {
-            if let Some(topics) = topics {
-                prober.sample_subscriptions(&spec, &topics).await;
-            }
-            if are_jobs_due
-                && let Some(jobs) = prober.query_scheduled_jobs(&spec).await
-                && let Some(workload) = prober.0.workloads.lock().get_mut(&spec.alias)
-            {
-                workload.jobs = jobs;
-            }
-        });
+
+        let queries =
+            self.fan_out(due_queries, |prober, (spec, topics, are_jobs_due)| async move {
+                if let Some(topics) = topics {
+                    prober.sample_subscriptions(&spec, &topics).await;
+                }
+                if are_jobs_due
+                    && let Some(jobs) = prober.query_scheduled_jobs(&spec).await
+                    && let Some(workload) = prober.0.workloads.lock().get_mut(&spec.alias)
+                {
+                    workload.jobs = jobs;
+                }
+            });
         queries.await;
         self.cached_workload(facts)
     }
@@ -189,6 +196,7 @@ impl Prober {
         let response = self.0.pool.query(spec, &GET_STREAMING_STAT, &[], &call).await;
         let workers =
             response.as_ref().ok().and_then(|it| it.dictionary()?.value("subWorkers")?.table());
+
         let mut workloads = self.0.workloads.lock();
         let Some(workload) = workloads.get_mut(&spec.alias) else { return };
         match workers {
@@ -221,6 +229,7 @@ impl Prober {
             {
                 result.unread_subscriptions.insert(alias.clone());
             }
+
             result.jobs.extend(workload.into_iter().flat_map(|it| &it.jobs.jobs).cloned());
             if workload.is_none_or(|it| !it.jobs.is_complete) {
                 result.unread_jobs.insert(alias.clone());
@@ -253,7 +262,8 @@ mod tests {
         assert_eq!(error_cause("f: login(`a, `secret) => no such\nuser"), "no such user");
     }
 
-    /// The health of a quiet topic on worker 0, whose queue grows for a minute while another topic replays.
+    /// The health of a quiet topic on worker 0, whose queue grows for a minute while another topic
+    /// replays.
     fn quiet_health(replaying_worker: i32) -> SubscriptionHealth {
         let mut workload = NodeWorkload::new(ProcessState::Absent);
         // The other one is not judged itself, like those of Orca.

@@ -1,14 +1,16 @@
 //! Control groups: recording a node's own, and giving helpers one that can be killed as a whole.
 //!
-//! Everything here is best effort. Where cgroups cannot be created or joined, helpers still have their supervisor, and
-//! nodes stay in the host agent's cgroup (whose unit is shipped with `KillMode=process` for that reason).
+//! Everything here is best effort. Where cgroups cannot be created or joined, helpers still have
+//! their supervisor, and nodes stay in the host agent's cgroup (whose unit is shipped with
+//! `KillMode=process` for that reason).
 
 use std::{fs, io, path::PathBuf};
 
 use super::proc_path;
 use crate::files::volumes::{Mount, read_mounts};
 
-/// The prefix of the scope names. Port and pid follow, not the alias: it may contain `dolphindb`, and no argument may.
+/// The prefix of the scope names. Port and pid follow, not the alias: it may contain `dolphindb`,
+/// and no argument may.
 pub(super) const SCOPE_PREFIX: &str = "grayfin-node-";
 
 /// A process's cgroups, one line per hierarchy: `0::/system.slice/x.service`.
@@ -41,19 +43,22 @@ pub(super) fn is_within(text: &str, group: &str) -> bool {
     })
 }
 
-/// Whether a line of `/proc/PID/cgroup` names the cgroup of a logged-in user. With `KillUserProcesses=yes` everything
-/// in it is killed at logout.
+/// Whether a line of `/proc/PID/cgroup` names the cgroup of a logged-in user. With
+/// `KillUserProcesses=yes` everything in it is killed at logout.
 pub(super) fn is_user_slice(line: &str) -> bool {
     line.splitn(3, ':').nth(2).is_some_and(|path| path.starts_with("/user.slice/"))
 }
 
-/// The `cgroup.procs` files to write a pid to, to join the cgroups of a `/proc/PID/cgroup` text. Only cgroups that
-/// exist, outlive a login and their node, and do not already contain this process.
+/// The `cgroup.procs` files to write a pid to, to join the cgroups of a `/proc/PID/cgroup` text.
+/// Only cgroups that exist, outlive a login and their node, and do not already contain this
+/// process.
 pub(super) fn procs_files(text: &str) -> Vec<PathBuf> {
-    let own = read_cgroups(std::process::id()).unwrap_or_default();
+    let current = read_cgroups(std::process::id()).unwrap_or_default();
     let mounts = read_mounts();
     text.lines()
-        .filter(|line| !own.lines().any(|mine| mine == *line) && !is_user_slice(line))
+        .filter(|line| {
+            !current.lines().any(|current_line| current_line == *line) && !is_user_slice(line)
+        })
         .filter(|line| !line.contains(SCOPE_PREFIX))
         .filter_map(|line| {
             let mut parts = line.splitn(3, ':').skip(1);
@@ -67,15 +72,16 @@ pub(super) fn procs_files(text: &str) -> Vec<PathBuf> {
 
 /// Finds where a hierarchy is mounted; empty controllers mean version 2.
 pub(super) fn hierarchy_mount(mounts: &[Mount], controllers: &str) -> Option<PathBuf> {
-    let fits = |mount: &&Mount| {
-        let has = |controller: &str| mount.options.iter().any(|option| option == controller);
+    let is_match = |mount: &&Mount| {
+        let has_controller =
+            |controller: &str| mount.options.iter().any(|option| option == controller);
         if controllers.is_empty() {
             mount.kind == "cgroup2"
         } else {
-            mount.kind == "cgroup" && controllers.split(',').all(has)
+            mount.kind == "cgroup" && controllers.split(',').all(has_controller)
         }
     };
-    mounts.iter().find(fits).map(|mount| mount.place.clone())
+    mounts.iter().find(is_match).map(|mount| mount.place.clone())
 }
 
 /// A dedicated cgroup for helpers.
@@ -101,10 +107,10 @@ impl HelperCgroup {
     }
 
     fn locate(name: &str) -> Option<Self> {
-        let own = read_cgroups(std::process::id()).ok()?;
-        let own = own.lines().find_map(|line| line.strip_prefix("0::"))?;
+        let cgroups = read_cgroups(std::process::id()).ok()?;
+        let parent = cgroups.lines().find_map(|line| line.strip_prefix("0::"))?;
         let mounts = read_mounts();
-        let path = hierarchy_mount(&mounts, "")?.join(own.trim_start_matches('/')).join(name);
+        let path = hierarchy_mount(&mounts, "")?.join(parent.trim_start_matches('/')).join(name);
         Some(Self { path })
     }
 

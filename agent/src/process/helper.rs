@@ -1,8 +1,9 @@
 //! Runs the site's scripts so that none of their processes outlives the call.
 //!
-//! Each runs in its own session under a supervisor that is the subreaper of all its orphans (S8). Everything it starts
-//! carries a mark in its environment, and lives in a dedicated cgroup where one can be created. So a restarted host
-//! agent finds and kills what an earlier one left, even if the supervisor was killed too.
+//! Each runs in its own session under a supervisor that is the subreaper of all its orphans (S8).
+//! Everything it starts carries a mark in its environment, and lives in a dedicated cgroup where
+//! one can be created. So a restarted host agent finds and kills what an earlier one left, even if
+//! the supervisor was killed too.
 
 use std::{path::Path, time::Duration};
 
@@ -82,7 +83,8 @@ impl HelperOutcome {
 pub struct Helper {
     launcher: Launcher,
     scope: Scope,
-    /// The grace period for processes that a script leaves running; by default they are killed immediately.
+    /// The grace period for processes that a script leaves running; by default they are killed
+    /// immediately.
     pub patience: Duration,
 }
 
@@ -91,76 +93,82 @@ impl Helper {
         Self { launcher, scope, patience: Duration::ZERO }
     }
 
-    /// Runs a script with `input` on its stdin. Stdin stays open after that: an unexpected prompt blocks until the
-    /// timeout, and is not answered by accident.
+    /// Runs a script with `input` on its stdin. Stdin stays open after that: an unexpected prompt
+    /// blocks until the timeout, and is not answered by accident.
     ///
-    /// However this returns, no process that the script started is left, or the error lists them. If the future is
-    /// dropped the same happens a moment later; call [`Self::sweep`] to be sure.
+    /// However this returns, no process that the script started is left, or the error lists them.
+    /// If the future is dropped the same happens a moment later; call [`Self::sweep`] to be
+    /// sure.
     pub async fn run(
         &self,
         program: &Program,
         input: &str,
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<HelperOutcome, Error> {
         self.sweep(&program.display()).await?;
-        let group = process::HelperCgroup::create(&self.scope.cgroup_name());
-        let mut marked = program.clone().with_env(MARK, &self.scope.0);
-        marked.joins.extend(group.as_ref().map(process::HelperCgroup::procs_file));
-        let manner = LaunchMode::Supervised { input: input.to_owned(), patience: self.patience };
-        let order = LaunchRequest { program: marked, manner };
-        let outcome = self.supervise(&order, limit).await;
+        let cgroup = process::HelperCgroup::create(&self.scope.cgroup_name());
+        let mut marked_program = program.clone().with_env(MARK, &self.scope.0);
+        marked_program.joins.extend(cgroup.as_ref().map(process::HelperCgroup::procs_file));
+        let mode = LaunchMode::Supervised { input: input.to_owned(), patience: self.patience };
+        let request = LaunchRequest { program: marked_program, manner: mode };
+
+        let outcome = self.supervise(&request, timeout).await;
         self.sweep(&program.display()).await?;
-        if let Some(group) = group {
-            group.remove();
+        if let Some(cgroup) = cgroup {
+            cgroup.remove();
         }
         outcome
     }
 
     async fn supervise(
         &self,
-        order: &LaunchRequest,
-        limit: Duration,
+        request: &LaunchRequest,
+        timeout: Duration,
     ) -> Result<HelperOutcome, Error> {
-        let name = order.program.display();
-        let run = |source| Error::Run { program: name.clone(), source };
-        let deadline = Instant::now() + limit;
-        let mut child = self.launcher.spawn(order, &[(MARK, self.scope.0.as_str())]).await?;
-        let alive = child.stdin.take();
-        let (Some(mut out), Some(mut err)) = (child.stdout.take(), child.stderr.take()) else {
-            return Err(run(std::io::ErrorKind::BrokenPipe.into()));
+        let name = request.program.display();
+        let run_error = |source| Error::Run { program: name.clone(), source };
+        let deadline = Instant::now() + timeout;
+        let mut child = self.launcher.spawn(request, &[(MARK, self.scope.0.as_str())]).await?;
+        let keepalive = child.stdin.take();
+        let (Some(mut stdout), Some(mut stderr)) = (child.stdout.take(), child.stderr.take())
+        else {
+            return Err(run_error(std::io::ErrorKind::BrokenPipe.into()));
         };
-        let mut words = TruncatedOutput::default();
+
+        let mut captured_output = TruncatedOutput::default();
         let mut status = Vec::new();
-        let reading = async {
-            let (mut a, mut b) = (vec![0; 8192], vec![0; 1024]);
+        let read_until_exit = async {
+            let mut out_buffer = vec![0; 8192];
+            let mut err_buffer = vec![0; 1024];
             let (mut out_open, mut err_open) = (true, true);
             while out_open || err_open {
                 tokio::select! {
-                    count = out.read(&mut a), if out_open => {
+                    count = stdout.read(&mut out_buffer), if out_open => {
                         let count = count?;
                         out_open = count > 0;
-                        words.push(a.get(..count).unwrap_or_default());
+                        captured_output.push(out_buffer.get(..count).unwrap_or_default());
                     }
-                    count = err.read(&mut b), if err_open => {
+                    count = stderr.read(&mut err_buffer), if err_open => {
                         let count = count?;
                         err_open = count > 0;
-                        status.extend_from_slice(b.get(..count).unwrap_or_default());
+                        status.extend_from_slice(err_buffer.get(..count).unwrap_or_default());
                         status.truncate(4096);
                     }
                 }
             }
             child.wait().await
         };
-        let ended = tokio::time::timeout_at(deadline, reading).await;
+        let result = tokio::time::timeout_at(deadline, read_until_exit).await;
         // The supervisor kills everything when this pipe closes, if it has not done so already.
-        drop(alive);
-        match ended {
-            Ok(ended) => {
-                ended.map_err(run)?;
+        drop(keepalive);
+
+        match result {
+            Ok(exit) => {
+                exit.map_err(run_error)?;
                 let status = String::from_utf8_lossy(&status).trim().to_owned();
-                let output = words.text();
-                let known = status.starts_with("exit ") || status.starts_with("signal ");
-                if known {
+                let output = captured_output.text();
+                let is_exit_status = status.starts_with("exit ") || status.starts_with("signal ");
+                if is_exit_status {
                     return Ok(HelperOutcome { status, output });
                 }
                 Err(Error::Failed { program: name.clone(), status, output })
@@ -168,43 +176,45 @@ impl Helper {
             Err(_) => {
                 // The caller's sweep kills the supervisor if it does not exit on its own.
                 drop(tokio::time::timeout(EMPTY_LIMIT, child.wait()).await);
-                let limit_ms = millis(limit);
-                let output = one_line_tail(&words.text());
+                let limit_ms = millis(timeout);
+                let output = one_line_tail(&captured_output.text());
                 Err(Error::Timeout { program: name.clone(), limit_ms, output })
             }
         }
     }
 
-    /// Kills every process that helpers of this scope have left, in this or an earlier run of the host agent. `what`
-    /// names the program in the error. Returns how many were killed.
-    pub async fn sweep(&self, what: &str) -> Result<usize, Error> {
+    /// Kills every process that helpers of this scope have left, in this or an earlier run of the
+    /// host agent. `program` names the program in the error. Returns how many were killed.
+    pub async fn sweep(&self, program: &str) -> Result<usize, Error> {
         let deadline = Instant::now() + EMPTY_LIMIT;
-        let mut ended = 0;
+        let mut kill_count = 0;
         loop {
-            let left = self.leftover_processes();
-            if check_rule("no-helper-left", left.is_empty()) {
-                return Ok(ended);
+            let leftovers = self.leftover_processes();
+            if check_rule("no-helper-left", leftovers.is_empty()) {
+                return Ok(kill_count);
             }
             if Instant::now() >= deadline {
-                let pids = left.iter().map(|identity| identity.pid).collect();
-                return Err(Error::NotEmptied { program: what.to_owned(), pids });
+                let pids = leftovers.iter().map(|identity| identity.pid).collect();
+                return Err(Error::NotEmptied { program: program.to_owned(), pids });
             }
+
             if let Some(group) = process::HelperCgroup::find_existing(&self.scope.cgroup_name()) {
                 group.kill();
             }
-            for identity in &left {
+            for identity in &leftovers {
                 if matches!(process::send_signal(identity, process::StopSignal::Kill), Ok(true)) {
-                    ended += 1;
+                    kill_count += 1;
                 }
             }
-            let all = async {
-                for identity in &left {
+
+            let wait_for_exits = async {
+                for identity in &leftovers {
                     process::wait_until_gone(identity).await?;
                 }
                 Ok::<(), Error>(())
             };
-            if let Ok(gone) = tokio::time::timeout_at(deadline, all).await {
-                gone?;
+            if let Ok(result) = tokio::time::timeout_at(deadline, wait_for_exits).await {
+                result?;
             }
         }
     }
@@ -214,10 +224,10 @@ impl Helper {
             .map(|group| group.pids())
             .unwrap_or_default();
         for pid in process::pids().unwrap_or_default() {
-            let marked = process::environment(pid).is_ok_and(|all| {
-                all.iter().any(|(name, value)| name == MARK && *value == self.scope.0)
+            let is_marked = process::environment(pid).is_ok_and(|variables| {
+                variables.iter().any(|(name, value)| name == MARK && *value == self.scope.0)
             });
-            if marked && !pids.contains(&pid) {
+            if is_marked && !pids.contains(&pid) {
                 pids.push(pid);
             }
         }
@@ -231,7 +241,7 @@ impl Helper {
 pub struct TruncatedOutput {
     head: Vec<u8>,
     tail: Vec<u8>,
-    left_out: u64,
+    omitted_bytes: u64,
 }
 
 impl TruncatedOutput {
@@ -242,15 +252,15 @@ impl TruncatedOutput {
         self.head.extend_from_slice(first);
         self.tail.extend_from_slice(rest);
         let surplus = self.tail.len().saturating_sub(TAIL_BYTES_MAX);
-        self.left_out += surplus as u64;
+        self.omitted_bytes += surplus as u64;
         self.tail.drain(..surplus);
     }
 
     /// The output as plain text, with the middle omitted if it is too long.
     pub fn text(&self) -> String {
         let mut text = strip_control_chars(&decode_lines(&self.head));
-        if self.left_out > 0 {
-            text.push_str(&format!("\n… {} bytes left out …\n", self.left_out));
+        if self.omitted_bytes > 0 {
+            text.push_str(&format!("\n… {} bytes left out …\n", self.omitted_bytes));
         }
         text.push_str(&strip_control_chars(&decode_lines(&self.tail)));
         text.trim().to_owned()
@@ -259,19 +269,19 @@ impl TruncatedOutput {
 
 /// Removes colours, cursor movements and other control characters.
 fn strip_control_chars(text: &str) -> String {
-    let mut out = String::with_capacity(text.len());
-    let mut all = text.chars().peekable();
-    while let Some(c) = all.next() {
+    let mut plain = String::with_capacity(text.len());
+    let mut chars = text.chars().peekable();
+    while let Some(c) = chars.next() {
         if c == '\u{1b}' {
-            if all.next_if_eq(&'[').is_some() {
-                while all.next_if(|c| !c.is_ascii_alphabetic()).is_some() {}
-                all.next();
+            if chars.next_if_eq(&'[').is_some() {
+                while chars.next_if(|c| !c.is_ascii_alphabetic()).is_some() {}
+                chars.next();
             }
         } else if c == '\n' || c == '\t' || !c.is_control() {
-            out.push(c);
+            plain.push(c);
         }
     }
-    out
+    plain
 }
 
 /// The end of a program's output, on one line.

@@ -1,9 +1,9 @@
 //! Finds every process of one installation.
 //!
-//! A process belongs to the installation if its executable is under the installation's directory, or in one of the
-//! sibling directories in which Grayfin stores old and new software. That finds renamed executables, copies, and
-//! processes whose executable was replaced under them; it does not depend on arguments, users or names. What cannot be
-//! read is unknown, and unknown blocks.
+//! A process belongs to the installation if its executable is under the installation's directory,
+//! or in one of the sibling directories in which Grayfin stores old and new software. That finds
+//! renamed executables, copies, and processes whose executable was replaced under them; it does not
+//! depend on arguments, users or names. What cannot be read is unknown, and unknown blocks.
 
 use std::{
     fs, io,
@@ -39,8 +39,9 @@ impl InstallationProcess {
         format!("process {} ({mode}{deleted})", self.identity.pid)
     }
 
-    /// Whether it is a terminal: the server's executable used as a client of a node. Operators leave one open for days,
-    /// and cron runs scripts with it. Any process with `-mode` may be a node, and counts as one.
+    /// Whether it is a terminal: the server's executable used as a client of a node. Operators
+    /// leave one open for days, and cron runs scripts with it. Any process with `-mode` may be
+    /// a node, and counts as one.
     fn is_terminal(&self) -> bool {
         self.argument("-remoteHost").is_some() && self.argument("-mode").is_none()
     }
@@ -52,20 +53,20 @@ impl InstallationProcess {
 }
 
 /// Returns what follows an option in a command.
-pub(crate) fn option_value<'a>(words: &'a [impl AsRef<str>], option: &str) -> Option<&'a str> {
-    let at = words.iter().position(|word| word.as_ref() == option)?;
-    words.get(at + 1).map(AsRef::as_ref)
+pub(crate) fn option_value<'a>(arguments: &'a [impl AsRef<str>], option: &str) -> Option<&'a str> {
+    let index = arguments.iter().position(|argument| argument.as_ref() == option)?;
+    arguments.get(index + 1).map(AsRef::as_ref)
 }
 
-/// Lists the processes of the installation in `server_dir`, whose executable has this name. Terminals are omitted: they
-/// are not nodes, and have no database files open.
+/// Lists the processes of the installation in `server_dir`, whose executable has this name.
+/// Terminals are omitted: they are not nodes, and have no database files open.
 pub fn server_processes(
     server_dir: &Path,
     executable: &str,
 ) -> Result<Vec<InstallationProcess>, Error> {
-    let mut all = all_processes(server_dir, executable)?;
-    all.retain(|member| !member.is_terminal());
-    Ok(all)
+    let mut processes = all_processes(server_dir, executable)?;
+    processes.retain(|member| !member.is_terminal());
+    Ok(processes)
 }
 
 /// The same with terminals: everything that a site's stop script may kill.
@@ -77,16 +78,17 @@ pub fn all_processes(
     if let Err(e) = fs::read(process::proc_path(1, "stat")) {
         return Err(Error::Unknown(format!("`/proc` hides processes: {e}; run as root")));
     }
-    let place = ExecutableLocations::new(server_dir, executable)?;
-    let own = std::process::id();
-    let mut all = Vec::new();
+
+    let locations = ExecutableLocations::new(server_dir, executable)?;
+    let own_pid = std::process::id();
+    let mut processes = Vec::new();
     for pid in process::pids().map_err(Error::io("list", "/proc"))? {
-        if pid != own && place.owns(pid)? {
-            all.extend(read_process(pid)?);
+        if pid != own_pid && locations.owns(pid)? {
+            processes.extend(read_process(pid)?);
         }
     }
-    all.sort_by_key(|m| (m.identity.start_ticks, m.identity.pid));
-    Ok(all)
+    processes.sort_by_key(|m| (m.identity.start_ticks, m.identity.pid));
+    Ok(processes)
 }
 
 /// How long a new process may have no arguments: they are set last during exec.
@@ -113,8 +115,8 @@ struct ExecutableLocations {
     server_dir: PathBuf,
     parent: PathBuf,
     executable: String,
-    /// Device and inode of the executable, to find it in other mount namespaces: where it belongs, and where the
-    /// interlock keeps it.
+    /// Device and inode of the executable, to find it in other mount namespaces: where it belongs,
+    /// and where the interlock keeps it.
     inodes: Vec<(u64, u64)>,
     namespace: Option<PathBuf>,
     /// Device and inode of our root directory.
@@ -126,9 +128,9 @@ impl ExecutableLocations {
         let server_dir =
             fs::canonicalize(server_dir).map_err(Error::io("find the directory", server_dir))?;
         let parent = server_dir.parent().unwrap_or(&server_dir).to_path_buf();
-        let places = [server_dir.join(executable), server_dir.join(HELD).join(executable)];
-        let found = places.iter().filter_map(|path| fs::metadata(path).ok());
-        let inodes = found.map(|m| (m.dev(), m.ino())).collect();
+        let paths = [server_dir.join(executable), server_dir.join(HELD).join(executable)];
+        let metadata = paths.iter().filter_map(|path| fs::metadata(path).ok());
+        let inodes = metadata.map(|m| (m.dev(), m.ino())).collect();
         let namespace = fs::read_link("/proc/self/ns/mnt").ok();
         let root = fs::metadata("/").ok().map(|m| (m.dev(), m.ino()));
         Ok(Self { server_dir, parent, executable: executable.to_owned(), inodes, namespace, root })
@@ -153,39 +155,41 @@ impl ExecutableLocations {
         if executable.starts_with(&self.server_dir) {
             return true;
         }
-        let beside = executable.strip_prefix(&self.parent).ok().and_then(|rest| {
+        let is_in_sibling = executable.strip_prefix(&self.parent).ok().and_then(|rest| {
             let name = rest.components().next()?.as_os_str().to_str()?;
             // `.grayfin-old-<installation>-7`, `.grayfin-stage-<installation>-ab12`
-            let (_, whose) = name.strip_prefix(OWN_PREFIX)?.split_once('-')?;
-            let own = self.server_dir.file_name()?.to_str()?;
-            Some(whose.strip_prefix(own)?.starts_with('-'))
+            let (_, suffix) = name.strip_prefix(OWN_PREFIX)?.split_once('-')?;
+            let dir_name = self.server_dir.file_name()?.to_str()?;
+            Some(suffix.strip_prefix(dir_name)?.starts_with('-'))
         });
-        beside.unwrap_or(false)
+        is_in_sibling.unwrap_or(false)
     }
 
     fn shares_namespace(&self, pid: u32) -> bool {
-        let theirs = fs::read_link(process::proc_path(pid, "ns/mnt")).ok();
-        theirs.is_none() || self.namespace.is_none() || theirs == self.namespace
+        let namespace = fs::read_link(process::proc_path(pid, "ns/mnt")).ok();
+        namespace.is_none() || self.namespace.is_none() || namespace == self.namespace
     }
 
-    /// A service with a private `/tmp` has other mounts but the same root directory: paths mean the same there.
+    /// A service with a private `/tmp` has other mounts but the same root directory: paths mean the
+    /// same there.
     fn shares_root(&self, pid: u32) -> bool {
-        let theirs = fs::metadata(process::proc_path(pid, "root"));
-        theirs.is_ok_and(|it| Some((it.dev(), it.ino())) == self.root)
+        let root = fs::metadata(process::proc_path(pid, "root"));
+        root.is_ok_and(|it| Some((it.dev(), it.ino())) == self.root)
     }
 
     fn executable_inode(&self, pid: u32) -> Option<(u64, u64)> {
         fs::metadata(process::proc_path(pid, "exe")).ok().map(|m| (m.dev(), m.ino()))
     }
 
-    /// The fallback without permission to read the executable link: arguments are world-readable. A process that may be
-    /// ours makes the whole result unknown.
+    /// The fallback without permission to read the executable link: arguments are world-readable. A
+    /// process that may be ours makes the whole result unknown.
     fn check_arguments(&self, pid: u32) -> Result<bool, Error> {
         let Ok(arguments) = process::arguments(pid) else { return Ok(false) };
         let program = arguments.first().map(Path::new);
-        let named = program.and_then(Path::file_name).is_some_and(|n| *n == *self.executable);
-        let inside = program.is_some_and(|p| p.starts_with(&self.server_dir));
-        if named || inside {
+        let has_same_name =
+            program.and_then(Path::file_name).is_some_and(|n| *n == *self.executable);
+        let is_inside = program.is_some_and(|p| p.starts_with(&self.server_dir));
+        if has_same_name || is_inside {
             let why = format!("process {pid} may be one, but its executable cannot be read");
             return Err(Error::Unknown(format!("{why}; run the host agent as root")));
         }
@@ -195,11 +199,11 @@ impl ExecutableLocations {
 
 // Tracks whether a start command, or anything that it started, is still alive.
 //
-// A start script may wait before its node appears: for a volume, or for the site's own checks. Started a second time
-// meanwhile, it would bring up two nodes on the same files.
+// A start script may wait before its node appears: for a volume, or for the site's own checks.
+// Started a second time meanwhile, it would bring up two nodes on the same files.
 
-/// The session of a start command. All processes that it started are in this session, or are children of
-/// such processes.
+/// The session of a start command. All processes that it started are in this session, or are
+/// children of such processes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProcessSession {
     /// The boot in which the session began; pids mean nothing in another one.
@@ -220,46 +224,47 @@ impl ProcessSession {
         Ok(Self { boot_id, session: pid, start_ticks: stat.start_ticks })
     }
 
-    /// Finds a live process of the start command; `None` if all have exited. `nodes` are the pids of DolphinDB's nodes:
-    /// they and their descendants do not count.
+    /// Finds a live process of the start command; `None` if all have exited. `nodes` are the pids
+    /// of DolphinDB's nodes: they and their descendants do not count.
     pub fn find_live_process(&self, nodes: &[u32]) -> Result<Option<u32>, Error> {
         if boot_id().ok().as_ref() != Some(&self.boot_id) {
             return Ok(None);
         }
-        let mut all = Vec::new();
+        let mut stats = Vec::new();
         for pid in process::pids().map_err(Error::io("list", "/proc"))? {
             let path = process::proc_path(pid, "stat");
-            all.extend(process::read_stat(pid).map_err(Error::io("read", path))?);
+            stats.extend(process::read_stat(pid).map_err(Error::io("read", path))?);
         }
-        all.retain(|stat| !stat.is_dead());
-        Ok(self.first_member(&all, nodes))
+        stats.retain(|stat| !stat.is_dead());
+        Ok(self.first_member(&stats, nodes))
     }
 
-    fn first_member(&self, all: &[Stat], nodes: &[u32]) -> Option<u32> {
+    fn first_member(&self, stats: &[Stat], nodes: &[u32]) -> Option<u32> {
         // The session id can be reused as a pid once the session is empty.
-        let taken = |stat: &Stat| stat.pid == self.session && stat.start_ticks != self.start_ticks;
-        if all.iter().any(taken) {
+        let is_reused_pid =
+            |stat: &Stat| stat.pid == self.session && stat.start_ticks != self.start_ticks;
+        if stats.iter().any(is_reused_pid) {
             return None;
         }
-        let spared = with_descendants(all, nodes.to_vec());
+        let node_pids = with_descendants(stats, nodes.to_vec());
         // The launcher itself stays for a moment, to collect the command's exit status.
         let members =
-            all.iter().filter(|stat| stat.session == self.session && stat.pid != self.session);
-        let family = with_descendants(all, members.map(|stat| stat.pid).collect());
-        family.into_iter().find(|pid| !spared.contains(pid))
+            stats.iter().filter(|stat| stat.session == self.session && stat.pid != self.session);
+        let pids = with_descendants(stats, members.map(|stat| stat.pid).collect());
+        pids.into_iter().find(|pid| !node_pids.contains(pid))
     }
 }
 
 /// Adds all descendants of these processes.
-pub(super) fn with_descendants(all: &[Stat], mut family: Vec<u32>) -> Vec<u32> {
-    let mut at = 0;
-    while let Some(parent) = family.get(at).copied() {
-        let children = all.iter().filter(|stat| stat.parent == parent).map(|stat| stat.pid);
-        let new: Vec<u32> = children.filter(|pid| !family.contains(pid)).collect();
-        family.extend(new);
-        at += 1;
+pub(super) fn with_descendants(stats: &[Stat], mut pids: Vec<u32>) -> Vec<u32> {
+    let mut index = 0;
+    while let Some(parent) = pids.get(index).copied() {
+        let children = stats.iter().filter(|stat| stat.parent == parent).map(|stat| stat.pid);
+        let new_pids: Vec<u32> = children.filter(|pid| !pids.contains(pid)).collect();
+        pids.extend(new_pids);
+        index += 1;
     }
-    family
+    pids
 }
 
 /// Describes a process without its arguments: some sites pass passwords there.
@@ -296,7 +301,8 @@ mod tests {
         }
     }
 
-    /// A node in a mount namespace of its own, as a unit with `PrivateTmp` has it, is known by nothing else.
+    /// A node in a mount namespace of its own, as a unit with `PrivateTmp` has it, is known by
+    /// nothing else.
     #[test]
     fn the_executable_is_known_while_the_interlock_holds_it() {
         let dir = tempfile::tempdir().unwrap();

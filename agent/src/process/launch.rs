@@ -1,9 +1,10 @@
 //! Starts programs isolated from the host agent.
 //!
-//! A node that we start must survive us, and must not inherit our session, limits, umask or cgroup: it passes all of
-//! them on to what it starts. A script that we run must be killed together with everything it started. Both need work
-//! between fork and exec, which safe Rust does not offer. So the host agent's own executable is started again as a
-//! small single-threaded launcher, which does this work and then execs or supervises the program.
+//! A node that we start must survive us, and must not inherit our session, limits, umask or cgroup:
+//! it passes all of them on to what it starts. A script that we run must be killed together with
+//! everything it started. Both need work between fork and exec, which safe Rust does not offer. So
+//! the host agent's own executable is started again as a small single-threaded launcher, which does
+//! this work and then execs or supervises the program.
 
 mod elf;
 
@@ -50,7 +51,7 @@ fn exit_status_file(output: &Path) -> PathBuf {
 
 /// Whether the program that was started with this output file has exited with an error.
 pub fn exited_with_error(output: &Path) -> bool {
-    fs::read_to_string(exit_status_file(output)).is_ok_and(|how| how != "exit 0")
+    fs::read_to_string(exit_status_file(output)).is_ok_and(|status| status != "exit 0")
 }
 
 /// The size limit of a launch request: the kernel limits an environment to 2 MiB.
@@ -119,8 +120,8 @@ pub(crate) enum LaunchMode {
         /// The file, appended to.
         output: PathBuf,
     },
-    /// It is a helper: it gets this input, and is killed with all its children when our end of the launcher's stdin is
-    /// closed.
+    /// It is a helper: it gets this input, and is killed with all its children when our end of the
+    /// launcher's stdin is closed.
     Supervised {
         /// Written to its stdin, which stays open afterwards.
         input: String,
@@ -153,8 +154,8 @@ impl Launcher {
         self.prepare()?.start(program, output).await
     }
 
-    /// Spawns a launcher that waits for its request. It exits without one if we exit first, so its session can be
-    /// recorded before the request is sent.
+    /// Spawns a launcher that waits for its request. It exits without one if we exit first, so its
+    /// session can be recorded before the request is sent.
     pub fn prepare(&self) -> Result<IdleLauncher, Error> {
         Ok(IdleLauncher { child: self.spawn_process(&[])? })
     }
@@ -162,11 +163,11 @@ impl Launcher {
     /// Spawns a launcher and sends it its request. Its standard input stays open.
     pub(crate) async fn spawn(
         &self,
-        order: &LaunchRequest,
+        request: &LaunchRequest,
         environment: &[(&str, &str)],
     ) -> Result<Child, Error> {
         let mut child = self.spawn_process(environment)?;
-        send_request(&mut child, order).await?;
+        send_request(&mut child, request).await?;
         Ok(child)
     }
 
@@ -209,42 +210,44 @@ impl IdleLauncher {
         let manner = LaunchMode::Detached { output: output.to_path_buf() };
         send_request(&mut self.child, &LaunchRequest { program: program.clone(), manner }).await?;
         drop(self.child.stdin.take());
+
         let name = program.display();
-        let run = |source| Error::Run { program: name.clone(), source };
-        let mut answer = String::new();
-        if let Some(out) = self.child.stdout.take() {
-            BufReader::new(out.take(4096)).read_line(&mut answer).await.map_err(run)?;
+        let run_error = |source| Error::Run { program: name.clone(), source };
+        let mut response = String::new();
+        if let Some(stdout) = self.child.stdout.take() {
+            BufReader::new(stdout.take(4096)).read_line(&mut response).await.map_err(run_error)?;
         }
-        if let Ok(pid) = answer.trim().parse() {
+        if let Ok(pid) = response.trim().parse() {
             // The launcher stays for a moment, to see whether the program exits.
             return Ok(pid);
         }
-        let mut complaint = String::new();
-        if let Some(err) = self.child.stderr.take() {
-            err.take(4096).read_to_string(&mut complaint).await.map_err(run)?;
+
+        let mut error_output = String::new();
+        if let Some(stderr) = self.child.stderr.take() {
+            stderr.take(4096).read_to_string(&mut error_output).await.map_err(run_error)?;
         }
-        let status = self.child.wait().await.map_err(run)?;
-        Err(Error::Failed { program: name, status: status.to_string(), output: complaint })
+        let status = self.child.wait().await.map_err(run_error)?;
+        Err(Error::Failed { program: name, status: status.to_string(), output: error_output })
     }
 }
 
-async fn send_request(child: &mut Child, order: &LaunchRequest) -> Result<(), Error> {
-    let name = order.program.display();
-    let run = |source| Error::Run { program: name.clone(), source };
-    let mut line = serde_json::to_vec(order).map_err(|e| run(e.into()))?;
+async fn send_request(child: &mut Child, request: &LaunchRequest) -> Result<(), Error> {
+    let name = request.program.display();
+    let run_error = |source| Error::Run { program: name.clone(), source };
+    let mut line = serde_json::to_vec(request).map_err(|e| run_error(e.into()))?;
     line.push(b'\n');
     if let Some(input) = &mut child.stdin {
-        input.write_all(&line).await.map_err(run)?;
-        input.flush().await.map_err(run)?;
+        input.write_all(&line).await.map_err(run_error)?;
+        input.flush().await.map_err(run_error)?;
     }
     Ok(())
 }
 
 // The launcher process, between the host agent and what it starts.
 //
-// It is single-threaded until it starts the requested program (a supervisor then has a second thread that waits for EOF
-// on its input), because user, group and limits are per-thread properties in Linux. It never prints its request: an
-// environment can hold secrets.
+// It is single-threaded until it starts the requested program (a supervisor then has a second
+// thread that waits for EOF on its input), because user, group and limits are per-thread properties
+// in Linux. It never prints its request: an environment can hold secrets.
 
 /// Exit code of a launcher that could not do what it was asked for; shells use it for "not found".
 const FAILED: u8 = 127;
@@ -261,13 +264,13 @@ const BUSY_PAUSE: Duration = Duration::from_millis(10);
 /// Call this first in `main`, before any thread is started. Returns the exit code if this process
 /// is a launcher, none if it is the host agent.
 pub fn entry() -> Option<ExitCode> {
-    let word = std::env::args_os().nth(1)?;
-    let done = match word.to_str()? {
+    let stage = std::env::args_os().nth(1)?;
+    let result = match stage.to_str()? {
         LAUNCH => launch(),
         BECOME => exec_program(),
         _ => return None,
     };
-    Some(match done {
+    Some(match result {
         Ok(code) => code,
         Err(e) => {
             // Standard error is a pipe to the host agent, or the program's output file.
@@ -279,17 +282,20 @@ pub fn entry() -> Option<ExitCode> {
 
 fn launch() -> io::Result<ExitCode> {
     let line = read_line()?;
-    let order: LaunchRequest = serde_json::from_slice(&line)?;
+    let request: LaunchRequest = serde_json::from_slice(&line)?;
     new_session();
-    match order.manner {
+
+    match request.manner {
         LaunchMode::Detached { output } => {
-            let to = |path: &Path| fs::OpenOptions::new().append(true).create(true).open(path);
+            let open_append =
+                |path: &Path| fs::OpenOptions::new().append(true).create(true).open(path);
             // A full disk must not keep a node from starting: its output is thrown away then.
-            let file = to(&output).or_else(|_| to("/dev/null".as_ref()))?;
+            let file = open_append(&output).or_else(|_| open_append("/dev/null".as_ref()))?;
             let mut child = exec_stage_command().stdout(file.try_clone()?).stderr(file).spawn()?;
             if let Some(mut input) = child.stdin.take() {
                 input.write_all(&line)?;
             }
+
             // The host agent reads no more than this.
             writeln!(io::stdout(), "{}", child.id())?;
             if let Some(status) = wait_for_exit(&mut child)? {
@@ -308,8 +314,8 @@ fn exec_stage_command() -> Command {
     stage
 }
 
-/// Makes this process the leader of a new session: signals to the host agent's process group or terminal do not reach
-/// it.
+/// Makes this process the leader of a new session: signals to the host agent's process group or
+/// terminal do not reach it.
 fn new_session() {
     match rustix::process::setsid() {
         // An error means that it is a leader already.
@@ -328,6 +334,7 @@ fn supervise(line: &[u8], input: &str, patience: Duration) -> io::Result<ExitCod
         // It may exit without reading.
         drop(pipe.write_all(line).and_then(|()| pipe.write_all(input.as_bytes())));
     }
+
     std::thread::spawn(|| {
         // The host agent sends nothing more; EOF means that it is gone or wants us to exit.
         drop(io::copy(&mut io::stdin(), &mut io::sink()));
@@ -335,6 +342,7 @@ fn supervise(line: &[u8], input: &str, patience: Duration) -> io::Result<ExitCod
     });
     let status = child.wait()?;
     drop(pipe);
+
     if !patience.is_zero() {
         terminate_gracefully(patience);
     }
@@ -346,11 +354,11 @@ fn supervise(line: &[u8], input: &str, patience: Duration) -> io::Result<ExitCod
 /// Waits a bounded time for a program to exit. Only its parent gets the exit status.
 #[expect(clippy::disallowed_methods, reason = "nothing else runs in this process")]
 fn wait_for_exit(child: &mut std::process::Child) -> io::Result<Option<ExitStatus>> {
-    let until = Instant::now() + WATCH_MAX;
+    let deadline = Instant::now() + WATCH_MAX;
     loop {
-        let ended = child.try_wait()?;
-        if ended.is_some() || Instant::now() >= until {
-            return Ok(ended);
+        let status = child.try_wait()?;
+        if status.is_some() || Instant::now() >= deadline {
+            return Ok(status);
         }
         std::thread::sleep(BUSY_PAUSE);
     }
@@ -368,9 +376,9 @@ fn format_status(status: ExitStatus) -> String {
 /// Sends SIGTERM once to all remaining descendants, and waits up to `patience` for them to exit.
 #[expect(clippy::disallowed_methods, reason = "nothing else runs in this process")]
 fn terminate_gracefully(patience: Duration) {
-    let until = Instant::now() + patience;
+    let deadline = Instant::now() + patience;
     signal_descendants(process::StopSignal::Terminate);
-    while Instant::now() < until {
+    while Instant::now() < deadline {
         match rustix::process::wait(WaitOptions::NOHANG) {
             Ok(None) => std::thread::sleep(BUSY_PAUSE),
             Ok(Some(_)) | Err(Errno::INTR) => {}
@@ -379,8 +387,8 @@ fn terminate_gracefully(patience: Duration) {
     }
 }
 
-/// Kills until this process has no children left. Every orphaned descendant becomes our child, so no children means no
-/// descendants.
+/// Kills until this process has no children left. Every orphaned descendant becomes our child, so
+/// no children means no descendants.
 fn kill_descendants() {
     loop {
         signal_descendants(process::StopSignal::Kill);
@@ -391,21 +399,22 @@ fn kill_descendants() {
     }
 }
 
-fn signal_descendants(how: process::StopSignal) {
+fn signal_descendants(signal: process::StopSignal) {
     let pids = process::pids().unwrap_or_default().into_iter();
-    let all: Vec<_> = pids.filter_map(|pid| process::read_stat(pid).ok().flatten()).collect();
-    for pid in with_descendants(&all, vec![std::process::id()]).into_iter().skip(1) {
+    let stats: Vec<_> = pids.filter_map(|pid| process::read_stat(pid).ok().flatten()).collect();
+    for pid in with_descendants(&stats, vec![std::process::id()]).into_iter().skip(1) {
         if let Ok(Some(identity)) = identify(pid) {
             // One that exited or changed meanwhile is handled in the next round.
-            drop(process::send_signal(&identity, how));
+            drop(process::send_signal(&identity, signal));
         }
     }
 }
 
 /// Applies the program's cgroups, limits, umask and user, then execs it.
 fn exec_program() -> io::Result<ExitCode> {
-    let order: LaunchRequest = serde_json::from_slice(&read_line()?)?;
-    let program = order.program;
+    let request: LaunchRequest = serde_json::from_slice(&read_line()?)?;
+    let program = request.program;
+
     for file in &program.joins {
         // A group that vanished meanwhile is no reason not to start.
         drop(fs::write(file, std::process::id().to_string()));
@@ -415,25 +424,26 @@ fn exec_program() -> io::Result<ExitCode> {
         rustix::process::umask(Mode::from_raw_mode(mask & 0o777));
     }
     set_owner(&program)?;
+
     let Some((name, arguments)) = program.arguments.split_first() else {
         return Err(io::Error::other("no program was given"));
     };
     let mut command = Command::new(name);
     command.args(arguments).env_clear().envs(program.environment).current_dir(&program.folder);
-    let why = exec_with_retry(&mut command);
-    Err(io::Error::new(why.kind(), format!("start `{name}`: {why}")))
+    let error = exec_with_retry(&mut command);
+    Err(io::Error::new(error.kind(), format!("start `{name}`: {error}")))
 }
 
-/// Execs a program; returns only the error. Retries while the file is open for writing (`ETXTBSY`). A site's script may
-/// just be getting saved, and a child that its writer forked meanwhile holds the file open until it execs: both are
-/// transient.
+/// Execs a program; returns only the error. Retries while the file is open for writing (`ETXTBSY`).
+/// A site's script may just be getting saved, and a child that its writer forked meanwhile holds
+/// the file open until it execs: both are transient.
 #[expect(clippy::disallowed_methods, reason = "nothing else runs in this process")]
 fn exec_with_retry(command: &mut Command) -> io::Error {
-    let until = Instant::now() + BUSY_MAX;
+    let deadline = Instant::now() + BUSY_MAX;
     loop {
-        let why = command.exec();
-        if why.kind() != io::ErrorKind::ExecutableFileBusy || Instant::now() >= until {
-            return why;
+        let error = command.exec();
+        if error.kind() != io::ErrorKind::ExecutableFileBusy || Instant::now() >= deadline {
+            return error;
         }
         std::thread::sleep(BUSY_PAUSE);
     }
@@ -442,9 +452,10 @@ fn exec_with_retry(command: &mut Command) -> io::Error {
 fn set_limits(program: &Program) -> io::Result<()> {
     for (name, soft, hard) in &program.limits {
         let Some(resource) = rlimit_by_name(name) else { continue };
-        let wanted = Rlimit { current: *soft, maximum: *hard };
-        match rustix::process::setrlimit(resource, wanted) {
-            // Without the right to raise it, the limit stays as it is; the node says so if it minds.
+        let limit = Rlimit { current: *soft, maximum: *hard };
+        match rustix::process::setrlimit(resource, limit) {
+            // Without the right to raise it, the limit stays as it is; the node says so if it
+            // minds.
             Ok(()) | Err(Errno::PERM) => {}
             Err(e) => return Err(e.into()),
         }

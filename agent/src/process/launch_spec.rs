@@ -32,13 +32,15 @@ const NOT_INHERITED: [&str; 12] = [
     "SYSTEMD_EXEC_PID",
 ];
 
-/// All that is needed to start a node again as it ran. The environment is stored apart, because it may hold secrets.
+/// All that is needed to start a node again as it ran. The environment is stored apart, because it
+/// may hold secrets.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LaunchSpec {
     pub spec: NodeSpec,
     /// The boot in which the process was seen; a pid means nothing in another one.
     pub boot_id: String,
-    /// The process that this was read from, perhaps under an earlier lock; `None` if there was none.
+    /// The process that this was read from, perhaps under an earlier lock; `None` if there was
+    /// none.
     pub identity: Option<ProcessIdentity>,
     /// Its systemd unit; empty if it has none.
     pub unit: String,
@@ -64,13 +66,14 @@ impl LaunchSpec {
         let status =
             process::status(pid).map_err(Error::io("read", process::proc_path(pid, "status")))?;
         if unit.is_empty() && matches!(spec.role, NodeRole::Controller | NodeRole::DdbAgent) {
-            // The environment is stored separately, but must be readable: without it we would start the node
-            // differently.
+            // The environment is stored separately, but must be readable: without it we would start
+            // the node differently.
             process::environment(pid)
                 .map_err(Error::io("read", process::proc_path(pid, "environ")))?;
         }
         let limits = process::proc_path(pid, "limits");
         let limits = fs::read_to_string(&limits).map_err(Error::io("read", limits))?;
+
         Ok(Self {
             spec: spec.clone(),
             boot_id: boot_id.to_owned(),
@@ -100,8 +103,8 @@ impl LaunchSpec {
 
     /// Reads the environment of the node's process, without the variables of that particular start.
     pub fn environment(&self) -> Vec<(String, String)> {
-        let all = self.identity.as_ref().and_then(|i| process::environment(i.pid).ok());
-        all.unwrap_or_default().into_iter().filter(|(name, _)| is_inherited(name)).collect()
+        let variables = self.identity.as_ref().and_then(|i| process::environment(i.pid).ok());
+        variables.unwrap_or_default().into_iter().filter(|(name, _)| is_inherited(name)).collect()
     }
 
     /// The program that starts a node in the same way.
@@ -147,18 +150,18 @@ fn is_inherited(name: &str) -> bool {
     !NOT_INHERITED.contains(&name) && !name.starts_with("GRAYFIN_") && !name.starts_with("WATCHDOG")
 }
 
-/// The start scripts prepend their directory to the search path each time; after several upgrades it would be there
-/// many times.
+/// The start scripts prepend their directory to the search path each time; after several upgrades
+/// it would be there many times.
 fn dedup_search_paths(environment: &mut [(String, String)]) {
     for (name, value) in environment {
         if name == "LD_LIBRARY_PATH" {
-            let mut seen: Vec<&str> = Vec::new();
+            let mut unique_paths: Vec<&str> = Vec::new();
             for part in value.split(':') {
-                if !seen.contains(&part) {
-                    seen.push(part);
+                if !unique_paths.contains(&part) {
+                    unique_paths.push(part);
                 }
             }
-            *value = seen.join(":");
+            *value = unique_paths.join(":");
         }
     }
 }
@@ -171,17 +174,17 @@ pub(crate) fn open_files_limit(pid: u32) -> Option<(Option<u64>, Option<u64>)> {
 }
 
 fn parse_limits(text: &str) -> Vec<(String, Option<u64>, Option<u64>)> {
-    let value = |word: &str| -> Option<Option<u64>> {
+    let parse_value = |word: &str| -> Option<Option<u64>> {
         if word == "unlimited" { Some(None) } else { word.parse().ok().map(Some) }
     };
     text.lines()
         .filter_map(|line| {
             // Names contain spaces and column widths vary: the name ends before the first value.
-            let words: Vec<&str> = line.split_ascii_whitespace().collect();
-            let at = words.iter().position(|word| value(word).is_some())?;
-            let name = words.get(..at)?.join(" ");
+            let fields: Vec<&str> = line.split_ascii_whitespace().collect();
+            let index = fields.iter().position(|word| parse_value(word).is_some())?;
+            let name = fields.get(..index)?.join(" ");
             launch::rlimit_by_name(&name)?;
-            Some((name, value(words.get(at)?)?, value(words.get(at + 1)?)?))
+            Some((name, parse_value(fields.get(index)?)?, parse_value(fields.get(index + 1)?)?))
         })
         .collect()
 }
@@ -247,7 +250,8 @@ mod tests {
         assert_eq!(find_remote(|| User::from_uid(Uid::from_raw(0))).unwrap().name, "root");
         assert!(find_remote(|| User::from_name("nobody-has-this-name")).is_none());
     }
-    /// Its own group is in no line of `/etc/group`: only glibc tells it, as it does those of a directory.
+    /// Its own group is in no line of `/etc/group`: only glibc tells it, as it does those of a
+    /// directory.
     #[test]
     fn an_account_of_this_host_has_the_groups_that_glibc_adds() {
         let root = find_local(|it| it.uid == 0).unwrap();

@@ -1,14 +1,16 @@
-//! Processes of this host: identifying them, signalling exactly those, restarting them as they ran before, and running
-//! the site's scripts so that they leave no process behind.
+//! Processes of this host: identifying them, signalling exactly those, restarting them as they ran
+//! before, and running the site's scripts so that they leave no process behind.
 //!
 //! This file identifies a process (a pid alone is not enough, S6), and signals exactly that one.
 //!
-//! - [`installation`]: every process of one DolphinDB installation, or the reason why that is unknown; whether a start
-//!   command, or any descendant of it, is still alive.
-//! - [`launch_spec`]: how a node runs, captured before it is stopped. [`permissions`]: what its account may do with a
-//!   file.
-//! - [`launch`]: our own small launcher, which starts a node outside our session, limits and cgroup.
-//! - `helper`: the site's scripts, each in its own session under a supervisor that kills what is left.
+//! - [`installation`]: every process of one DolphinDB installation, or the reason why that is
+//!   unknown; whether a start command, or any descendant of it, is still alive.
+//! - [`launch_spec`]: how a node runs, captured before it is stopped. [`permissions`]: what its
+//!   account may do with a file.
+//! - [`launch`]: our own small launcher, which starts a node outside our session, limits and
+//!   cgroup.
+//! - `helper`: the site's scripts, each in its own session under a supervisor that kills what is
+//!   left.
 //! - [`units`] talks to systemd; [`scopes`] has it stop the nodes that we started at a reboot.
 
 mod cgroup;
@@ -63,10 +65,10 @@ pub struct Owner {
 impl Owner {
     /// The owner of a file; does not follow a symlink.
     pub fn from_file(path: &Path) -> Result<Self, Error> {
-        let found = fs::symlink_metadata(path).map_err(Error::io("inspect", path))?;
+        let metadata = fs::symlink_metadata(path).map_err(Error::io("inspect", path))?;
         let groups =
-            Account::from_uid(found.uid()).map_or_else(|| Ok(Vec::new()), |it| it.groups())?;
-        Ok(Self::with_groups(found.uid(), found.gid(), groups))
+            Account::from_uid(metadata.uid()).map_or_else(|| Ok(Vec::new()), |it| it.groups())?;
+        Ok(Self::with_groups(metadata.uid(), metadata.gid(), groups))
     }
 
     /// Looks up an account of this host.
@@ -193,21 +195,22 @@ impl Stat {
         matches!(self.state, 'Z' | 'X' | 'x') && !self.is_lingering()
     }
 
-    /// Whether its main thread has exited while another one still runs, perhaps stuck in a `sync`. It looks like a
-    /// zombie, but holds its files and ports.
+    /// Whether its main thread has exited while another one still runs, perhaps stuck in a `sync`.
+    /// It looks like a zombie, but holds its files and ports.
     const fn is_lingering(&self) -> bool {
         self.state == 'Z' && self.threads > 1
     }
 }
 
-/// Returns when a process started, in clock ticks after the boot. Unlike its identity, every user may read that.
+/// Returns when a process started, in clock ticks after the boot. Unlike its identity, every user
+/// may read that.
 pub(crate) fn start_ticks(pid: u32) -> Option<u64> {
     Some(read_stat(pid).ok()??.start_ticks)
 }
 
 /// The path `/proc/PID/what`.
-pub(crate) fn proc_path(pid: u32, what: &str) -> PathBuf {
-    Path::new(PROC).join(pid.to_string()).join(what)
+pub(crate) fn proc_path(pid: u32, entry: &str) -> PathBuf {
+    Path::new(PROC).join(pid.to_string()).join(entry)
 }
 
 /// Reads `/proc/PID/stat`; none if there is no such process.
@@ -242,29 +245,29 @@ fn parse_stat(text: &str) -> Option<Stat> {
 
 /// Lists all pids.
 pub(crate) fn pids() -> io::Result<Vec<u32>> {
-    let mut all = Vec::new();
+    let mut pids = Vec::new();
     for entry in fs::read_dir(PROC)? {
         if let Some(pid) = entry?.file_name().to_str().and_then(|name| name.parse().ok()) {
-            all.push(pid);
+            pids.push(pid);
         }
     }
-    Ok(all)
+    Ok(pids)
 }
 
-/// Reads an entry from `/proc/PID/task` for a process whose main thread has exited: the entries in its own directory
-/// are gone then.
-fn read_from_threads<T>(pid: u32, what: &str, read: impl Fn(PathBuf) -> Option<T>) -> Option<T> {
+/// Reads an entry from `/proc/PID/task` for a process whose main thread has exited: the entries in
+/// its own directory are gone then.
+fn read_from_threads<T>(pid: u32, entry: &str, read: impl Fn(PathBuf) -> Option<T>) -> Option<T> {
     read_stat(pid).ok().flatten().filter(Stat::is_lingering)?;
     let threads = fs::read_dir(proc_path(pid, "task")).ok()?;
-    threads.flatten().find_map(|thread| read(thread.path().join(what)))
+    threads.flatten().find_map(|thread| read(thread.path().join(entry)))
 }
 
 /// Reads a link of a process; the flag tells whether the kernel marked its target as deleted.
-pub(crate) fn read_link(pid: u32, what: &str) -> io::Result<(PathBuf, bool)> {
-    let target = fs::read_link(proc_path(pid, what)).or_else(|error| {
-        let of_thread =
-            is_gone(&error).then(|| read_from_threads(pid, what, |it| fs::read_link(it).ok()));
-        of_thread.flatten().ok_or(error)
+pub(crate) fn read_link(pid: u32, entry: &str) -> io::Result<(PathBuf, bool)> {
+    let target = fs::read_link(proc_path(pid, entry)).or_else(|error| {
+        let from_thread =
+            is_gone(&error).then(|| read_from_threads(pid, entry, |it| fs::read_link(it).ok()));
+        from_thread.flatten().ok_or(error)
     })?;
     let bytes = target.as_os_str().as_bytes();
     match bytes.strip_suffix(DELETED.as_bytes()) {
@@ -285,8 +288,8 @@ pub(crate) fn arguments(pid: u32) -> io::Result<Vec<String>> {
 
 /// Reads the environment it was started with.
 pub(crate) fn environment(pid: u32) -> io::Result<Vec<(String, String)>> {
-    let all = split_nul(&fs::read(proc_path(pid, "environ"))?);
-    Ok(all
+    let variables = split_nul(&fs::read(proc_path(pid, "environ"))?);
+    Ok(variables
         .into_iter()
         .filter_map(|line| line.split_once('=').map(|(k, v)| (k.to_owned(), v.to_owned())))
         .collect())
@@ -340,15 +343,17 @@ pub fn identify(pid: u32) -> Result<Option<ProcessIdentity>, Error> {
     if before.is_dead() {
         return Ok(None);
     }
-    let read = |what: &'static str| match read_link(pid, what) {
+
+    let read = |entry: &'static str| match read_link(pid, entry) {
         Ok(link) => Ok(Some(link)),
         Err(e) if is_gone(&e) => Ok(None),
-        Err(e) => Err(Error::io("read", proc_path(pid, what))(e)),
+        Err(e) => Err(Error::io("read", proc_path(pid, entry))(e)),
     };
     let (Some((executable, executable_deleted)), Some((folder, _))) = (read("exe")?, read("cwd")?)
     else {
         return Ok(None);
     };
+
     // The same start time before and after: all of it was read from one process.
     if stat_or_error(pid)?
         .is_none_or(|after| after.start_ticks != before.start_ticks || after.is_dead())
@@ -365,38 +370,42 @@ pub fn identify(pid: u32) -> Result<Option<ProcessIdentity>, Error> {
 }
 
 /// Checks whether a process is still the one that was seen.
-pub fn presence(seen: &ProcessIdentity) -> Result<Presence, Error> {
-    if !is_alive(seen)? {
+pub fn presence(identity: &ProcessIdentity) -> Result<Presence, Error> {
+    if !is_alive(identity)? {
         return Ok(Presence::Gone);
     }
-    let Some(now) = identify(seen.pid)? else {
+    let Some(current) = identify(identity.pid)? else {
         // Its last threads may have given up the executable, and not yet the ports.
-        let lingers = stat_or_error(seen.pid)?.is_some_and(|now| now.is_lingering());
-        return Ok(if lingers { Presence::Same } else { Presence::Gone });
+        let is_lingering = stat_or_error(identity.pid)?.is_some_and(|stat| stat.is_lingering());
+        return Ok(if is_lingering { Presence::Same } else { Presence::Gone });
     };
-    if now.start_ticks != seen.start_ticks {
+    if current.start_ticks != identity.start_ticks {
         return Ok(Presence::Gone);
     }
-    if now.executable != seen.executable {
-        let what = format!("it runs `{}` instead of `{}`", now.executable, seen.executable);
-        return Ok(Presence::Changed(what));
+
+    if current.executable != identity.executable {
+        let difference =
+            format!("it runs `{}` instead of `{}`", current.executable, identity.executable);
+        return Ok(Presence::Changed(difference));
     }
-    if now.working_directory != seen.working_directory {
-        let (now, then) = (now.working_directory, &seen.working_directory);
-        return Ok(Presence::Changed(format!("it works in `{now}` instead of `{then}`")));
+    if current.working_directory != identity.working_directory {
+        let (actual, expected) = (current.working_directory, &identity.working_directory);
+        return Ok(Presence::Changed(format!("it works in `{actual}` instead of `{expected}`")));
     }
     Ok(Presence::Same)
 }
 
 /// Tells whether the process with this pid and start time is alive, whatever it runs.
-pub fn is_alive(seen: &ProcessIdentity) -> Result<bool, Error> {
-    Ok(stat_or_error(seen.pid)?
-        .is_some_and(|now| now.start_ticks == seen.start_ticks && !now.is_dead()))
+pub fn is_alive(identity: &ProcessIdentity) -> Result<bool, Error> {
+    Ok(stat_or_error(identity.pid)?
+        .is_some_and(|stat| stat.start_ticks == identity.start_ticks && !stat.is_dead()))
 }
 
 /// Whether a process is known to have exited, or is exiting: `/proc` then shows only a part of it.
-pub fn has_exited(seen: &ProcessIdentity) -> bool {
-    identify(seen.pid).is_ok_and(|now| now.is_none_or(|now| now.start_ticks != seen.start_ticks))
+pub fn has_exited(identity: &ProcessIdentity) -> bool {
+    identify(identity.pid).is_ok_and(|current| {
+        current.is_none_or(|current| current.start_ticks != identity.start_ticks)
+    })
 }
 
 fn stat_or_error(pid: u32) -> Result<Option<Stat>, Error> {
@@ -437,64 +446,68 @@ impl StopSignal {
 
 /// Sends a signal to exactly the process that was seen; `false` if it is gone already.
 ///
-/// The pidfd is opened first and the identity is checked afterwards, so the signal cannot reach another process that
-/// reused the pid in between.
-pub fn send_signal(seen: &ProcessIdentity, ending: StopSignal) -> Result<bool, Error> {
-    let Some(pid) = to_pid(seen.pid) else {
-        return Err(Error::NotTheSame { pid: seen.pid, what: "it is no process id".into() });
+/// The pidfd is opened first and the identity is checked afterwards, so the signal cannot reach
+/// another process that reused the pid in between.
+pub fn send_signal(identity: &ProcessIdentity, signal: StopSignal) -> Result<bool, Error> {
+    let Some(pid) = to_pid(identity.pid) else {
+        return Err(Error::NotTheSame { pid: identity.pid, what: "it is no process id".into() });
     };
-    let handle = match pidfd_open(pid, PidfdFlags::empty()) {
-        Ok(handle) => Some(handle),
+    let pidfd = match pidfd_open(pid, PidfdFlags::empty()) {
+        Ok(pidfd) => Some(pidfd),
         Err(Errno::SRCH) => return Ok(false),
         Err(Errno::NOSYS) => None,
-        Err(e) => return Err(signal_error(seen.pid, ending, e)),
+        Err(e) => return Err(signal_error(identity.pid, signal, e)),
     };
-    match presence(seen)? {
+
+    match presence(identity)? {
         Presence::Same => {}
         Presence::Gone => return Ok(false),
-        Presence::Changed(what) => return Err(Error::NotTheSame { pid: seen.pid, what }),
+        Presence::Changed(what) => return Err(Error::NotTheSame { pid: identity.pid, what }),
     }
-    let sent = match handle {
-        Some(handle) => pidfd_send_signal(handle, ending.to_signal()),
-        None => kill_process(pid, ending.to_signal()),
+
+    let result = match pidfd {
+        Some(pidfd) => pidfd_send_signal(pidfd, signal.to_signal()),
+        None => kill_process(pid, signal.to_signal()),
     };
-    match sent {
+    match result {
         Ok(()) => Ok(true),
         Err(Errno::SRCH) => Ok(false),
-        Err(e) => Err(signal_error(seen.pid, ending, e)),
+        Err(e) => Err(signal_error(identity.pid, signal, e)),
     }
 }
 
 /// Completes when the process is gone. Has no timeout.
 pub fn wait_until_gone(
-    seen: &ProcessIdentity,
+    identity: &ProcessIdentity,
 ) -> impl Future<Output = Result<(), Error>> + Send + use<> {
-    let seen = seen.clone();
+    let identity = identity.clone();
     async move {
-        if let Some(handle) = open_pidfd(&seen)? {
+        if let Some(pidfd) = open_pidfd(&identity)? {
             #[expect(
                 deprecated,
                 reason = "its successor is `unsafe`; an `OwnedFd` that is moved in is sound"
             )]
-            let watched = AsyncFd::with_interest(handle, Interest::READABLE)
-                .map_err(|e| watch_error(seen.pid, e))?;
+            let async_fd = AsyncFd::with_interest(pidfd, Interest::READABLE)
+                .map_err(|e| watch_error(identity.pid, e))?;
             // Readable means exited; the check below is authoritative.
-            drop(watched.readable().await.map_err(|e| watch_error(seen.pid, e))?);
+            drop(async_fd.readable().await.map_err(|e| watch_error(identity.pid, e))?);
         }
-        while is_alive(&seen)? {
+
+        while is_alive(&identity)? {
             tokio::time::sleep(POLL).await;
         }
         Ok(())
     }
 }
 
-/// A pidfd, which becomes readable when the process exits; `None` if the process is gone, or the kernel has no pidfds.
-fn open_pidfd(seen: &ProcessIdentity) -> Result<Option<OwnedFd>, Error> {
-    let Some(pid) = to_pid(seen.pid) else { return Ok(None) };
+/// A pidfd, which becomes readable when the process exits; `None` if the process is gone, or the
+/// kernel has no pidfds.
+fn open_pidfd(identity: &ProcessIdentity) -> Result<Option<OwnedFd>, Error> {
+    let Some(pid) = to_pid(identity.pid) else { return Ok(None) };
     match pidfd_open(pid, PidfdFlags::empty()) {
-        Ok(handle) => Ok(is_alive(seen)?.then_some(handle)),
+        Ok(pidfd) => Ok(is_alive(identity)?.then_some(pidfd)),
         Err(Errno::SRCH | Errno::NOSYS) => Ok(None),
-        Err(e) => Err(signal_error(seen.pid, StopSignal::Terminate, e)),
+        Err(e) => Err(signal_error(identity.pid, StopSignal::Terminate, e)),
     }
 }
 
@@ -502,8 +515,8 @@ fn to_pid(pid: u32) -> Option<Pid> {
     i32::try_from(pid).ok().and_then(Pid::from_raw)
 }
 
-fn signal_error(pid: u32, ending: StopSignal, error: Errno) -> Error {
-    Error::Signal { pid, signal: ending.name(), source: error.into() }
+fn signal_error(pid: u32, signal: StopSignal, error: Errno) -> Error {
+    Error::Signal { pid, signal: signal.name(), source: error.into() }
 }
 
 fn watch_error(pid: u32, source: io::Error) -> Error {
@@ -516,12 +529,15 @@ pub(crate) fn spawn_waiting(command: &mut std::process::Command) -> std::process
     spawn_visible(command.stdin(std::process::Stdio::piped()))
 }
 
-/// Spawns a program, and returns when `/proc` shows its arguments: the kernel resumes the parent a moment earlier.
+/// Spawns a program, and returns when `/proc` shows its arguments: the kernel resumes the parent a
+/// moment earlier.
 #[cfg(test)]
 pub(crate) fn spawn_visible(command: &mut std::process::Command) -> std::process::Child {
     let child = command.spawn().unwrap();
-    let own = arguments(std::process::id()).unwrap();
-    while arguments(child.id()).is_ok_and(|seen| seen.is_empty() || seen == own) {
+    let parent_arguments = arguments(std::process::id()).unwrap();
+    while arguments(child.id())
+        .is_ok_and(|current| current.is_empty() || current == parent_arguments)
+    {
         assert!(!matches!(identify(child.id()), Ok(None)), "{command:?} has ended");
         std::thread::yield_now();
     }
@@ -548,9 +564,10 @@ mod tests {
         let status = read_status(dir.path()).unwrap();
         assert_eq!((status.rgid, status.groups, status.umask), (990, vec![10, 990], None));
         let stat = parse_stat(
-            "4242 (a b) c) S 1 4240 4240 0 -1 4202496 9 0 0 0 5 3 0 0 20 0 48 0 7001 2202009600 22016 \
-             18446744073709551615 4194304 8388608 140736 140735 139637 0 0 4097 16386 18446744073709551615 0 0 17 3 \
-             0 0 0 0 0 10485760 10489856 20971520 140740 140741 140741 140742 0\n",
+            "4242 (a b) c) S 1 4240 4240 0 -1 4202496 9 0 0 0 5 3 0 0 20 0 48 0 7001 2202009600 \
+             22016 18446744073709551615 4194304 8388608 140736 140735 139637 0 0 4097 16386 \
+             18446744073709551615 0 0 17 3 0 0 0 0 0 10485760 10489856 20971520 140740 140741 \
+             140741 140742 0\n",
         );
         let stat = stat.unwrap();
         assert_eq!(
@@ -581,7 +598,8 @@ mod tests {
     #[test]
     fn stat_is_read_whatever_the_name_is() {
         // Fields 25 to 52, which Linux has had since 3.5.
-        let rest = "18446744073709551615 1 1 0 0 0 0 0 4096 0 18446744073709551615 0 0 17 0 0 0 0 0 0 0 0 0 0 0 0 0 0";
+        let rest = "18446744073709551615 1 1 0 0 0 0 0 4096 0 18446744073709551615 0 0 17 0 0 0 0 \
+                    0 0 0 0 0 0 0 0 0 0";
         let text = "42 (a) (b) c) S 7 42 41 0 -1 4194560 1 2 3 4 5 6 7 8 20 0 1 0 98765 1 2";
         let stat = parse_stat(&format!("{text} {rest}")).unwrap();
         assert_eq!((stat.pid, stat.state, stat.parent, stat.start_ticks), (42, 'S', 7, 98765));

@@ -46,24 +46,27 @@ impl PosixAcl {
         entries.map(entry).collect::<Option<Vec<_>>>().map(Self)
     }
 
-    /// Evaluates as the kernel does: the owner first, then a named user, then all groups together, then others.
-    fn grants(&self, user: &User, file: &Metadata, wanted: u32) -> bool {
-        let has = |rights: u32| rights & wanted == wanted;
-        let of = |tag| self.0.iter().filter(move |(whom, ..)| *whom == tag);
-        let mask = of(MASK).next().map_or(u32::MAX, |(_, rights, _)| *rights);
+    /// Evaluates as the kernel does: the owner first, then a named user, then all groups together,
+    /// then others.
+    fn grants(&self, user: &User, file: &Metadata, required: u32) -> bool {
+        let allows = |rights: u32| rights & required == required;
+        let with_tag = |tag| self.0.iter().filter(move |(entry_tag, ..)| *entry_tag == tag);
+        let mask = with_tag(MASK).next().map_or(u32::MAX, |(_, rights, _)| *rights);
+
         if file.uid() == user.uid {
-            return of(OWNER).any(|(_, rights, _)| has(*rights));
+            return with_tag(OWNER).any(|(_, rights, _)| allows(*rights));
         }
-        if let Some((_, rights, _)) = of(USER).find(|(.., uid)| *uid == user.uid) {
-            return has(rights & mask);
+        if let Some((_, rights, _)) = with_tag(USER).find(|(.., uid)| *uid == user.uid) {
+            return allows(rights & mask);
         }
-        let own = of(OWN_GROUP).map(|(_, rights, _)| (*rights, file.gid()));
-        let groups = own.chain(of(GROUP).map(|(_, rights, gid)| (*rights, *gid)));
-        let mut mine = groups.filter(|(_, gid)| user.groups.contains(gid)).peekable();
-        if mine.peek().is_some() {
-            return mine.any(|(rights, _)| has(rights & mask));
+
+        let owning_group = with_tag(OWN_GROUP).map(|(_, rights, _)| (*rights, file.gid()));
+        let groups = owning_group.chain(with_tag(GROUP).map(|(_, rights, gid)| (*rights, *gid)));
+        let mut user_groups = groups.filter(|(_, gid)| user.groups.contains(gid)).peekable();
+        if user_groups.peek().is_some() {
+            return user_groups.any(|(rights, _)| allows(rights & mask));
         }
-        of(OTHERS).any(|(_, rights, _)| has(*rights))
+        with_tag(OTHERS).any(|(_, rights, _)| allows(*rights))
     }
 }
 
@@ -90,11 +93,12 @@ impl User {
         Some(Self { uid: status.euid, groups })
     }
 
-    /// Whether a file or directory grants these permissions: by its ACL if it has one, otherwise by its mode.
-    pub(crate) fn can_access(&self, path: &Path, file: &Metadata, wanted: u32) -> bool {
+    /// Whether a file or directory grants these permissions: by its ACL if it has one, otherwise by
+    /// its mode.
+    pub(crate) fn can_access(&self, path: &Path, file: &Metadata, required: u32) -> bool {
         match PosixAcl::read(path) {
-            Some(list) => self.uid == 0 || list.grants(self, file, wanted),
-            None => self.can_access_by_mode(file, wanted),
+            Some(acl) => self.uid == 0 || acl.grants(self, file, required),
+            None => self.can_access_by_mode(file, required),
         }
     }
 
@@ -104,18 +108,18 @@ impl User {
     }
 
     /// Whether the file's mode grants these permissions. An ACL may grant more, or less.
-    pub(crate) fn can_access_by_mode(&self, file: &Metadata, wanted: u32) -> bool {
+    pub(crate) fn can_access_by_mode(&self, file: &Metadata, required: u32) -> bool {
         let shift = match file {
             file if file.uid() == self.uid => 6,
             file if self.groups.contains(&file.gid()) => 3,
             _ => 0,
         };
-        self.uid == 0 || (file.mode() >> shift) & wanted == wanted
+        self.uid == 0 || (file.mode() >> shift) & required == required
     }
 }
 
-/// Returns a predicate for whether a process may read a file; a missing file counts as readable. The host agent reads,
-/// as root, files that nodes name, and people see parts of them.
+/// Returns a predicate for whether a process may read a file; a missing file counts as readable.
+/// The host agent reads, as root, files that nodes name, and people see parts of them.
 pub fn readable_by(pid: u32) -> impl Fn(&Path) -> bool {
     // Nothing is known of a process that has exited: then the file must be world-readable.
     let user = User::from_pid(pid).unwrap_or(User { uid: u32::MAX, groups: Vec::new() });
@@ -123,15 +127,15 @@ pub fn readable_by(pid: u32) -> impl Fn(&Path) -> bool {
 }
 
 /// Finds what denies a user access to an existing file: the file itself, or an ancestor directory.
-pub(crate) fn blocking_path(user: &User, file: &Path, wanted: u32) -> Option<PathBuf> {
-    let real = file.canonicalize().ok()?;
-    let is_shut = |path: &Path, wanted| {
-        !fs::metadata(path).is_ok_and(|found| user.can_access(path, &found, wanted))
+pub(crate) fn blocking_path(user: &User, file: &Path, required: u32) -> Option<PathBuf> {
+    let real_path = file.canonicalize().ok()?;
+    let is_denied = |path: &Path, required| {
+        !fs::metadata(path).is_ok_and(|metadata| user.can_access(path, &metadata, required))
     };
-    if is_shut(&real, wanted) {
+    if is_denied(&real_path, required) {
         return Some(file.to_path_buf());
     }
-    real.ancestors().skip(1).find(|folder| is_shut(folder, ENTER)).map(Path::to_path_buf)
+    real_path.ancestors().skip(1).find(|folder| is_denied(folder, ENTER)).map(Path::to_path_buf)
 }
 
 pub(crate) fn user_label(uid: u32) -> String {

@@ -1,8 +1,9 @@
 //! A systemd scope for each node that we have started.
 //!
-//! Such a node lives in the host agent's service, which kills only the host agent. At a reboot it would get its signal
-//! last of all, without a network and with 10 to 90 s to live. A node that somebody started over SSH has a scope, and
-//! is stopped in time. So ours are moved into one once they run; if that fails, they keep running.
+//! Such a node lives in the host agent's service, which kills only the host agent. At a reboot it
+//! would get its signal last of all, without a network and with 10 to 90 s to live. A node that
+//! somebody started over SSH has a scope, and is stopped in time. So ours are moved into one once
+//! they run; if that fails, they keep running.
 
 use std::{
     fs,
@@ -40,19 +41,19 @@ pub struct Scopes {
 }
 
 impl Scopes {
-    /// `None` unless systemd runs the host agent as a Grayfin service; otherwise nodes are already where they would be
-    /// without Grayfin.
+    /// `None` unless systemd runs the host agent as a Grayfin service; otherwise nodes are already
+    /// where they would be without Grayfin.
     pub fn new(systemctl: Systemctl, stop_limit: Duration) -> Option<Self> {
-        let own = process::read_cgroups(std::process::id()).ok()?;
+        let cgroups = process::read_cgroups(std::process::id()).ok()?;
         let service =
-            process::service_name(&own).filter(|name| name.contains("grayfin"))?.to_owned();
+            process::service_name(&cgroups).filter(|name| name.contains("grayfin"))?.to_owned();
         let scopes = Self { systemctl, stop_limit, service, names: Vec::new(), pids: Vec::new() };
         Path::new(RUNS).is_dir().then_some(scopes)
     }
 
     /// Moves each of these nodes into its own scope, unless it is in a cgroup of the site's.
     pub async fn assign(&mut self, nodes: &[(NodeSpec, ProcessIdentity)]) -> Result<(), Error> {
-        let earlier = self.names.clone();
+        let earlier_scopes = self.names.clone();
         for (spec, node) in nodes {
             let name = format!("{SCOPE_PREFIX}{}-{}.scope", spec.port, node.pid);
             // A node that has just exited needs none.
@@ -64,10 +65,11 @@ impl Scopes {
             {
                 continue;
             }
+
             let mut pids = process_tree(node.pid);
             pids.retain(|pid| !self.pids.contains(pid));
             if !group.ends_with(&name) {
-                self.create(&name, spec, &pids, &earlier).await?;
+                self.create(&name, spec, &pids, &earlier_scopes).await?;
                 // With cgroup v1, systemd also moves it out of the site's own cgroups.
                 for file in process::procs_files(&groups) {
                     pids.iter().for_each(|pid| drop(fs::write(&file, pid.to_string())));
@@ -84,25 +86,32 @@ impl Scopes {
         name: &str,
         spec: &NodeSpec,
         pids: &[u32],
-        earlier: &[String],
+        earlier_scopes: &[String],
     ) -> Result<(), Error> {
         let mounts = self.systemctl.call(&["show", "--property=Id", "--", "*.mount"]).await?;
         write_drop_in(Path::new(RUNS), name, spec, &mounts)?;
-        // Systemd caches its unit directories, and rescans them only when it searches for a unit file.
+        // Systemd caches its unit directories, and rescans them only when it searches for a unit
+        // file.
         self.systemctl.call(&["show", "--property=Id", "--", "grayfin-none.service"]).await?;
-        let known = ["show", "--property=TasksMax,OOMPolicy", "--", "grayfin-none.scope"];
-        let known = self.systemctl.call(&known).await?;
-        let call = start_scope_args(name, pids, earlier, self.stop_limit, &known);
-        Systemctl::new("busctl").call(&call.iter().map(String::as_str).collect::<Vec<_>>()).await?;
-        let until = Instant::now() + MOVED_MAX;
-        let is_there =
+
+        let query = ["show", "--property=TasksMax,OOMPolicy", "--", "grayfin-none.scope"];
+        let supported_properties = self.systemctl.call(&query).await?;
+        let arguments =
+            start_scope_args(name, pids, earlier_scopes, self.stop_limit, &supported_properties);
+        Systemctl::new("busctl")
+            .call(&arguments.iter().map(String::as_str).collect::<Vec<_>>())
+            .await?;
+
+        let deadline = Instant::now() + MOVED_MAX;
+        let is_in_scope =
             |pid: &u32| process::read_cgroups(*pid).ok().is_none_or(|groups| groups.contains(name));
-        while !pids.iter().all(is_there) {
-            if Instant::now() >= until {
+        while !pids.iter().all(is_in_scope) {
+            if Instant::now() >= deadline {
                 return Err(Error::Unknown(format!("`{}` is not in `{name}`", spec.alias)));
             }
             sleep(Duration::from_millis(20)).await;
         }
+
         if !self.systemctl.call(&["show", "--property=After", "--", name]).await?.contains(".mount")
         {
             return Err(Error::Unknown(format!("`{name}` is not stopped before the mounts")));
@@ -114,49 +123,54 @@ impl Scopes {
 /// A process and all its descendants.
 fn process_tree(pid: u32) -> Vec<u32> {
     let pids = process::pids().unwrap_or_default().into_iter();
-    let all: Vec<_> = pids.filter_map(|pid| process::read_stat(pid).ok().flatten()).collect();
-    with_descendants(&all, vec![pid])
+    let stats: Vec<_> = pids.filter_map(|pid| process::read_stat(pid).ok().flatten()).collect();
+    with_descendants(&stats, vec![pid])
 }
 
-/// Writes whatever may contain `dolphindb` into a drop-in of the scope, and removes the drop-in of the node's previous
-/// process. The scope is stopped before every mount: only the node knows all its directories.
+/// Writes whatever may contain `dolphindb` into a drop-in of the scope, and removes the drop-in of
+/// the node's previous process. The scope is stopped before every mount: only the node knows all
+/// its directories.
 fn write_drop_in(units: &Path, name: &str, spec: &NodeSpec, mounts: &str) -> Result<(), Error> {
-    let of_node = format!("{SCOPE_PREFIX}{}-", spec.port);
-    for old in fs::read_dir(units).into_iter().flatten().flatten() {
-        if old.file_name().to_string_lossy().starts_with(&of_node) {
-            drop(fs::remove_dir_all(old.path()));
+    let prefix = format!("{SCOPE_PREFIX}{}-", spec.port);
+    for entry in fs::read_dir(units).into_iter().flatten().flatten() {
+        if entry.file_name().to_string_lossy().starts_with(&prefix) {
+            drop(fs::remove_dir_all(entry.path()));
         }
     }
+
     let mounts = mounts.lines().filter_map(|line| line.strip_prefix("Id="));
     let after: String = mounts.map(|mount| format!("After={mount}\n")).collect();
     let text = format!("[Unit]\nDescription={} {}\n{after}", spec.role, spec.alias);
     let folder: PathBuf = units.join(format!("{name}.d"));
-    let written = fs::create_dir(&folder).and_then(|()| fs::write(folder.join("node.conf"), text));
-    written.map_err(Error::io("write", folder))
+    let result = fs::create_dir(&folder).and_then(|()| fs::write(folder.join("node.conf"), text));
+    result.map_err(Error::io("write", folder))
 }
 
-/// Returns the `busctl` arguments that start the scope. `known` is what systemd shows for any scope: a systemd without
-/// `TasksMax` or `OOMPolicy` kills nothing for these reasons, and would reject the property.
+/// Returns the `busctl` arguments that start the scope. `supported_properties` is what systemd
+/// shows for any scope: a systemd without `TasksMax` or `OOMPolicy` kills nothing for these
+/// reasons, and would reject the property.
 fn start_scope_args(
     name: &str,
     pids: &[u32],
-    earlier: &[String],
+    earlier_scopes: &[String],
     stop_limit: Duration,
-    known: &str,
+    supported_properties: &str,
 ) -> Vec<String> {
     let pids: Vec<String> = pids.iter().map(u32::to_string).collect();
-    let after: Vec<&str> = OUTLASTS.into_iter().chain(earlier.iter().map(String::as_str)).collect();
+    let after: Vec<&str> =
+        OUTLASTS.into_iter().chain(earlier_scopes.iter().map(String::as_str)).collect();
     let mut properties = vec![
         format!("PIDs au {} {}", pids.len(), pids.join(" ")),
         format!("After as {} {}", after.len(), after.join(" ")),
         format!("TimeoutStopUSec t {}", stop_limit.as_micros()),
     ];
-    if known.contains("TasksMax=") {
+    if supported_properties.contains("TasksMax=") {
         properties.push(format!("TasksMax t {}", u64::MAX));
     }
-    if known.contains("OOMPolicy=") {
+    if supported_properties.contains("OOMPolicy=") {
         properties.push("OOMPolicy s continue".to_owned());
     }
+
     let call = format!(
         "call org.freedesktop.systemd1 /org/freedesktop/systemd1 org.freedesktop.systemd1.Manager \
          StartTransientUnit ssa(sv)a(sa(sv)) {name} fail {} {} 0",

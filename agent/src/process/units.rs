@@ -1,11 +1,12 @@
 //! systemd units: finding them, inhibiting their restart, stopping and starting them.
 //!
-//! A unit with `Restart=always` restarts what we stop, after ten seconds in the vendor's own examples. It is therefore
-//! masked, which survives a reboot. Its processes are then stopped by identity like all others, and only then is the
-//! unit stopped, so that systemd has nothing left to kill after its own timeout (90 s by default, with SIGKILL).
+//! A unit with `Restart=always` restarts what we stop, after ten seconds in the vendor's own
+//! examples. It is therefore masked, which survives a reboot. Its processes are then stopped by
+//! identity like all others, and only then is the unit stopped, so that systemd has nothing left to
+//! kill after its own timeout (90 s by default, with SIGKILL).
 //!
-//! The messages of `systemctl` differ between versions and distributions. They are only shown to people; decisions rest
-//! on the state of the unit.
+//! The messages of `systemctl` differ between versions and distributions. They are only shown to
+//! people; decisions rest on the state of the unit.
 
 use std::{
     collections::BTreeMap,
@@ -39,13 +40,16 @@ pub(super) const RUNS: &str = "/run/systemd/system";
 const WRAPPERS: [&str; 10] =
     ["ash", "bash", "busybox", "dash", "ksh", "runuser", "sh", "su", "sudo", "zsh"];
 
-/// The properties queried to follow stop dependencies; from the third on, they list the units that stop with this one.
-const TIES: &str = "--property=Id,ActiveState,RequiredBy,RequiredByOverridable,RequisiteOf,BoundBy,ConsistsOf,PropagatesStopTo";
+/// The properties queried to follow stop dependencies; from the third on, they list the units that
+/// stop with this one.
+const TIES: &str = "--property=Id,ActiveState,RequiredBy,RequiredByOverridable,RequisiteOf,\
+                    BoundBy,ConsistsOf,PropagatesStopTo";
 
 /// Maximum number of units followed.
 const TIED_MAX: usize = 256;
 
-/// Reads a list of units. Newer versions put a name with an escape in quotes, and escape it once more.
+/// Reads a list of units. Newer versions put a name with an escape in quotes, and escape it once
+/// more.
 fn unit_names(list: &str) -> impl Iterator<Item = String> {
     list.split_ascii_whitespace().map(|name| match name.strip_prefix('"') {
         Some(quoted) => quoted.trim_end_matches('"').replace("\\\\", "\\"),
@@ -98,31 +102,36 @@ impl UnitState {
         self.load == "masked" || self.file == "masked"
     }
 
-    /// Whether disabling the unit keeps it from starting at the next boot, and enabling it reverts that. If the site
-    /// has linked the unit into systemd's directory, disabling would remove the symlink, and with it the unit.
+    /// Whether disabling the unit keeps it from starting at the next boot, and enabling it reverts
+    /// that. If the site has linked the unit into systemd's directory, disabling would remove
+    /// the symlink, and with it the unit.
     fn can_be_disabled(&self) -> bool {
         self.file == "enabled" && !is_linked_unit(Path::new(OWN_UNITS), &self.name)
     }
 
-    /// Whether the unit, whose earlier state is `self`, is inhibited in its state `now`, as far as it can be.
-    pub fn is_inhibited(&self, now: &Self) -> bool {
-        now.load == "masked" || now.file != "enabled" || !self.can_be_disabled()
+    /// Whether the unit, whose earlier state is `self`, is inhibited in its state `current`, as far
+    /// as it can be.
+    pub fn is_inhibited(&self, current: &Self) -> bool {
+        current.load == "masked" || current.file != "enabled" || !self.can_be_disabled()
     }
 }
 
-/// Returns a process and the [`WRAPPERS`] above it, from the inside out. The main process of its unit is one of them.
+/// Returns a process and the [`WRAPPERS`] above it, from the inside out. The main process of its
+/// unit is one of them.
 fn with_wrappers(pid: u32) -> Vec<u32> {
-    let (mut all, mut at) = (vec![pid], pid);
-    while let Ok(Some(stat)) = process::read_stat(at)
+    let mut pids = vec![pid];
+    let mut current = pid;
+    while let Ok(Some(stat)) = process::read_stat(current)
         && is_wrapper(stat.parent)
     {
-        at = stat.parent;
-        all.push(at);
+        current = stat.parent;
+        pids.push(current);
     }
-    all
+    pids
 }
 
-/// Finds the unit with this main pid in the output of `systemctl show`, which has one paragraph per unit.
+/// Finds the unit with this main pid in the output of `systemctl show`, which has one paragraph per
+/// unit.
 fn find_unit_by_main_pid(units: &str, pid: u32) -> Option<String> {
     let main = format!("MainPID={pid}");
     let unit = units.split("\n\n").find(|unit| unit.lines().any(|line| line == main))?;
@@ -146,27 +155,29 @@ impl Systemctl {
         Self { program: program.to_owned() }
     }
 
-    /// Finds the unit whose main process is this one, or a wrapper that waits for it; `None` if it does not run under
-    /// one.
+    /// Finds the unit whose main process is this one, or a wrapper that waits for it; `None` if it
+    /// does not run under one.
     pub async fn find_unit(&self, process: &ProcessIdentity) -> Result<Option<String>, Error> {
-        let text = |pid| process::read_cgroups(pid).unwrap_or_default();
-        // `su` opens a login session, and leaves the unit's cgroup with all that it starts. Its caller stays there.
-        let run_by = with_wrappers(process.pid);
-        let groups: Vec<String> = run_by.iter().map(|pid| text(*pid)).collect();
+        let cgroups_of = |pid| process::read_cgroups(pid).unwrap_or_default();
+        // `su` opens a login session, and leaves the unit's cgroup with all that it starts. Its
+        // caller stays there.
+        let launchers = with_wrappers(process.pid);
+        let groups: Vec<String> = launchers.iter().map(|pid| cgroups_of(*pid)).collect();
         let Some(name) = groups.iter().find_map(|group| process::service_name(group)) else {
-            return match run_by.last() {
+            return match launchers.last() {
                 Some(main) if *main != process.pid => self.unit_by_main_pid(*main).await,
                 Some(_) | None => Ok(None),
             };
         };
+
         // A node that we started ourselves may live in our own unit's group.
-        if process::service_name(&text(std::process::id())) == Some(name) {
+        if process::service_name(&cgroups_of(std::process::id())) == Some(name) {
             return Ok(None);
         }
         let unit = self.show(name).await?;
-        // Others only happen to be its ancestors: `cron.service`, `user@0.service`, or the DolphinDB
-        // agent's unit for a data node.
-        Ok(run_by.contains(&unit.main_pid).then_some(unit.name))
+        // Others only happen to be its ancestors: `cron.service`, `user@0.service`, or the
+        // DolphinDB agent's unit for a data node.
+        Ok(launchers.contains(&unit.main_pid).then_some(unit.name))
     }
 
     /// Finds the unit that started `su` directly, which the cgroup no longer shows.
@@ -174,8 +185,8 @@ impl Systemctl {
         if !Path::new(RUNS).is_dir() {
             return Ok(None);
         }
-        let all = self.call(&["show", "--property=Id,MainPID", "--", "*.service"]).await?;
-        Ok(find_unit_by_main_pid(&all, pid))
+        let output = self.call(&["show", "--property=Id,MainPID", "--", "*.service"]).await?;
+        Ok(find_unit_by_main_pid(&output, pid))
     }
 
     /// Queries a unit's state.
@@ -189,6 +200,7 @@ impl Systemctl {
                 .unwrap_or_default()
                 .to_owned()
         };
+
         Ok(UnitState {
             name: unit.to_owned(),
             load: value("LoadState"),
@@ -200,35 +212,40 @@ impl Systemctl {
         })
     }
 
-    /// Verifies that `others` keep running when `first` exits. Once its main process has exited, a unit kills the rest
-    /// of its cgroup too, after 90 s with SIGKILL, unless its `KillMode` spares them. `configured` is the unit
-    /// configured for `first`, or empty. The error says what would be killed, or what is unknown.
+    /// Verifies that `others` keep running when `first` exits. Once its main process has exited, a
+    /// unit kills the rest of its cgroup too, after 90 s with SIGKILL, unless its `KillMode`
+    /// spares them. `configured` is the unit configured for `first`, or empty. The error says
+    /// what would be killed, or what is unknown.
     pub async fn verify_survivors(
         &self,
         first: &ProcessIdentity,
         configured: &str,
         others: &[ProcessIdentity],
     ) -> Result<(), String> {
-        let group = |pid| {
+        let cgroups_of = |pid| {
             process::read_cgroups(pid)
                 .map_err(|e| format!("the control group of process {pid} is unknown: {e}"))
         };
-        let (theirs, own) = (group(first.pid)?, group(std::process::id())?);
+        let node_cgroups = cgroups_of(first.pid)?;
+        let agent_cgroups = cgroups_of(std::process::id())?;
         // Our own unit does not stop with a node that was started in it.
-        let ours = process::service_name(&own);
-        let lives_in = process::service_name(&theirs).filter(|unit| ours != Some(*unit));
-        let unit = lives_in.unwrap_or(configured);
+        let agent_unit = process::service_name(&agent_cgroups);
+        let node_unit =
+            process::service_name(&node_cgroups).filter(|unit| agent_unit != Some(*unit));
+        let unit = node_unit.unwrap_or(configured);
         if unit.is_empty() {
             return Ok(());
         }
+
         let unknown = |e| format!("what `{unit}` ends with process {} is unknown: {e}", first.pid);
         let state = self.show(unit).await.map_err(unknown)?;
         if matches!(state.kill_mode.as_str(), "process" | "none") {
             return Ok(());
         }
+
         for other in others {
-            let inside = process::is_within(&group(other.pid)?, &state.control_group);
-            if state.control_group.is_empty() || inside {
+            let is_inside = process::is_within(&cgroups_of(other.pid)?, &state.control_group);
+            if state.control_group.is_empty() || is_inside {
                 return Err(format!(
                     "systemd may end process {} together with `{unit}` (KillMode={})",
                     other.pid, state.kill_mode
@@ -241,9 +258,9 @@ impl Systemctl {
     /// Returns a unit's file and its drop-ins; empty if there is no such unit.
     pub async fn unit_files(&self, unit: &str) -> Result<Vec<PathBuf>, Error> {
         let text = self.call(&["show", "--property=FragmentPath,DropInPaths", "--", unit]).await?;
-        let of_files =
+        let file_value =
             |(key, value)| ["FragmentPath", "DropInPaths"].contains(&key).then_some(value);
-        let values = text.lines().filter_map(|line| line.split_once('=').and_then(of_files));
+        let values = text.lines().filter_map(|line| line.split_once('=').and_then(file_value));
         Ok(values
             .flat_map(str::split_ascii_whitespace)
             .filter(|path| path.starts_with('/'))
@@ -256,101 +273,112 @@ impl Systemctl {
         if before.load == "masked" {
             return Ok(InhibitMethod::WasMasked);
         }
+
         let unit = before.name.as_str();
-        let Err(refused) = self.apply_verb("mask", unit, |now| now.load == "masked").await else {
+        let Err(refusal) = self.apply_verb("mask", unit, |state| state.load == "masked").await
+        else {
             return Ok(InhibitMethod::Masked);
         };
         if self.can_be_masked(unit).await? {
-            return Err(refused);
+            return Err(refusal);
         }
+
         if before.can_be_disabled() {
-            self.apply_verb("disable", unit, |now| now.file == "disabled").await?;
+            self.apply_verb("disable", unit, |state| state.file == "disabled").await?;
             return Ok(InhibitMethod::Disabled);
         }
-        // Harmless, and needs the same permission as stopping: once the nodes are down it is too late to find that
-        // missing.
+        // Harmless, and needs the same permission as stopping: once the nodes are down it is too
+        // late to find that missing.
         self.call(&["reset-failed", "--", unit]).await.map(|_| InhibitMethod::Left)
     }
 
     /// Whether a unit's file is known to be elsewhere than where the mask's symlink goes.
     async fn can_be_masked(&self, unit: &str) -> Result<bool, Error> {
-        let (own, files) = (Path::new(OWN_UNITS), self.unit_files(unit).await?);
+        let site_dir = Path::new(OWN_UNITS);
+        let files = self.unit_files(unit).await?;
         // A drop-in has its own directory.
         let mut files = files.iter().filter(|file| file.extension().is_some_and(|it| it != "conf"));
-        Ok(files.next().is_some_and(|file| file.parent() != Some(own))
-            && !is_linked_unit(own, unit))
+        Ok(files.next().is_some_and(|file| file.parent() != Some(site_dir))
+            && !is_linked_unit(site_dir, unit))
     }
 
-    /// Applies a verb to a unit. A failure counts only if the unit is not as `wanted` afterwards.
+    /// Applies a verb to a unit. A failure counts only if the unit is not as `is_reached`
+    /// afterwards.
     async fn apply_verb(
         &self,
         verb: &str,
         unit: &str,
-        wanted: impl Fn(&UnitState) -> bool,
+        is_reached: impl Fn(&UnitState) -> bool,
     ) -> Result<(), Error> {
         let Err(error) = self.call(&[verb, "--", unit]).await else { return Ok(()) };
         // After a timeout the job may still be under way.
         let has_ended = matches!(error, Error::Failed { .. });
-        if has_ended && self.show(unit).await.is_ok_and(|now| wanted(&now)) {
+        if has_ended && self.show(unit).await.is_ok_and(|state| is_reached(&state)) {
             Ok(())
         } else {
             Err(error)
         }
     }
 
-    /// Undoes [`Self::mask`], by the unit's earlier and current state. Idempotent, and safe after a crash in the middle
-    /// of masking.
+    /// Undoes [`Self::mask`], by the unit's earlier and current state. Idempotent, and safe after a
+    /// crash in the middle of masking.
     pub async fn unmask(&self, before: &UnitState) -> Result<(), Error> {
-        let now = self.show(&before.name).await?;
-        if !before.is_masked() && now.is_masked() {
-            self.apply_verb("unmask", &before.name, |now| !now.is_masked()).await?;
+        let current = self.show(&before.name).await?;
+        if !before.is_masked() && current.is_masked() {
+            self.apply_verb("unmask", &before.name, |state| !state.is_masked()).await?;
         }
-        let now = self.show(&before.name).await?;
-        if before.file == "enabled" && now.file == "disabled" {
-            self.apply_verb("enable", &before.name, |now| now.file == "enabled").await?;
+        let current = self.show(&before.name).await?;
+        if before.file == "enabled" && current.file == "disabled" {
+            self.apply_verb("enable", &before.name, |state| state.file == "enabled").await?;
         }
         Ok(())
     }
 
     /// Tells systemd that the unit is down. Its processes must be gone already.
     pub async fn stop(&self, unit: &str) -> Result<(), Error> {
-        self.apply_verb("stop", unit, |now| matches!(now.active.as_str(), "inactive" | "failed"))
-            .await
+        self.apply_verb("stop", unit, |state| {
+            matches!(state.active.as_str(), "inactive" | "failed")
+        })
+        .await
     }
 
-    /// Lists the other active units that systemd stops when these stop; each before those that need it.
+    /// Lists the other active units that systemd stops when these stop; each before those that need
+    /// it.
     pub async fn active_dependents(&self, units: &[String]) -> Result<Vec<String>, Error> {
-        let (mut asked, mut found) = (units.to_vec(), Vec::new());
-        let (mut own, mut at) = (Vec::new(), 0);
-        while let Some(unit) = asked.get(at).filter(|_| at < TIED_MAX).cloned() {
+        let mut queue = units.to_vec();
+        let mut dependents = Vec::new();
+        let mut root_ids = Vec::new();
+        let mut index = 0;
+        while let Some(unit) = queue.get(index).filter(|_| index < TIED_MAX).cloned() {
             let text = self.call(&["show", TIES, "--", &unit]).await?;
             let mut lines = text.lines().filter_map(|line| line.split_once('='));
-            let runs = lines.clone().any(|line| line == ("ActiveState", "active"));
-            if at < units.len() {
+            let is_active = lines.clone().any(|line| line == ("ActiveState", "active"));
+            if index < units.len() {
                 // Use the full id: people omit `.service`.
-                own.extend(
+                root_ids.extend(
                     lines.clone().find(|(key, _)| *key == "Id").map(|(_, id)| id.to_owned()),
                 );
-            } else if runs && !own.contains(&unit) {
-                found.push(unit);
+            } else if is_active && !root_ids.contains(&unit) {
+                dependents.push(unit);
             }
-            let is_tie = |key: &str| TIES.split(',').skip(2).any(|tie| tie == key);
-            for other in lines
+
+            let is_dependency = |key: &str| TIES.split(',').skip(2).any(|property| property == key);
+            for dependent in lines
                 .by_ref()
-                .filter(|(key, _)| is_tie(key))
+                .filter(|(key, _)| is_dependency(key))
                 .flat_map(|(_, names)| unit_names(names))
             {
-                if !asked.contains(&other) {
-                    asked.push(other);
+                if !queue.contains(&dependent) {
+                    queue.push(dependent);
                 }
             }
-            at += 1;
+            index += 1;
         }
-        Ok(found)
+        Ok(dependents)
     }
 
-    /// Starts a unit that was stopped as a dependent. A target is started without its dependencies, or it would also
-    /// start units that were not running.
+    /// Starts a unit that was stopped as a dependent. A target is started without its dependencies,
+    /// or it would also start units that were not running.
     pub async fn start_dependent(&self, unit: &str) -> Result<(), Error> {
         if unit.ends_with(".target") {
             return self.call(&["start", "--ignore-dependencies", "--", unit]).await.map(drop);
@@ -362,12 +390,12 @@ impl Systemctl {
         // A unit that failed too often is refused until its counter is reset.
         // Where that is not possible, it is started all the same.
         drop(self.call(&["reset-failed", "--", unit]).await);
-        self.apply_verb("start", unit, |now| now.active == "active" && !now.is_masked()).await
+        self.apply_verb("start", unit, |state| state.active == "active" && !state.is_masked()).await
     }
 
     pub(super) async fn call(&self, arguments: &[&str]) -> Result<String, Error> {
         let name = format!("{} {}", self.program, arguments.join(" "));
-        let run = |source| Error::Run { program: name.clone(), source };
+        let run_error = |source| Error::Run { program: name.clone(), source };
         let child = Command::new(&self.program)
             .args(arguments)
             .env("LC_ALL", "C")
@@ -378,19 +406,25 @@ impl Systemctl {
             .stderr(Stdio::piped())
             .kill_on_drop(true)
             .spawn()
-            .map_err(run)?;
-        let Ok(done) = tokio::time::timeout(CALL_LIMIT, child.wait_with_output()).await else {
+            .map_err(run_error)?;
+
+        let Ok(result) = tokio::time::timeout(CALL_LIMIT, child.wait_with_output()).await else {
             let limit_ms = millis(CALL_LIMIT);
             let output = "(not read)".to_owned();
             return Err(Error::Timeout { program: name, limit_ms, output });
         };
-        let done = done.map_err(run)?;
-        if !done.status.success() {
-            let output: String = String::from_utf8_lossy(&done.stderr).chars().take(500).collect();
+        let outcome = result.map_err(run_error)?;
+        if !outcome.status.success() {
+            let output: String =
+                String::from_utf8_lossy(&outcome.stderr).chars().take(500).collect();
             let output = output.trim().to_owned();
-            return Err(Error::Failed { program: name, status: done.status.to_string(), output });
+            return Err(Error::Failed {
+                program: name,
+                status: outcome.status.to_string(),
+                output,
+            });
         }
-        Ok(String::from_utf8_lossy(&done.stdout).into_owned())
+        Ok(String::from_utf8_lossy(&outcome.stdout).into_owned())
     }
 }
 
@@ -398,8 +432,8 @@ impl Systemctl {
 const WITH_VARIABLES: [&str; 2] = ["EnvironmentFile", "EnvironmentFiles"];
 
 /// The properties that are queried for a unit's definition.
-const PROPERTIES: &str = "--property=LoadState,FragmentPath,DropInPaths,EnvironmentFiles,NeedDaemonReload,ExecStart,\
-    WorkingDirectory,User,Environment,LimitNOFILE";
+const PROPERTIES: &str = "--property=LoadState,FragmentPath,DropInPaths,EnvironmentFiles,\
+                          NeedDaemonReload,ExecStart,WorkingDirectory,User,Environment,LimitNOFILE";
 
 /// The command, user and environment of a systemd unit. What systemd does not report is empty.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -427,30 +461,30 @@ pub struct UnitDefinition {
 const VARIABLES_MAX: u64 = 1 << 20;
 
 impl UnitDefinition {
-    /// Returns the environment that its processes would get, except for variables that only systemd can resolve. Reads
-    /// files.
+    /// Returns the environment that its processes would get, except for variables that only systemd
+    /// can resolve. Reads files.
     pub fn effective_environment(&self) -> BTreeMap<String, String> {
-        let mut all: BTreeMap<_, _> = self.environment.iter().cloned().collect();
+        let mut variables: BTreeMap<_, _> = self.environment.iter().cloned().collect();
         for file in &self.environment_files {
             let mut text = String::new();
-            let read = File::open(file)
+            let result = File::open(file)
                 .and_then(|file| file.take(VARIABLES_MAX).read_to_string(&mut text));
-            if read.is_err() {
+            if result.is_err() {
                 continue;
             }
             for (name, value) in text.lines().filter_map(parse_env_line) {
                 match value {
-                    Some(value) => all.insert(name.to_owned(), value.to_owned()),
-                    None => all.remove(name),
+                    Some(value) => variables.insert(name.to_owned(), value.to_owned()),
+                    None => variables.remove(name),
                 };
             }
         }
-        all
+        variables
     }
 }
 
-/// Parses a line of an environment file; no value if it has quotes or escapes inside. Systemd ignores names with
-/// spaces, such as in `export TZ=UTC`.
+/// Parses a line of an environment file; no value if it has quotes or escapes inside. Systemd
+/// ignores names with spaces, such as in `export TZ=UTC`.
 fn parse_env_line(line: &str) -> Option<(&str, Option<&str>)> {
     let (name, value) = line.trim().split_once('=')?;
     let name = name.trim_end();
@@ -458,8 +492,8 @@ fn parse_env_line(line: &str) -> Option<(&str, Option<&str>)> {
         return None;
     }
     let value = value.trim();
-    let quoted = |quote| value.strip_prefix(quote)?.strip_suffix(quote);
-    let value = quoted('"').or_else(|| quoted('\'')).unwrap_or(value);
+    let unquote = |quote| value.strip_prefix(quote)?.strip_suffix(quote);
+    let value = unquote('"').or_else(|| unquote('\'')).unwrap_or(value);
     Some((name, Some(value).filter(|value| !value.contains(['"', '\'', '\\']))))
 }
 
@@ -480,6 +514,7 @@ fn parse_definition(text: &str) -> UnitDefinition {
         // Systemd knows nothing of a masked unit's own file.
         return UnitDefinition::default();
     }
+
     let paths = |name| {
         let words = values(name).flat_map(str::split_ascii_whitespace);
         words.filter(|word| word.starts_with('/')).map(PathBuf::from)
@@ -489,10 +524,11 @@ fn parse_definition(text: &str) -> UnitDefinition {
     let environment = value("Environment").filter(|text| !text.contains(['"', '\'', '\\']));
     let variables = environment.into_iter().flat_map(str::split_ascii_whitespace);
     let environment_files: Vec<PathBuf> = WITH_VARIABLES.into_iter().flat_map(paths).collect();
-    let own = ["FragmentPath", "DropInPaths"].into_iter().flat_map(paths);
+    let unit_files = ["FragmentPath", "DropInPaths"].into_iter().flat_map(paths);
+
     UnitDefinition {
         name: String::new(),
-        files: own.chain(environment_files.iter().cloned()).collect(),
+        files: unit_files.chain(environment_files.iter().cloned()).collect(),
         is_outdated: value("NeedDaemonReload") == Some("yes"),
         command: command.into_iter().flat_map(str::split_whitespace).map(str::to_owned).collect(),
         folder: value("WorkingDirectory")
@@ -587,7 +623,8 @@ mod tests {
     fn files_with_variables_count_after_the_unit_itself() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("ddb");
-        let text = "# TZ=none\nTZ=\"Asia/Shanghai\"\n\nLANG = 'C'\nWORKED_OUT=\"a\\\\b\"\nno variable\nexport A=b\n";
+        let text = "# TZ=none\nTZ=\"Asia/Shanghai\"\n\nLANG = 'C'\nWORKED_OUT=\"a\\\\b\"\nno \
+                    variable\nexport A=b\n";
         std::fs::write(&file, text).unwrap();
         let set = |name: &str, value: &str| (name.to_owned(), value.to_owned());
         let unit = UnitDefinition {

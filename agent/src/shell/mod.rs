@@ -1,9 +1,9 @@
 //! Parses a site's shell scripts without running them.
 //!
-//! A script is split into commands and words as a shell does it: quotes, comments, continued lines, pipelines,
-//! substitutions. What only a shell can expand stays unknown in its word. If not even the commands can be told apart,
-//! the script records that in `unclear`: a caller that must be sure rejects it then, and one that only gives a hint
-//! continues.
+//! A script is split into commands and words as a shell does it: quotes, comments, continued lines,
+//! pipelines, substitutions. What only a shell can expand stays unknown in its word. If not even
+//! the commands can be told apart, the script records that in `unclear`: a caller that must be sure
+//! rejects it then, and one that only gives a hint continues.
 
 mod reader;
 
@@ -25,7 +25,8 @@ pub(crate) const SUM: &str = "((";
 /// The commands of a script.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Script {
-    /// In the order in which they end: a substitution's commands come before the command that uses it.
+    /// In the order in which they end: a substitution's commands come before the command that uses
+    /// it.
     pub(crate) commands: Vec<ShellCommand>,
     /// The first unsupported construct.
     pub(crate) unclear: Option<UnsupportedSyntax>,
@@ -150,14 +151,15 @@ impl Word {
 }
 
 impl ShellCommand {
-    /// The program with its arguments, without leading reserved words, variable assignments and wrappers.
+    /// The program with its arguments, without leading reserved words, variable assignments and
+    /// wrappers.
     pub(crate) fn program(&self) -> &[Word] {
-        let stands_before = |word: &Word| {
+        let is_prefix = |word: &Word| {
             let is_one_of = |names: &[&str]| names.iter().any(|name| word.is_literal(name));
             is_one_of(&GRAMMAR) || is_one_of(&RUNNERS) || word.assigned_variable().is_some()
         };
-        let at = self.words.iter().position(|word| !stands_before(word));
-        at.and_then(|at| self.words.get(at..)).unwrap_or_default()
+        let start = self.words.iter().position(|word| !is_prefix(word));
+        start.and_then(|start| self.words.get(start..)).unwrap_or_default()
     }
 
     /// The program's basename; `None` if it needs expansion, or if there is none.
@@ -174,23 +176,23 @@ impl ShellCommand {
             text == "--command"
                 || text.starts_with('-') && !text.starts_with("--") && text.ends_with('c')
         };
-        let at = self.words.iter().position(is_option)?;
-        self.words.get(at + 1).map(Word::render)
+        let index = self.words.iter().position(is_option)?;
+        self.words.get(index + 1).map(Word::render)
     }
 
     /// Whether it is the condition of an `if`, `elif`, `while` or `until`.
     pub(crate) fn is_condition(&self) -> bool {
-        let words = ["if", "elif", "while", "until"];
-        self.words.first().is_some_and(|first| words.iter().any(|word| first.is_literal(word)))
+        let keywords = ["if", "elif", "while", "until"];
+        self.words.first().is_some_and(|first| keywords.iter().any(|word| first.is_literal(word)))
     }
 }
 
 /// Tells whether a variable can have this name.
 fn is_variable_name(name: &str) -> bool {
-    let is_letter = |c: char| c.is_ascii_alphanumeric() || c == '_';
+    let is_name_char = |c: char| c.is_ascii_alphanumeric() || c == '_';
     !name.is_empty()
         && !name.starts_with(|c: char| c.is_ascii_digit())
-        && name.chars().all(is_letter)
+        && name.chars().all(is_name_char)
 }
 
 #[cfg(test)]

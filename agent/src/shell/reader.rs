@@ -1,13 +1,13 @@
-//! The shell parser. It makes one pass and does not recurse: accounts other than root can write these files, and one
-//! with a million brackets must not crash the host agent.
+//! The shell parser. It makes one pass and does not recurse: accounts other than root can write
+//! these files, and one with a million brackets must not crash the host agent.
 
 use crate::shell::{
     Connector, Flow, SUM, Script, ShellCommand, ShellScope, UnsupportedSyntax, Word, WordPart,
     is_variable_name,
 };
 
-/// Maximum bytes of a script that are parsed. No start script is larger; parsed words take much more memory than their
-/// text.
+/// Maximum bytes of a script that are parsed. No start script is larger; parsed words take much
+/// more memory than their text.
 const BYTES_MAX: usize = 256 << 10;
 
 /// Maximum nesting depth.
@@ -15,26 +15,28 @@ const LEVELS_MAX: usize = 50;
 
 /// Parses a script. Never fails, whatever the text.
 pub(crate) fn parse_script(text: &str) -> Script {
-    let known = text.get(..text.floor_char_boundary(BYTES_MAX)).unwrap_or_default();
-    let mut reader = ShellParser::new(known, 1);
-    reader.parse();
-    if known.len() < text.len() {
-        reader.mark_unsupported("more than can be read");
+    let head = text.get(..text.floor_char_boundary(BYTES_MAX)).unwrap_or_default();
+    let mut parser = ShellParser::new(head, 1);
+    parser.parse();
+    if head.len() < text.len() {
+        parser.mark_unsupported("more than can be read");
     }
-    let mut quoted = std::mem::take(&mut reader.documents);
-    let given = reader.script.commands.iter();
-    quoted.extend(given.filter_map(|command| Some((command.line, command.inline_script()?))));
+
+    let mut embedded_scripts = std::mem::take(&mut parser.heredocs);
+    let commands = parser.script.commands.iter();
+    embedded_scripts
+        .extend(commands.filter_map(|command| Some((command.line, command.inline_script()?))));
     // One level only: no text is parsed more than twice.
-    for (line, text) in quoted {
+    for (line, text) in embedded_scripts {
         let mut inner = ShellParser::new(&text, line);
-        inner.pipelines = reader.pipelines;
+        inner.pipelines = parser.pipelines;
         inner.parse();
-        reader.pipelines = inner.pipelines;
+        parser.pipelines = inner.pipelines;
         let commands = inner.script.commands.into_iter();
         let commands = commands.map(|command| ShellCommand { is_quoted: true, ..command });
-        reader.script.commands.extend(commands);
+        parser.script.commands.extend(commands);
     }
-    reader.script
+    parser.script
 }
 
 /// The construct that is being parsed: the script, or one nested in it.
@@ -52,17 +54,17 @@ enum Nesting {
 /// The parser's state for one level of [`Nesting`].
 #[derive(Debug)]
 struct ParserFrame {
-    within: Nesting,
+    nesting: Nesting,
     /// Between double quotes.
-    quoted: bool,
+    is_quoted: bool,
     /// The number of open subshell parentheses.
-    groups: usize,
+    open_subshells: usize,
     /// Inside the parentheses of `name=(…)`.
-    list: bool,
+    in_array: bool,
     line: usize,
     pipeline: usize,
     /// The pipelines that it has run.
-    ran: Vec<usize>,
+    pipelines: Vec<usize>,
     words: Vec<Word>,
     word: Option<Word>,
     redirections: Vec<Word>,
@@ -87,14 +89,14 @@ enum RedirectTarget {
 #[derive(Debug)]
 struct ShellParser {
     text: Vec<char>,
-    at: usize,
+    position: usize,
     line: usize,
     pipelines: usize,
-    levels: Vec<ParserFrame>,
+    frames: Vec<ParserFrame>,
     /// The delimiters of the here-documents that begin on the next line.
-    expected: Vec<(String, bool)>,
+    pending_heredocs: Vec<(String, bool)>,
     /// The here-documents read so far, with their first line numbers.
-    documents: Vec<(usize, String)>,
+    heredocs: Vec<(usize, String)>,
     script: Script,
 }
 
@@ -102,12 +104,12 @@ impl ShellParser {
     fn new(text: &str, line: usize) -> Self {
         Self {
             text: text.chars().collect(),
-            at: 0,
+            position: 0,
             line,
             pipelines: 0,
-            levels: Vec::new(),
-            expected: Vec::new(),
-            documents: Vec::new(),
+            frames: Vec::new(),
+            pending_heredocs: Vec::new(),
+            heredocs: Vec::new(),
             script: Script::default(),
         }
     }
@@ -115,35 +117,37 @@ impl ShellParser {
     fn parse(&mut self) {
         self.push_frame(Nesting::Script);
         while let Some(letter) = self.next_char() {
-            let level = self.current_frame();
-            match (level.within, level.quoted) {
-                (Nesting::Sum(open), _) => self.parse_arithmetic(letter, open),
+            let frame = self.current_frame();
+            match (frame.nesting, frame.is_quoted) {
+                (Nesting::Sum(depth), _) => self.parse_arithmetic(letter, depth),
                 (_, true) => self.parse_double_quoted(letter),
                 (_, false) => self.parse_unquoted(letter),
             }
         }
-        let last = self.current_frame();
-        let is_open = last.quoted || last.list || last.groups > 0;
-        if is_open || self.levels.len() > 1 {
+
+        let frame = self.current_frame();
+        let is_open = frame.is_quoted || frame.in_array || frame.open_subshells > 0;
+        if is_open || self.frames.len() > 1 {
             self.mark_unsupported("a quote or bracket that does not end");
         }
-        while self.levels.len() > 1 {
+        while self.frames.len() > 1 {
             self.pop_frame();
         }
         self.end_command(false);
     }
 
     fn next_char(&mut self) -> Option<char> {
-        let letter = self.text.get(self.at).copied()?;
+        let letter = self.text.get(self.position).copied()?;
         // A newline belongs to the line that it ends.
-        let begins_line = self.at.checked_sub(1).and_then(|at| self.text.get(at)) == Some(&'\n');
+        let begins_line =
+            self.position.checked_sub(1).and_then(|index| self.text.get(index)) == Some(&'\n');
         self.line += usize::from(begins_line);
-        self.at += 1;
+        self.position += 1;
         Some(letter)
     }
 
     fn peek(&self) -> Option<char> {
-        self.text.get(self.at).copied()
+        self.text.get(self.position).copied()
     }
 
     /// Consumes the next character if it is this one.
@@ -161,27 +165,28 @@ impl ShellParser {
     }
 
     fn current_frame(&mut self) -> &mut ParserFrame {
-        if self.levels.is_empty() {
+        if self.frames.is_empty() {
             self.push_frame(Nesting::Script);
         }
-        let last = self.levels.len() - 1;
-        &mut self.levels[last]
+        let last = self.frames.len() - 1;
+        &mut self.frames[last]
     }
 
-    fn push_frame(&mut self, within: Nesting) {
-        if self.levels.len() >= LEVELS_MAX {
+    fn push_frame(&mut self, nesting: Nesting) {
+        if self.frames.len() >= LEVELS_MAX {
             self.mark_unsupported("so many brackets");
             return self.push_part(WordPart::Unknown);
         }
+
         self.pipelines += 1;
-        self.levels.push(ParserFrame {
-            within,
-            quoted: false,
-            groups: 0,
-            list: false,
+        self.frames.push(ParserFrame {
+            nesting,
+            is_quoted: false,
+            open_subshells: 0,
+            in_array: false,
             line: self.line,
             pipeline: self.pipelines,
-            ran: Vec::new(),
+            pipelines: Vec::new(),
             words: Vec::new(),
             word: None,
             redirections: Vec::new(),
@@ -193,15 +198,15 @@ impl ShellParser {
 
     /// Ends a substitution, and adds its output to the enclosing word.
     fn pop_frame(&mut self) {
-        if matches!(self.current_frame().within, Nesting::Sum(_)) {
+        if matches!(self.current_frame().nesting, Nesting::Sum(_)) {
             self.current_frame().words.clear();
             self.current_frame().word = None;
         }
         self.end_command(false);
-        if let Some(inner) = self.levels.pop() {
-            let part = match inner.within {
+        if let Some(inner) = self.frames.pop() {
+            let part = match inner.nesting {
                 Nesting::Sum(_) | Nesting::Script => WordPart::Unknown,
-                Nesting::Brackets | Nesting::Backquotes => WordPart::Output(inner.ran),
+                Nesting::Brackets | Nesting::Backquotes => WordPart::Output(inner.pipelines),
             };
             self.push_part(part);
         }
@@ -210,11 +215,11 @@ impl ShellParser {
     /// The word that is being parsed; starts one if there is none.
     fn current_word(&mut self) -> &mut Word {
         let line = self.line;
-        let level = self.current_frame();
-        if level.words.is_empty() && level.word.is_none() {
-            level.line = line;
+        let frame = self.current_frame();
+        if frame.words.is_empty() && frame.word.is_none() {
+            frame.line = line;
         }
-        level.word.get_or_insert_with(|| Word(Vec::with_capacity(1)))
+        frame.word.get_or_insert_with(|| Word(Vec::with_capacity(1)))
     }
 
     fn push_part(&mut self, part: WordPart) {
@@ -231,27 +236,28 @@ impl ShellParser {
     }
 
     fn end_word(&mut self) {
-        let level = self.current_frame();
-        let Some(mut word) = level.word.take() else { return };
+        let frame = self.current_frame();
+        let Some(mut word) = frame.word.take() else { return };
         if word.0.is_empty() {
             word.0.push(WordPart::Text(String::new()));
         }
-        match level.target.take() {
+
+        match frame.target.take() {
             None => {
-                level.words.push(word);
-                if let [first, name] = level.words.as_slice()
+                frame.words.push(word);
+                if let [first, name] = frame.words.as_slice()
                     && first.is_literal("function")
                 {
                     let name = name.literal();
-                    level.words.clear();
-                    level.function.clone_from(&name);
+                    frame.words.clear();
+                    frame.function.clone_from(&name);
                     self.script.functions.extend(name);
                 }
             }
             Some(RedirectTarget::Text) => {}
-            Some(RedirectTarget::File) => level.redirections.push(word),
-            Some(RedirectTarget::Document(tabs)) => match word.literal() {
-                Some(end) => self.expected.push((end, tabs)),
+            Some(RedirectTarget::File) => frame.redirections.push(word),
+            Some(RedirectTarget::Document(strips_tabs)) => match word.literal() {
+                Some(delimiter) => self.pending_heredocs.push((delimiter, strips_tabs)),
                 None => self.mark_unsupported("a here-document whose end only a shell knows"),
             },
         }
@@ -260,72 +266,78 @@ impl ShellParser {
     /// Ends a command. The next one is in the same pipeline only if `pipe` is set.
     fn end_command(&mut self, pipe: bool) {
         self.end_word();
-        let next = self.pipelines + 1;
-        let level = self.current_frame();
-        level.target = None;
-        let redirections = std::mem::take(&mut level.redirections);
-        if level.words.is_empty() && redirections.is_empty() {
+        let next_pipeline = self.pipelines + 1;
+        let frame = self.current_frame();
+        frame.target = None;
+        let redirections = std::mem::take(&mut frame.redirections);
+        if frame.words.is_empty() && redirections.is_empty() {
             return;
         }
-        let scope = match level.within {
-            Nesting::Script if level.groups == 0 => ShellScope::Script,
+
+        let scope = match frame.nesting {
+            Nesting::Script if frame.open_subshells == 0 => ShellScope::Script,
             Nesting::Script => ShellScope::Subshell,
             Nesting::Brackets | Nesting::Backquotes | Nesting::Sum(_) => ShellScope::Substitution,
         };
-        let connector = std::mem::take(&mut level.connector);
-        let flow = Flow { connector, scope, is_background: false, function: level.function.take() };
-        let pipeline = level.pipeline;
-        let mut words = std::mem::take(&mut level.words);
+        let connector = std::mem::take(&mut frame.connector);
+        let flow = Flow { connector, scope, is_background: false, function: frame.function.take() };
+        let pipeline = frame.pipeline;
+
+        let mut words = std::mem::take(&mut frame.words);
         // Redirections alone do what they do after `true`.
         if words.is_empty() {
             words.push(Word(vec![WordPart::Text("true".to_owned())]));
         }
         let command = ShellCommand {
-            line: level.line,
+            line: frame.line,
             pipeline,
             is_quoted: false,
             words,
             flow,
             redirections,
         };
-        if level.ran.last() != Some(&pipeline) {
-            level.ran.push(pipeline);
+
+        if frame.pipelines.last() != Some(&pipeline) {
+            frame.pipelines.push(pipeline);
         }
         if !pipe {
-            level.pipeline = next;
-            self.pipelines = next;
+            frame.pipeline = next_pipeline;
+            self.pipelines = next_pipeline;
         }
         self.script.commands.push(command);
     }
 
     /// Consumes the here-documents that begin here.
     fn read_heredocs(&mut self) {
-        for (end, tabs) in std::mem::take(&mut self.expected) {
-            let (first, mut body, mut ends) = (self.line + 1, String::new(), false);
+        for (delimiter, strips_tabs) in std::mem::take(&mut self.pending_heredocs) {
+            let first_line = self.line + 1;
+            let mut body = String::new();
+            let mut is_terminated = false;
             while self.peek().is_some() {
                 let mut line = String::new();
                 while let Some(letter) = self.next_char().filter(|letter| *letter != '\n') {
                     line.push(letter);
                 }
-                let own = if tabs { line.trim_start_matches('\t') } else { &line };
-                ends = own.trim_end_matches('\r') == end;
-                if ends {
+                let content = if strips_tabs { line.trim_start_matches('\t') } else { &line };
+                is_terminated = content.trim_end_matches('\r') == delimiter;
+                if is_terminated {
                     break;
                 }
                 body.push_str(&line);
                 body.push('\n');
             }
-            if !ends {
+
+            if !is_terminated {
                 self.mark_unsupported("a here-document that does not end");
             }
-            self.documents.push((first, body));
+            self.heredocs.push((first_line, body));
         }
     }
 }
 
 impl ShellParser {
     fn parse_unquoted(&mut self, letter: char) {
-        let in_list = self.current_frame().list;
+        let in_list = self.current_frame().in_array;
         match letter {
             ' ' | '\t' | '\r' | '\n' if in_list => self.push_char(' '),
             ' ' | '\t' | '\r' => self.end_word(),
@@ -342,7 +354,7 @@ impl ShellParser {
             '\'' => self.parse_single_quoted(),
             '"' => {
                 self.current_word();
-                self.current_frame().quoted = true;
+                self.current_frame().is_quoted = true;
             }
             '$' => self.parse_dollar(),
             '`' => self.parse_backquote(),
@@ -375,7 +387,7 @@ impl ShellParser {
 
     fn parse_double_quoted(&mut self, letter: char) {
         match letter {
-            '"' => self.current_frame().quoted = false,
+            '"' => self.current_frame().is_quoted = false,
             '\\' => match self.peek() {
                 Some('\n') => drop(self.next_char()),
                 Some(next @ ('$' | '`' | '"' | '\\')) => {
@@ -396,7 +408,7 @@ impl ShellParser {
             // A line continuation.
             Some('\n') | None => {}
             Some('\r') if self.consume_if('\n') => {}
-            Some('`') if self.current_frame().within == Nesting::Backquotes => {
+            Some('`') if self.current_frame().nesting == Nesting::Backquotes => {
                 self.mark_unsupported("backquotes within backquotes");
             }
             Some(letter) => self.push_char(letter),
@@ -405,7 +417,7 @@ impl ShellParser {
 
     fn parse_single_quoted(&mut self) {
         self.current_word();
-        let in_backquotes = self.current_frame().within == Nesting::Backquotes;
+        let in_backquotes = self.current_frame().nesting == Nesting::Backquotes;
         loop {
             match self.next_char() {
                 Some('\'') => return,
@@ -419,17 +431,17 @@ impl ShellParser {
     }
 
     fn parse_backquote(&mut self) {
-        if self.current_frame().within != Nesting::Backquotes {
+        if self.current_frame().nesting != Nesting::Backquotes {
             return self.push_frame(Nesting::Backquotes);
         }
-        if self.current_frame().quoted {
+        if self.current_frame().is_quoted {
             self.mark_unsupported("a quote or bracket that does not end");
         }
         self.pop_frame();
     }
 
     fn parse_dollar(&mut self) {
-        let is_quoted = self.current_frame().quoted;
+        let is_quoted = self.current_frame().is_quoted;
         match self.peek() {
             Some('(') => {
                 self.next_char();
@@ -469,37 +481,38 @@ impl ShellParser {
 
     /// `${NAME}`, or another parameter expansion, which only a shell can evaluate.
     fn parse_braces(&mut self) {
-        let (mut inside, mut open) = (String::new(), 1);
+        let mut content = String::new();
+        let mut depth = 1;
         while let Some(letter) = self.next_char() {
             match letter {
-                '{' => open += 1,
-                '}' => open -= 1,
+                '{' => depth += 1,
+                '}' => depth -= 1,
                 '`' | '(' | '\'' | '"' | '\\' => {
                     self.mark_unsupported("what stands between `${` and `}`");
                 }
                 _ => {}
             }
-            if open == 0 {
-                let is_plain = is_variable_name(&inside);
+            if depth == 0 {
+                let is_plain = is_variable_name(&content);
                 return self.push_part(if is_plain {
-                    WordPart::Variable(inside)
+                    WordPart::Variable(content)
                 } else {
                     WordPart::Unknown
                 });
             }
-            inside.push(letter);
+            content.push(letter);
         }
         self.mark_unsupported("a quote or bracket that does not end");
     }
 
     /// A character inside an arithmetic expansion.
-    fn parse_arithmetic(&mut self, letter: char, open: usize) {
+    fn parse_arithmetic(&mut self, letter: char, depth: usize) {
         match letter {
-            '(' => self.current_frame().within = Nesting::Sum(open + 1),
-            ')' if open > 1 => {
-                self.current_frame().within = Nesting::Sum(open - 1);
+            '(' => self.current_frame().nesting = Nesting::Sum(depth + 1),
+            ')' if depth > 1 => {
+                self.current_frame().nesting = Nesting::Sum(depth - 1);
                 // Otherwise these are commands in two pairs of parentheses.
-                if open == 2 && self.peek() != Some(')') {
+                if depth == 2 && self.peek() != Some(')') {
                     self.mark_unsupported("a sum that does not end with `))`");
                 }
             }
@@ -517,15 +530,17 @@ impl ShellParser {
             self.end_word();
             return self.push_frame(Nesting::Brackets);
         }
-        let level = self.current_frame();
+
+        let frame = self.current_frame();
         // In `2>` the number is a file descriptor.
         let is_number = |word: &Word| {
             word.literal().is_some_and(|text| text.chars().all(|letter| letter.is_ascii_digit()))
         };
-        if level.word.as_ref().is_some_and(is_number) {
-            level.word = None;
+        if frame.word.as_ref().is_some_and(is_number) {
+            frame.word = None;
         }
         self.end_word();
+
         let mut target = RedirectTarget::File;
         if sign == '<' && self.consume_if('<') {
             target = match self.consume_if('<') {
@@ -542,9 +557,10 @@ impl ShellParser {
     fn parse_open_paren(&mut self) {
         let is_list = |word: &Word| matches!(word.0.as_slice(), [WordPart::Text(name)] if name.ends_with('='));
         if self.current_frame().word.as_ref().is_some_and(is_list) {
-            self.current_frame().list = true;
+            self.current_frame().in_array = true;
             return;
         }
+
         self.end_word();
         if self.current_frame().words.len() <= 1 && self.consume_if(')') {
             // `stop() {`
@@ -559,25 +575,25 @@ impl ShellParser {
             self.push_frame(Nesting::Sum(2));
         } else {
             self.end_command(false);
-            self.current_frame().groups += 1;
+            self.current_frame().open_subshells += 1;
         }
     }
 
     fn parse_close_paren(&mut self) {
-        let level = self.current_frame();
-        if level.list {
-            level.list = false;
-        } else if level.groups > 0 {
+        let frame = self.current_frame();
+        if frame.in_array {
+            frame.in_array = false;
+        } else if frame.open_subshells > 0 {
             self.end_command(false);
-            self.current_frame().groups -= 1;
-        } else if level.within == Nesting::Brackets {
+            self.current_frame().open_subshells -= 1;
+        } else if frame.nesting == Nesting::Brackets {
             self.pop_frame();
         } else {
             // `start | restart)`: a `case` pattern.
-            level.words.clear();
-            level.word = None;
-            level.connector = Connector::Pattern;
-            let pipeline = level.pipeline;
+            frame.words.clear();
+            frame.word = None;
+            frame.connector = Connector::Pattern;
+            let pipeline = frame.pipeline;
             while self.script.commands.last().is_some_and(|last| last.pipeline == pipeline) {
                 self.script.commands.pop();
             }

@@ -1,4 +1,5 @@
-//! Step `backup`: engages the interlock, then copies and verifies everything that a rollback could need.
+//! Step `backup`: engages the interlock, then copies and verifies everything that a rollback could
+//! need.
 
 use grayfin_proto::client::error_chain;
 use grayfin_types::{Code, step::Step};
@@ -56,6 +57,7 @@ impl HostStep for BackupStep {
                 let message = "the interlock is not on";
                 return Err(StepError::new(Code::BackupIncomplete, message));
             }
+
             let missing_error = || {
                 let message =
                     "the backup of this sequence is not there or not the one that was proven";
@@ -76,6 +78,7 @@ impl HostStep for BackupStep {
     async fn undo(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
         release_for_undo(host, ctx).await?;
         fail_point("step.backup.unlocked");
+
         let this = host.clone();
         ctx.run_blocking(move |ctx| {
             let names: Vec<String> = ctx.read_journal(Step::Backup, &NAME)?;
@@ -85,6 +88,7 @@ impl HostStep for BackupStep {
                 tracing::warn!(%error, "an unfinished backup stays until the next tidying up");
                 return Ok("the interlock is off".into());
             }
+
             for name in names {
                 let partial = partial_name(&ctx.input().host, &name);
                 let partial = ctx.installation().backup_dir.join(partial);

@@ -23,7 +23,8 @@ pub(super) struct GuardStep;
 impl HostStep for GuardStep {
     async fn precheck(host: &HostSteps, ctx: &Context) -> Result<Precheck, StepError> {
         ensure_not_newer(host, ctx).await?;
-        let (this, is_forward_only) = (host.clone(), is_forward_only(ctx).await?);
+        let this = host.clone();
+        let is_forward_only = is_forward_only(ctx).await?;
         let precheck = ctx.run_blocking(move |ctx| {
             if ctx.nodes_left_down().is_some() && installation_processes(ctx)?.is_empty() {
                 return Ok(None);
@@ -31,25 +32,33 @@ impl HostStep for GuardStep {
             match installation_interlock(ctx).state() {
                 // The steps that would stop it are done already; the undo verifies what runs.
                 InterlockState::Off if ctx.nodes_left_down().is_some() && is_backed_up(ctx)? => {
-                    let message = "somebody has started nodes of this host in the middle of an upgrade. Grayfin \
-                        first starts all of them with the old version; retry when they run";
+                    let message = "somebody has started nodes of this host in the middle of an \
+                                   upgrade. Grayfin first starts all of them with the old \
+                                   version; retry when they run";
                     Err(StepError::new(Code::ProcessAppeared, message))
                 }
-                // Nothing is stopped before the package is there (S5). `stage`, which the runner verifies first, checks
-                // that it is still intact.
-                InterlockState::Off if !ctx.plan().kind().is_restart() && this.open_staged(ctx)?.is_none() => {
-                    let message = "somebody has removed the unpacked package from this host: retry unpacks it again";
+                // Nothing is stopped before the package is there (S5). `stage`, which the runner
+                // verifies first, checks that it is still intact.
+                InterlockState::Off
+                    if !ctx.plan().kind().is_restart() && this.open_staged(ctx)?.is_none() =>
+                {
+                    let message = "somebody has removed the unpacked package from this host: \
+                                   retry unpacks it again";
                     Err(StepError::new(Code::PackageMissing, message))
                 }
                 InterlockState::Off => Ok(Some(Precheck::Ready)),
-                InterlockState::On if is_forward_only && !is_backed_up(ctx)? => Ok(Some(Precheck::Ready)),
+                InterlockState::On if is_forward_only && !is_backed_up(ctx)? => {
+                    Ok(Some(Precheck::Ready))
+                }
                 InterlockState::On | InterlockState::Both | InterlockState::Neither => {
                     let executable = installation_interlock(ctx).open;
-                    let message = format!("the executable is not simply at `{}`", executable.display());
+                    let message =
+                        format!("the executable is not simply at `{}`", executable.display());
                     Err(StepError::new(Code::GuardRefused, message))
                 }
             }
         });
+
         match precheck.await? {
             Some(precheck) => Ok(precheck),
             None => precheck_stopped_host(ctx).await,
@@ -60,14 +69,15 @@ impl HostStep for GuardStep {
         confirm_down_nodes(host, ctx).await?;
         check_host(host, ctx).await?;
         ensure_inherited_data(host, ctx).await?;
-        // Requests a permit this early so that a rollout that may not continue fails before anything is prepared.
+        // Requests a permit this early so that a rollout that may not continue fails before
+        // anything is prepared.
         let (_permit, summary) = acquire_permit(host, ctx, &all_nodes(ctx)).await?;
         Ok(summary)
     }
 
     async fn verify(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
-        // If there is a backup, it was verified when the nodes were stopped, perhaps days ago. Once the new version has
-        // started, nothing else has the old metadata (S6).
+        // If there is a backup, it was verified when the nodes were stopped, perhaps days ago. Once
+        // the new version has started, nothing else has the old metadata (S6).
         let this = host.clone();
         ctx.run_blocking(move |ctx| ensure_backup_exists(&this, ctx)).await?;
         let nodes = host.local_nodes(ctx, |_| true).await?;
@@ -76,9 +86,9 @@ impl HostStep for GuardStep {
     }
 }
 
-/// This lock has stopped the host, the undo has failed, and nothing runs here. So there is nothing left to guard, and
-/// no other host may go down meanwhile. An operator who retries then wants the host up. It rolls forward, because
-/// perhaps only the new version can read the metadata.
+/// This lock has stopped the host, the undo has failed, and nothing runs here. So there is nothing
+/// left to guard, and no other host may go down meanwhile. An operator who retries then wants the
+/// host up. It rolls forward, because perhaps only the new version can read the metadata.
 async fn precheck_stopped_host(ctx: &Context) -> Result<Precheck, StepError> {
     installation_interlock(ctx).ensure_no_partial_restore()?;
     // Before any means of rollback is given up: a difference may only be an unmounted volume.

@@ -1,5 +1,5 @@
-//! Step `join`: verifies that every node of the host runs the new version and is ready, and that no memory-only object
-//! is missing unless its loss was accepted.
+//! Step `join`: verifies that every node of the host runs the new version and is ready, and that no
+//! memory-only object is missing unless its loss was accepted.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -38,15 +38,16 @@ use crate::{
     },
 };
 
-/// How long to wait for what a startup script recreates, unless the node's log shows that one still runs: a node is
-/// ready before it has run the script.
+/// How long to wait for what a startup script recreates, unless the node's log shows that one still
+/// runs: a node is ready before it has run the script.
 const STARTUP_SCRIPT_WAIT: Duration = Duration::from_secs(30);
 
-/// How long nodes with an unreadable version are retried. More time does not change their response, and an operator is
-/// needed.
+/// How long nodes with an unreadable version are retried. More time does not change their response,
+/// and an operator is needed.
 const UNREADABLE_VERSION_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The poll interval for the memory objects of nodes that still run a startup script: they are busy.
+/// The poll interval for the memory objects of nodes that still run a startup script: they are
+/// busy.
 const SCRIPT_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The losses that were reported to an operator.
@@ -55,7 +56,8 @@ const REPORTED_LOST: Key<Vec<String>> = Key::new("told-lost");
 /// Those of them that a retry has given up.
 const GIVEN_UP: Key<Vec<String>> = Key::new("told-lost-meant");
 
-/// The coordinator watches these processes from here on, so it also learns of an exit while it was away.
+/// The coordinator watches these processes from here on, so it also learns of an exit while it was
+/// away.
 const PROCESSES: Key<BTreeMap<NodeAlias, ProcessIdentity>> = Key::new(JOINED_PROCESSES);
 
 /// The step `join`. Waits until every node is ready on the new version.
@@ -71,11 +73,14 @@ impl HostStep for JoinStep {
         ensure_same_accounts(host, ctx).await?;
         let mut poller = host.log_poller(ctx).await?;
         let mut progress = StartProgress::new(ctx, ctx.remaining());
-        let (mut ready, mut waiting_since) = (BTreeSet::new(), BTreeMap::new());
+        let mut ready = BTreeSet::new();
+        let mut waiting_since = BTreeMap::new();
         let scopes = move_into_scopes(host, ctx).await;
         let mut unreadable_since = None;
+
         loop {
-            let (mut waiting, mut unreadable) = (Vec::new(), 0);
+            let mut waiting = Vec::new();
+            let mut unreadable_count = 0;
             let mut may_lack_login = true;
             for node in host.local_nodes(ctx, |_| true).await? {
                 let probe = ctx
@@ -92,7 +97,7 @@ impl HostStep for JoinStep {
                     }
                     Some(why) => {
                         may_lack_login &= probe.answered && probe.ready != Observed::Known(false);
-                        unreadable +=
+                        unreadable_count +=
                             usize::from(probe.answered && probe.version.known().is_none());
                         waiting.push((node, why));
                     }
@@ -101,7 +106,9 @@ impl HostStep for JoinStep {
             if waiting.is_empty() {
                 break;
             }
-            let is_stuck = unreadable == waiting.len() && !ctx.is_vouched(VouchedFact::Version);
+
+            let is_stuck =
+                unreadable_count == waiting.len() && !ctx.is_vouched(VouchedFact::Version);
             unreadable_since = unreadable_since.or_else(|| Some(ctx.now())).filter(|_| is_stuck);
             if unreadable_since.is_some_and(|since| ctx.now() >= since + UNREADABLE_VERSION_TIMEOUT)
             {
@@ -110,6 +117,7 @@ impl HostStep for JoinStep {
                     describe_waiting(host, ctx, &waiting).await,
                 ));
             }
+
             progress.report_if_due(ctx, waiting.iter().map(|(node, why)| (node, why.as_str())));
             if let Err(error) = poller.pause(ctx).await {
                 let missing = describe_waiting(host, ctx, &waiting).await;
@@ -124,11 +132,13 @@ impl HostStep for JoinStep {
                 });
             }
         }
+
         ensure_same_nodes(host, ctx).await?;
         // Both may start something that recreates shared tables and subscriptions.
         let dependent_units = start_dependent_units(ctx).await?;
         let in_service = put_into_service(host, ctx).await?;
         let missing = ensure_nothing_lost(host, ctx).await?;
+
         let ready = format!("{} nodes run {} and are ready", ready.len(), ctx.plan().target);
         let pending =
             ctx.with_deadline(host.nodes(ctx).pending_settings(ctx)).await.unwrap_or_default();
@@ -153,6 +163,7 @@ impl HostStep for JoinStep {
             }
             processes.extend(node.process.map(|process| (node.spec.alias, process)));
         }
+
         ensure_same_accounts(host, ctx).await?;
         // Best effort: without this entry the coordinator takes the processes from the next probe.
         ctx.append_journal(&PROCESSES, &processes).ok();
@@ -171,7 +182,7 @@ async fn check_node(
     let alias = &node.spec.alias;
     let Some(process) = &node.process else {
         let excerpt = log_excerpt(host, ctx, &node.spec).await;
-        let message = format!("`{alias}` has ended after its start{said}", said = excerpt);
+        let message = format!("`{alias}` has ended after its start{excerpt}");
         return Err(StepError::new(Code::JoinFailed, message));
     };
     if !runs_installed_executable(ctx, node) {
@@ -181,13 +192,15 @@ async fn check_node(
         );
         return Err(StepError::new(Code::VersionNotReached, message));
     }
+
     let target = &ctx.plan().target;
     match &probe.version {
         Observed::Known(version) if is_version_match(version, target) => {}
         Observed::Known(version) => {
             let message = format!(
-                "`{alias}` answers with {version}, not with {target}: the package is not what its name says. \
-                     End the nodes of this host, put the software of {target} in its place by hand, and retry"
+                "`{alias}` answers with {version}, not with {target}: the package is not what its \
+                 name says. End the nodes of this host, put the software of {target} in its place \
+                 by hand, and retry"
             );
             return Err(StepError::new(Code::VersionNotReached, message));
         }
@@ -198,6 +211,7 @@ async fn check_node(
             }
         }
     }
+
     match &probe.ready {
         Observed::Known(true) => {}
         Observed::Known(false) => return Ok(Some("it is not ready yet".to_owned())),
@@ -214,9 +228,9 @@ async fn check_node(
     Ok(None)
 }
 
-/// Whether a responding data or compute node has not run its startup script yet: then its start marker is not in its
-/// log. Not every version may write one, so the wait is short unless the log shows that a script runs, and never lasts
-/// until the step's deadline.
+/// Whether a responding data or compute node has not run its startup script yet: then its start
+/// marker is not in its log. Not every version may write one, so the wait is short unless the log
+/// shows that a script runs, and never lasts until the step's deadline.
 async fn is_loading(
     host: &HostSteps,
     ctx: &Context,
@@ -228,6 +242,7 @@ async fn is_loading(
     if !is_loading || ctx.remaining() < TELLS_MEMORY * 2 {
         return Ok(false);
     }
+
     let alias = &node.spec.alias;
     if ctx.with_deadline(host.nodes(ctx).is_running_script(node, &log_marks(ctx)?)).await? {
         waiting_since.remove(alias);
@@ -237,8 +252,8 @@ async fn is_loading(
     Ok(ctx.now().duration_since(since) < STARTUP_SCRIPT_WAIT)
 }
 
-/// S13: every memory-only object is back, or its loss was accepted by name, or by a retry after it was reported.
-/// Returns a summary of what stays missing.
+/// S13: every memory-only object is back, or its loss was accepted by name, or by a retry after it
+/// was reported. Returns a summary of what stays missing.
 async fn ensure_nothing_lost(host: &HostSteps, ctx: &Context) -> Result<String, StepError> {
     let expected = expected_objects(ctx)?;
     if expected.is_empty() && ctx.host_plan().memory.iter().all(MemoryObject::is_batch_job) {
@@ -261,7 +276,8 @@ async fn ensure_nothing_lost(host: &HostSteps, ctx: &Context) -> Result<String, 
     Ok(format!("stayed missing from memory: {names}"))
 }
 
-/// Waits until the objects are back, or their time is up. Returns the last list, and whether a script still runs.
+/// Waits until the objects are back, or their time is up. Returns the last list, and whether a
+/// script still runs.
 async fn wait_for_objects(
     host: &HostSteps,
     ctx: &Context,
@@ -317,34 +333,38 @@ fn ensure_given_up(ctx: &Context, lost: &[String], script_runs: bool) -> Result<
     ctx.append_journal(&REPORTED_LOST, &lost.to_vec())?;
 
     let remedy = if script_runs {
-        "A startup script still runs: wait for its end, then retry. What is still missing then is given up"
+        "A startup script still runs: wait for its end, then retry. What is still missing then is \
+         given up"
     } else {
         "Create them again, then retry. A retry gives up what is still missing, on this host only"
     };
     let count = pluralize(lost.len(), "object");
     let names = describe_objects(lost);
-    let message =
-        format!("{count} did not come back after the restart: {names}. {way}", way = remedy);
+    let message = format!("{count} did not come back after the restart: {names}. {remedy}");
     Err(StepError::new(Code::MemoryLoss, message))
 }
 
-/// Whether a startup script still runs. Some take half an hour, and until they finish a node has no scheduled jobs.
+/// Whether a startup script still runs. Some take half an hour, and until they finish a node has no
+/// scheduled jobs.
 async fn is_script_running(
     host: &HostSteps,
     ctx: &Context,
     progress: &mut StartProgress,
 ) -> Result<bool, StepError> {
-    let (marks, mut busy) = (log_marks(ctx)?, Vec::new());
+    let marks = log_marks(ctx)?;
+    let mut busy_nodes = Vec::new();
     for node in host.local_nodes(ctx, is_worker_role).await? {
         if ctx.with_deadline(host.nodes(ctx).is_running_script(&node, &marks)).await? {
-            busy.push(node);
+            busy_nodes.push(node);
         }
     }
-    progress.report_if_due(ctx, busy.iter().map(|node| (node, "its startup script still runs")));
-    Ok(!busy.is_empty())
+    progress
+        .report_if_due(ctx, busy_nodes.iter().map(|node| (node, "its startup script still runs")));
+    Ok(!busy_nodes.is_empty())
 }
 
-/// Returns `missing`, unless an operator vouches for the fact. Vouching never counts for a node that does not respond.
+/// Returns `missing`, unless an operator vouches for the fact. Vouching never counts for a node
+/// that does not respond.
 fn unless_vouched(
     ctx: &Context,
     probe: &NodeSelfReport,

@@ -1,9 +1,9 @@
 //! The steps of a host's sequence: what the runner asks of a step, and what it gives to it.
 //!
-//! The runner ([`crate::host_sequence`]) decides nothing itself: the pure core (`grayfin_agent_core`) says
-//! which step comes next, the runner writes the intent to the ledger and calls an [`Executor`].
-//! The real executor is [`HostSteps`]; each row of the step table is a `HostStep` in a module here. The
-//! runner's tests use scripted executors.
+//! The runner ([`crate::host_sequence`]) decides nothing itself: the pure core
+//! (`grayfin_agent_core`) says which step comes next, the runner writes the intent to the ledger
+//! and calls an [`Executor`]. The real executor is [`HostSteps`]; each row of the step table is a
+//! `HostStep` in a module here. The runner's tests use scripted executors.
 //!
 //! # How one step is run
 //! ```text
@@ -23,23 +23,24 @@
 //!    [`Context::append_journal`] for the course of one step (each rename, each process to stop). A
 //!    step's journal is empty again after its undo has finished; captured values stay.
 //! 3. **Down actions** (the DolphinDB agent, data nodes as one, each controller): `let permit =
-//!    ctx.ask_permit(&nodes).await?`, then S4 by direct probes, then `ctx.going_down(…)?` (durable: from
-//!    here on the host counts as disturbed), then act at once, with no other entry in between.
+//!    ctx.request_permit(&nodes).await?`, then S4 by direct probes, then `ctx.record_going_down(…)?` (durable:
+//!    from here on the host counts as disturbed), then act at once, with no other entry in between.
 //! 4. **Stop when told.** Call [`Context::check_cancelled`] between any two effects and wait with
-//!    [`Context::with_deadline`]; both end with an error when the deadline has passed or an operator aborted.
-//!    A step may block its thread for a look or a small write; a task that it spawns needs `allow_blocking` for that.
-//!    Longer work goes through [`Context::run_blocking`]. A thread that hangs is left behind, so files are changed only
-//!    through the step's own disk, and anything else within [`Context::begin_change`] (see [`crate::io_tracker`]).
+//!    [`Context::with_deadline`]; both end with an error when the deadline has passed or an
+//!    operator aborted. A step may block its thread for a look or a small write; a task that it
+//!    spawns needs `allow_blocking` for that. Longer work goes through [`Context::run_blocking`]. A
+//!    thread that hangs is left behind, so files are changed only through the step's own disk, and
+//!    anything else within [`Context::begin_change`] (see [`crate::io_tracker`]).
 //! 5. **`verify` believes nothing that `execute` returned**; it looks again.
-//! 6. **`undo` is called for a step that began**, also if it did nothing yet, also twice. It ends with
-//!    proof that the step's effects are gone. `undo` of `Stop` starts what `Stop` and `Quiesce`
-//!    stopped apart from data and compute nodes; `undo` of `Quiesce` starts all and releases what
-//!    was kept from restarting; it is done when every node of the host answers with the old version.
+//! 6. **`undo` is called for a step that began**, also if it did nothing yet, also twice. It ends
+//!    with proof that the step's effects are gone. `undo` of `Stop` starts what `Stop` and
+//!    `Quiesce` stopped apart from data and compute nodes; `undo` of `Quiesce` starts all and
+//!    releases what was kept from restarting; it is done when every node of the host answers with
+//!    the old version.
 //! 7. `Start` is called after the first-start intent is durable. From there on nothing is undone;
-//!    `Start` and `Join` are repeated, at most `start_attempts` times (S12). If `Start` has failed for good, its `undo`
-//!    proves that it changed nothing, and holds the executable, or fails: then there is no rollback.
-
-#![expect(clippy::uninlined_format_args, reason = "a released placeholder is a key of `facts`")]
+//!    `Start` and `Join` are repeated, at most `start_attempts` times (S12). If `Start` has failed
+//!    for good, its `undo` proves that it changed nothing, and holds the executable, or fails: then
+//!    there is no rollback.
 
 mod backup;
 mod guard;
@@ -101,9 +102,9 @@ pub trait Executor: Send + Sync + 'static {
         Arc::default()
     }
 
-    /// Kills the scripts that an earlier run of this host agent may have left running for this installation.
-    /// DolphinDB's own processes are never touched. Called before each precheck, before each undo, and before an
-    /// operator's readmission is accepted (S8).
+    /// Kills the scripts that an earlier run of this host agent may have left running for this
+    /// installation. DolphinDB's own processes are never touched. Called before each precheck,
+    /// before each undo, and before an operator's readmission is accepted (S8).
     fn settle(
         &self,
         state_dir: &Path,
@@ -127,19 +128,21 @@ pub trait Executor: Send + Sync + 'static {
         ctx: &Context,
     ) -> impl Future<Output = Result<StepSummary, StepError>> + Send;
 
-    /// Undoes what `step` did. Called in [`Step::rollback_order`], only before the first-start intent, or after `undo`
-    /// of `Start` has proven that the start changed nothing.
+    /// Undoes what `step` did. Called in [`Step::rollback_order`], only before the first-start
+    /// intent, or after `undo` of `Start` has proven that the start changed nothing.
     fn undo(
         &self,
         step: Step,
         ctx: &Context,
     ) -> impl Future<Output = Result<StepSummary, StepError>> + Send;
 
-    /// Prepares a failed host for the close of its lock, or refuses that. It starts nothing, and may be repeated.
+    /// Prepares a failed host for the close of its lock, or refuses that. It starts nothing, and
+    /// may be repeated.
     fn release(&self, ctx: &Context) -> impl Future<Output = Result<(), StepError>> + Send;
 
     /// Cleans up after the lock was closed, or after a rollout's staging is not needed any more:
-    /// retention of backups, unpacked packages. The summary names each removed backup. Failures are only logged.
+    /// retention of backups, unpacked packages. The summary names each removed backup. Failures are
+    /// only logged.
     fn clean_up(
         &self,
         ctx: &Context,
@@ -153,8 +156,8 @@ impl Executor for HostSteps {
 
     async fn settle(&self, state_dir: &Path, installation: &Installation) -> Result<(), StepError> {
         let scope = Scope::new(state_dir, installation.cluster.as_str());
-        let swept = Helper::new(self.launcher.clone(), scope).sweep("an earlier helper").await;
-        swept.map(drop).map_err(|e| process_error(&e, "end what earlier helpers left"))
+        let result = Helper::new(self.launcher.clone(), scope).sweep("an earlier helper").await;
+        result.map(drop).map_err(|e| process_error(&e, "end what earlier helpers left"))
     }
 
     async fn precheck(&self, step: Step, ctx: &Context) -> Precheck {
@@ -166,12 +169,12 @@ impl Executor for HostSteps {
 
     async fn execute(&self, step: Step, ctx: &Context) -> Result<StepSummary, StepError> {
         let host = self.for_call(ctx);
-        let done = if ctx.plan().kind().is_turn() {
+        let result = if ctx.plan().kind().is_turn() {
             turn::execute_step(&host, step, ctx).await
         } else {
             dispatch!(step, execute(&host, ctx))
         };
-        done.map_err(|error| add_accepted_down_hint(ctx, error))
+        result.map_err(|error| add_accepted_down_hint(ctx, error))
     }
 
     async fn verify(&self, step: Step, ctx: &Context) -> Result<StepSummary, StepError> {

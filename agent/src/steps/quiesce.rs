@@ -1,5 +1,5 @@
-//! Step `quiesce`: captures how everything runs, inhibits automatic restarts, and stops the DolphinDB agent and the
-//! nodes that it starts.
+//! Step `quiesce`: captures how everything runs, inhibits automatic restarts, and stops the
+//! DolphinDB agent and the nodes that it starts.
 
 use std::time::Duration;
 
@@ -57,10 +57,10 @@ pub(super) struct QuiesceStep;
 impl HostStep for QuiesceStep {
     async fn precheck(host: &HostSteps, ctx: &Context) -> Result<Precheck, StepError> {
         let local_nodes = host.local_nodes(ctx, is_stopped_in_quiesce).await?;
-        let prepared =
+        let is_captured =
             ctx.captured(&LAUNCH_SPECS)?.is_some() && ctx.captured(&BACKUP_SOURCES)?.is_some();
-        let prepared = prepared && is_out_of_service(ctx)?;
-        if prepared
+        let is_prepared = is_captured && is_out_of_service(ctx)?;
+        if is_prepared
             && local_nodes.iter().all(|node| node.process.is_none())
             && are_units_masked(ctx).await?
         {
@@ -69,39 +69,46 @@ impl HostStep for QuiesceStep {
         Ok(Precheck::Ready)
     }
 
-    /// The vendor stops data nodes before their DolphinDB agent. They are signalled in that order, and exit together, if
-    /// no controller restarts them. Otherwise the agent is stopped first, unless that would kill them too.
+    /// The vendor stops data nodes before their DolphinDB agent. They are signalled in that order,
+    /// and exit together, if no controller restarts them. Otherwise the agent is stopped first,
+    /// unless that would kill them too.
     async fn execute(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
         if ctx.captured(&DOWN)?.is_none() {
-            // A node may have exited since the guard's probe: the host agent may have been down meanwhile.
+            // A node may have exited since the guard's probe: the host agent may have been down
+            // meanwhile.
             ensure_all_running(host, ctx).await?;
         }
+
         let mut summaries = vec![precopy(host, ctx).await?];
         capture_all(host, ctx).await?;
         let out_of_service = take_out_of_service(host, ctx).await?;
         // Queries first: a batch job that begins meanwhile is still awaited.
-        let queries = wait_for_queries(host, ctx).await?;
-        let closed = close_connections(host, ctx).await?;
-        let jobs = wait_for_jobs(host, ctx).await?;
+        let queries_summary = wait_for_queries(host, ctx).await?;
+        let drain_summary = close_connections(host, ctx).await?;
+        let jobs_summary = wait_for_jobs(host, ctx).await?;
+
         capture_dependent_units(ctx).await?;
         mask_units(ctx).await?;
         fail_point("step.quiesce.kept_down");
+
         let running = host.running_nodes(ctx, is_stopped_in_quiesce).await?;
         let (workers, agents): (Vec<_>, Vec<_>) =
             running.into_iter().partition(|node| is_worker_role(node.spec.role));
         if workers.is_empty() && agents.is_empty() {
-            return Ok(join_summaries([NOTHING_RUNS.to_owned(), out_of_service, closed]));
+            return Ok(join_summaries([NOTHING_RUNS.to_owned(), out_of_service, drain_summary]));
         }
+
         let specs: Vec<NodeSpec> = workers.iter().map(|node| node.spec.clone()).collect();
-        let flushed = ctx.with_deadline(host.nodes(ctx).flush(ctx, &specs)).await??;
+        let flush_summary = ctx.with_deadline(host.nodes(ctx).flush(ctx, &specs)).await??;
         summaries.extend([
             out_of_service,
-            queries,
-            closed,
-            jobs,
-            flushed.0,
+            queries_summary,
+            drain_summary,
+            jobs_summary,
+            flush_summary.0,
             describe_cut_off(host, ctx).await?,
         ]);
+
         if let Err(why) = check_workers_survive(ctx, &agents, &workers).await? {
             summaries.push(format!("the data nodes went before the DolphinDB agent: {why}"));
             summaries.push(stop_nodes(host, ctx, &workers).await?);
@@ -114,6 +121,7 @@ impl HostStep for QuiesceStep {
             fail_point("step.quiesce.agent_down");
             summaries.push(take_down_with_follower(host, ctx, &workers, &[]).await?);
         }
+
         summaries.push(take_down_restarted(host, ctx).await?);
         summaries.push(describe_losses(ctx)?);
         Ok(join_summaries(summaries))
@@ -125,14 +133,12 @@ impl HostStep for QuiesceStep {
             local_nodes.iter().filter(|node| node.process.is_some()).map(|node| &node.spec.alias);
         let still_running = format_aliases(still_running);
         if !still_running.is_empty() {
-            return Err(StepError::new(
-                Code::StopFailed,
-                format!("{left} still run", left = still_running),
-            ));
+            return Err(StepError::new(Code::StopFailed, format!("{still_running} still run")));
         }
+
         if !are_units_masked(ctx).await? {
-            let message = "a systemd unit of this installation can be started again: find out who has unmasked it, \
-                and retry";
+            let message = "a systemd unit of this installation can be started again: find out who \
+                           has unmasked it, and retry";
             return Err(StepError::new(Code::StopFailed, message));
         }
         let nodes = format_aliases(local_nodes.iter().map(|node| &node.spec.alias));
@@ -146,8 +152,9 @@ impl HostStep for QuiesceStep {
         remove_precopy(host, ctx).await;
         let scopes = move_into_scopes(host, ctx).await;
         let summary = join_summaries([summary.0, scopes, start_dependent_units(ctx).await?]);
-        let down = format_aliases(&skipped_by_undo(ctx)?);
-        if down.is_empty() {
+
+        let down_nodes = format_aliases(&skipped_by_undo(ctx)?);
+        if down_nodes.is_empty() {
             return return_to_service(host, ctx, summary).await;
         }
         if let Some(version) = &ctx.host_plan().from {
@@ -155,7 +162,7 @@ impl HostStep for QuiesceStep {
         }
         Ok(join_summaries([
             summary.0,
-            format!("down as before, so the host is not put into service: {down}"),
+            format!("down as before, so the host is not put into service: {down_nodes}"),
         ]))
     }
 }
@@ -168,8 +175,8 @@ async fn is_auto_restart_off(host: &HostSteps, ctx: &Context) -> Result<bool, St
     ctx.with_deadline(host.nodes(ctx).is_auto_restart_off(&controllers)).await
 }
 
-/// Stops nodes that were restarted: a site's watchdog checks every minute, and data nodes may take longer than that to
-/// exit.
+/// Stops nodes that were restarted: a site's watchdog checks every minute, and data nodes may take
+/// longer than that to exit.
 async fn take_down_restarted(host: &HostSteps, ctx: &Context) -> Result<String, StepError> {
     let mut summaries = Vec::new();
     for _ in 0..ROUNDS_MAX {
@@ -181,15 +188,17 @@ async fn take_down_restarted(host: &HostSteps, ctx: &Context) -> Result<String, 
         if restarted.is_empty() {
             break;
         }
+
         let names = format_aliases(restarted.iter().map(|node| &node.spec.alias));
         let summary = take_agents_down(host, ctx, &restarted).await?;
-        summaries.push(format!("somebody had started {names} again; {ended}", ended = summary));
+        summaries.push(format!("somebody had started {names} again; {summary}"));
     }
     Ok(join_summaries(summaries).0)
 }
 
-/// Stops data and compute nodes, `agents` with them and, while they exit, a follower controller: they do not need it, and
-/// the host is back sooner. It gets its own permit and guard. If it may not stop yet, it is left to step `stop`, which asks again.
+/// Stops data and compute nodes, `agents` with them and, while they exit, a follower controller:
+/// they do not need it, and the host is back sooner. It gets its own permit and guard. If it may
+/// not stop yet, it is left to step `stop`, which asks again.
 async fn take_down_with_follower(
     host: &HostSteps,
     ctx: &Context,
@@ -203,9 +212,11 @@ async fn take_down_with_follower(
     if ctx.captured(&DOWN)?.is_none() {
         ensure_restartable(host, ctx).await?;
     }
+
     let nodes = [workers, agents].concat();
     record_stop_intent(host, ctx, &nodes).await?;
     signal_to_stop(ctx, &nodes)?;
+
     let mut workers_exit = Box::pin(async {
         let (workers_summary, agents_summary) =
             tokio::join!(wait_for_exit(ctx, workers), wait_for_agents(ctx, agents));
@@ -218,6 +229,7 @@ async fn take_down_with_follower(
         follower = find_follower => follower,
     };
     let Some((permit, follower)) = follower else { return workers_exit.await };
+
     // Both are awaited, even if one of them fails.
     let (workers_summary, follower_summary) =
         tokio::join!(workers_exit, stop_follower(ctx, permit, follower));
@@ -260,8 +272,8 @@ async fn stop_follower(
     Ok(summary)
 }
 
-/// Checks that data and compute nodes keep running when their DolphinDB agent exits. The inner error says why that is
-/// not certain.
+/// Checks that data and compute nodes keep running when their DolphinDB agent exits. The inner
+/// error says why that is not certain.
 async fn check_workers_survive(
     ctx: &Context,
     agents: &[LocalNode],
@@ -270,6 +282,7 @@ async fn check_workers_survive(
     let launches = launch_specs(ctx)?;
     let worker_processes: Vec<ProcessIdentity> =
         workers.iter().filter_map(|node| node.process.clone()).collect();
+
     for agent in agents {
         let Some(process) = &agent.process else { continue };
         let agent_launch = launches.iter().find(|launch| launch.spec.alias == agent.spec.alias);
@@ -288,8 +301,8 @@ async fn check_workers_survive(
     Ok(Ok(()))
 }
 
-/// Stops the DolphinDB agent, and its systemd unit: a unit that cannot be masked would restart it while its nodes are
-/// still flushing.
+/// Stops the DolphinDB agent, and its systemd unit: a unit that cannot be masked would restart it
+/// while its nodes are still flushing.
 async fn take_agents_down(
     host: &HostSteps,
     ctx: &Context,
@@ -330,15 +343,17 @@ async fn restart_nodes(host: &HostSteps, ctx: &Context) -> Result<StepSummary, S
     if is_untouched(host, ctx).await? {
         return Ok("nothing was stopped".into());
     }
+
     release_for_undo(host, ctx).await?;
-    // If `stop` was undone before, these run already. If it never began, they may be down for another
-    // reason.
+    // If `stop` was undone before, these run already. If it never began, they may be down for
+    // another reason.
     start_controlling_nodes(host, ctx).await?;
     start_worker_nodes(host, ctx).await?;
     if wait_for_signalled(host, ctx, |_| true, UndoWait::All).await? {
         start_controlling_nodes(host, ctx).await?;
         start_worker_nodes(host, ctx).await?;
     }
+
     let summary = wait_for_old_version(host, ctx).await?;
     ensure_same_accounts(host, ctx).await?;
     Ok(summary)
@@ -365,7 +380,8 @@ async fn capture_all(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
 /// Waits for nodes that are still loading: the machine may have rebooted since the guard's probe.
 async fn wait_until_ready(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
     let timeout = Duration::from_millis(ctx.plan().policy.start_timeout_ms);
-    let (started_at, mut poller) = (ctx.now(), Poller::default());
+    let started_at = ctx.now();
+    let mut poller = Poller::default();
     loop {
         let mut loading = Vec::new();
         let running = host.running_nodes(ctx, is_worker_role).await?.into_iter();
@@ -381,6 +397,7 @@ async fn wait_until_ready(host: &HostSteps, ctx: &Context) -> Result<(), StepErr
                 Observed::Unknown(why) => loading.push(format!("`{}`: {why}", node.spec.alias)),
             }
         }
+
         if loading.is_empty() {
             return Ok(());
         }
@@ -408,6 +425,7 @@ async fn mask_units(ctx: &Context) -> Result<(), StepError> {
         }
         ctx.capture(&UNITS, &states)?;
     }
+
     for original in captured_units(ctx)? {
         ctx.with_deadline(systemctl.mask(&original)).await?.map_err(to_step_error)?;
     }

@@ -1,5 +1,5 @@
-//! Step `stage`: verifies and unpacks the package on the host, and checks that there is disk space for all later steps,
-//! before anything is disturbed (S5). A restart needs only the disk space.
+//! Step `stage`: verifies and unpacks the package on the host, and checks that there is disk space
+//! for all later steps, before anything is disturbed (S5). A restart needs only the disk space.
 
 use std::{
     fs::File,
@@ -40,11 +40,12 @@ use crate::{
     },
 };
 
-/// Disk space for the ledger and the small files of a sequence. A sequence writes some hundred lines of a kilobyte;
-/// this is a thousand times that.
+/// Disk space for the ledger and the small files of a sequence. A sequence writes some hundred
+/// lines of a kilobyte; this is a thousand times that.
 const LEDGER_BYTES: u64 = 16 << 20;
 
-/// How long `verify` may reuse the precheck's result. Only one ledger entry is written between the two.
+/// How long `verify` may reuse the precheck's result. Only one ledger entry is written between the
+/// two.
 const VERIFICATION_TTL: Duration = Duration::from_secs(5);
 
 /// The step `stage`. Verifies and unpacks the package, and checks disk space.
@@ -55,23 +56,26 @@ impl HostStep for StageStep {
         if ctx.plan().kind().is_restart() {
             return Ok(Precheck::AlreadyDone);
         }
+
         let this = host.clone();
-        let staged = ctx
+        let is_staged = ctx
             .run_blocking(move |ctx| {
                 let Some(staged) = this.open_staged(ctx)? else { return Ok(false) };
-                let Ok(compared) = staged.verify(&*this.disk, &cancellable_control(ctx)) else {
+                let Ok(comparison) = staged.verify(&*this.disk, &cancellable_control(ctx)) else {
                     return Ok(false);
                 };
-                // An earlier run of the host agent may have staged it and exited before the rename was durable.
+
+                // An earlier run of the host agent may have staged it and exited before the rename
+                // was durable.
                 let dir = stage_dir(ctx);
                 sync_rename(&*this.disk, &dir, &dir)
                     .map_err(|e| file_error(ctx, Code::PackageCorrupt, &e))?;
-                cache_verification(&this, ctx, compared.files);
+                cache_verification(&this, ctx, comparison.files);
                 Ok(true)
             })
             .await?;
         // Disk space is checked next, in `verify`.
-        Ok(if staged { Precheck::AlreadyDone } else { Precheck::Ready })
+        Ok(if is_staged { Precheck::AlreadyDone } else { Precheck::Ready })
     }
 
     async fn execute(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
@@ -86,6 +90,7 @@ impl HostStep for StageStep {
                 Ok((package, unpacked_bytes))
             })
             .await?;
+
         check_disk_space(host, ctx, Some(unpacked_bytes)).await?;
         let this = host.clone();
         ctx.run_blocking(move |ctx| unpack_package(&this, ctx, &file, unpacked_bytes)).await?;
@@ -96,7 +101,9 @@ impl HostStep for StageStep {
         if ctx.plan().kind().is_restart() {
             return Ok(check_disk_space(host, ctx, None).await?.into());
         }
-        let (this, site_paths) = (host.clone(), find_site_paths(host, ctx).await?);
+
+        let this = host.clone();
+        let site_paths = find_site_paths(host, ctx).await?;
         let (summary, unloadable) = ctx
             .run_blocking(move |ctx| {
                 let Some(mut staged) = this.open_staged(ctx)? else {
@@ -107,20 +114,22 @@ impl HostStep for StageStep {
                     Some(files) => files,
                     None => {
                         let control = reporting_control(ctx, ctx.plan().package.bytes);
-                        let compared = staged.verify(&*this.disk, &control);
-                        compared.map_err(|e| package_error(ctx, &e))?.files
+                        let comparison = staged.verify(&*this.disk, &control);
+                        comparison.map_err(|e| package_error(ctx, &e))?.files
                     }
                 };
+
                 ensure_loadable(ctx, &staged)?;
                 ensure_replaceable(ctx.installation())?;
                 let outdated_plugins = staged.skip_outdated_plugins(&ctx.installation().server_dir);
                 let skipped_site_paths = staged.skip(&site_paths);
                 ensure_init_script_unedited(ctx)?;
-                let kept = ensure_edits_named(ctx, &site_paths)?;
-                staged.skip(&kept);
-                let untouched = [site_paths, kept].concat();
+                let kept_files = ensure_edits_named(ctx, &site_paths)?;
+                staged.skip(&kept_files);
+                let untouched_paths = [site_paths, kept_files].concat();
+
                 let mut change = match ctx.mode() {
-                    UpgradeMode::Native => dry_run_native(&this, ctx, &staged, &untouched)?,
+                    UpgradeMode::Native => dry_run_native(&this, ctx, &staged, &untouched_paths)?,
                     UpgradeMode::Script => dry_run_script(ctx)?,
                 };
                 for plugin in &outdated_plugins {
@@ -135,26 +144,31 @@ impl HostStep for StageStep {
                     let names = names.join(", ");
                     change.push_str(&format!("; skipped, since they are this host's own: {names}"));
                 }
+
                 Ok((
                     format!("{files} files verified; {change}"),
                     crate::packages::unloadable_plugins(&staged),
                 ))
             })
             .await?;
+
         crate::steps::support::plugins::ensure_unused(host, ctx, &unloadable).await?;
         let disk_space = check_disk_space(host, ctx, None).await?;
         snapshot_settings(host, ctx).await?;
-        Ok(format!("{seen}; {need}", seen = summary, need = disk_space).into())
+        Ok(format!("{summary}; {disk_space}").into())
     }
 }
 
 fn cache_verification(host: &HostSteps, ctx: &Context, files: u64) {
-    let (dir, token, at) = (stage_dir(ctx), ctx.token(), ctx.now());
+    let dir = stage_dir(ctx);
+    let token = ctx.token();
+    let at = ctx.now();
     let mut cache = host.proven.lock();
     *cache = Some(VerifiedStage { place: dir, token, files, at });
 }
 
-/// Takes the number of files that the precheck of this same sequence has just verified. It can be taken only once.
+/// Takes the number of files that the precheck of this same sequence has just verified. It can be
+/// taken only once.
 fn take_cached_verification(host: &HostSteps, ctx: &Context) -> Option<u64> {
     let mut cache = host.proven.lock();
     let cached = cache.take()?;
@@ -163,8 +177,8 @@ fn take_cached_verification(host: &HostSteps, ctx: &Context) -> Option<u64> {
     (is_same_stage && is_fresh).then_some(cached.files)
 }
 
-/// Fails if a volume is too small for what is still to come. `unpacked_bytes` is none once the package
-/// is unpacked.
+/// Fails if a volume is too small for what is still to come. `unpacked_bytes` is none once the
+/// package is unpacked.
 async fn check_disk_space(
     host: &HostSteps,
     ctx: &Context,
@@ -177,6 +191,7 @@ async fn check_disk_space(
         let installation = ctx.installation();
         // A host that an earlier attempt left down may already have a backup, which is reused.
         let backup = if has_backup(&this, ctx)? { None } else { Some(backup_bytes(&parts)?) };
+
         let mut requirements =
             vec![space_requirement(&ctx.input().state_dir, "ledger", LEDGER_BYTES)];
         requirements.extend(
@@ -196,6 +211,7 @@ async fn check_disk_space(
             let bytes = package_bytes.saturating_add(tree_bytes.saturating_mul(2));
             requirements.push(space_requirement(&installation.server_dir, "upgrade script", bytes));
         }
+
         ensure_space(&this, ctx, &requirements)?;
         Ok(backup.map_or_else(
             || "the backup is there".to_owned(),
@@ -212,7 +228,8 @@ pub(super) async fn clean_up(host: &HostSteps, ctx: &Context) -> Result<StepSumm
         let installation = ctx.installation();
         let disk = &*this.disk;
         let to_step_error = |e: files::Error| file_error(ctx, Code::UndoFailed, &e);
-        let (server_dir, cluster) = (&installation.server_dir, installation.cluster.as_str());
+        let server_dir = &installation.server_dir;
+        let cluster = installation.cluster.as_str();
         let dirs = [server_dir.parent(), Some(server_dir), Some(&ctx.input().state_dir)];
         for dir in dirs.into_iter().flatten() {
             for name in dir_entry_names(dir) {
@@ -223,6 +240,7 @@ pub(super) async fn clean_up(host: &HostSteps, ctx: &Context) -> Result<StepSumm
                 }
             }
         }
+
         let removed = if ctx.token().0 == 0 { Vec::new() } else { prune_backups(&this, ctx)? };
         Ok(join_summaries(removed.iter().map(|name| format!("removed the old backup `{name}`"))))
     })
@@ -230,11 +248,13 @@ pub(super) async fn clean_up(host: &HostSteps, ctx: &Context) -> Result<StepSumm
 }
 
 fn prune_backups(host: &HostSteps, ctx: &Context) -> Result<Vec<String>, StepError> {
-    let (installation, plan) = (ctx.installation(), ctx.plan());
+    let installation = ctx.installation();
+    let plan = ctx.plan();
     ensure_volume_responsive(ctx)?;
     if !installation.backup_dir.is_directory() {
         return Ok(Vec::new());
     }
+
     let retention = Retention {
         keep: plan.policy.backups_kept,
         running: &plan.target,
@@ -250,28 +270,31 @@ fn prune_backups(host: &HostSteps, ctx: &Context) -> Result<Vec<String>, StepErr
         .map_err(|e| backup_error(ctx, &e))
 }
 
-/// S14: fails if a library of the new version is damaged, or this system is too old for it. After its first start it would be too late to find out.
+/// S14: fails if a library of the new version is damaged, or this system is too old for it. After
+/// its first start it would be too late to find out.
 fn ensure_loadable(ctx: &Context, staged: &StagedPackage) -> Result<(), StepError> {
     if let Some(why) = crate::packages::unloadable_library(staged, &ctx.installation().server_dir) {
         let message =
             format!("{why}: the new version would not start. Use the vendor's zip as it came");
         return Err(StepError::new(Code::PackageCorrupt, message));
     }
-    let (plan, input) = (ctx.plan(), ctx.input());
+
+    let plan = ctx.plan();
+    let input = ctx.input();
     let is_accepted = plan.accepts_finding(&input.host, Code::MayNotRestart, C_LIBRARY);
     let Some(why) = crate::packages::libc_incompatibility(staged).filter(|_| !is_accepted) else {
         return Ok(());
     };
-    let accept = plan.accept_finding_commands(&input.rollout, grayfin_proto::clock::wall_ms());
+    let commands = plan.accept_finding_commands(&input.rollout, grayfin_proto::clock::wall_ms());
     let message = format!(
-        "{why}: the new version would not start here. Update the system, or ask the vendor for a package that runs \
-         on it. To continue all the same: {accept}"
+        "{why}: the new version would not start here. Update the system, or ask the vendor for a \
+         package that runs on it. To continue all the same: {commands}"
     );
     Err(StepError::new(Code::MayNotRestart, message))
 }
 
-/// The disk space that a backup of these parts needs. A part that cannot be measured cannot be copied either, so this
-/// fails while the nodes are still up.
+/// The disk space that a backup of these parts needs. A part that cannot be measured cannot be
+/// copied either, so this fails while the nodes are still up.
 fn backup_bytes(parts: &[BackupSource]) -> Result<u64, StepError> {
     let parts = measure_sizes(parts);
     let unknown = parts.iter().find_map(|part| Some((&part.path, part.bytes.why_unknown()?)));
@@ -282,31 +305,35 @@ fn backup_bytes(parts: &[BackupSource]) -> Result<u64, StepError> {
     Err(StepError::new(Code::BackupIncomplete, message))
 }
 
-/// S5: fails if the executable cannot be moved away. With the nodes down it would be too late to find out.
+/// S5: fails if the executable cannot be moved away. With the nodes down it would be too late to
+/// find out.
 fn ensure_replaceable(installation: &Installation) -> Result<(), StepError> {
     let server_dir = &installation.server_dir;
     let fs_stats = rustix::fs::statvfs(server_dir);
-    let refused = |message: String| Err(StepError::new(Code::UpgradeFailed, message));
+    let refuse = |message: String| Err(StepError::new(Code::UpgradeFailed, message));
     if fs_stats.is_ok_and(|stats| stats.f_flag.contains(StatVfsMountFlags::RDONLY)) {
-        return refused(format!(
+        return refuse(format!(
             "{} is mounted read-only: mount it for writing",
             display_path(server_dir)
         ));
     }
+
     let is_immutable = |flags: IFlags| flags.contains(IFlags::IMMUTABLE);
     let is_locked = |path: &PathBuf| {
         let open_dir =
             || rustix::fs::open(path, OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty());
-        // The database's account may have linked the executable's name to a device, for which an ioctl means something else.
-        let opened =
+        // The database's account may have linked the executable's name to a device, for which an
+        // ioctl means something else.
+        let handle =
             if path == server_dir { open_dir().ok().map(File::from) } else { open_file(path).ok() };
-        let file_or_dir = opened.filter(|it| {
-            it.metadata().is_ok_and(|metadata| metadata.is_file() || metadata.is_dir())
+        let file_or_dir = handle.filter(|file| {
+            file.metadata().is_ok_and(|metadata| metadata.is_file() || metadata.is_dir())
         });
         file_or_dir.is_some_and(|it| ioctl_getflags(it).is_ok_and(is_immutable))
     };
+
     match [server_dir.clone(), installation.executable_path()].iter().find(|path| is_locked(path)) {
-        Some(path) => refused(format!(
+        Some(path) => refuse(format!(
             "nobody may change {} (`lsattr` shows an `i`): allow it with `chattr -R -i {}`",
             display_path(path),
             server_dir.display()

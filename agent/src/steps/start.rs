@@ -37,8 +37,8 @@ pub(super) struct StartStep;
 impl HostStep for StartStep {
     async fn precheck(host: &HostSteps, ctx: &Context) -> Result<Precheck, StepError> {
         let nodes = host.local_nodes(ctx, |_| true).await?;
-        let all_run = nodes.iter().all(|node| runs_installed_executable(ctx, node));
-        if all_run && installation_interlock(ctx).state() == InterlockState::Off {
+        let all_running = nodes.iter().all(|node| runs_installed_executable(ctx, node));
+        if all_running && installation_interlock(ctx).state() == InterlockState::Off {
             return Ok(Precheck::AlreadyDone);
         }
         Ok(Precheck::Ready)
@@ -48,6 +48,7 @@ impl HostStep for StartStep {
         if let Some(earlier_failure) = recorded_start_failure(ctx) {
             return Err(earlier_failure);
         }
+
         let mut result = start_all(host, ctx).await;
         if result.is_err()
             && let Err(cause) = ensure_same_accounts(host, ctx).await
@@ -55,6 +56,7 @@ impl HostStep for StartStep {
         {
             result = Err(cause);
         }
+
         if let Err(error) = &result {
             record_start_failure(ctx, error);
             // The nodes that did start may run for days, until somebody has repaired the others.
@@ -70,12 +72,15 @@ impl HostStep for StartStep {
         if !down.is_empty() {
             let names = format_aliases(down.iter().map(|node| &node.spec.alias));
             let executable = display_path(&installation_interlock(ctx).open);
-            let mut message = format!("did not start from {open}: {names}", open = executable);
+            let mut message = format!("did not start from {executable}: {names}");
             let code = start_failure_code(down.iter().all(|node| node.process.is_some()));
             for node in down {
                 if let Some(process) = &node.process {
-                    let (pid, other) = (process.pid, &process.executable);
-                    message.push_str(&format!("; process {pid} runs `{other}`: end it, and retry"));
+                    let pid = process.pid;
+                    let other_executable = &process.executable;
+                    message.push_str(&format!(
+                        "; process {pid} runs `{other_executable}`: end it, and retry"
+                    ));
                 } else {
                     message.push_str(&log_excerpt(host, ctx, &node.spec).await);
                 }
@@ -85,8 +90,9 @@ impl HostStep for StartStep {
         Ok(format!("{} nodes run", nodes.len()).into())
     }
 
-    /// Proves that the start changed nothing, and leaves the interlock engaged. If that cannot be proven, the
-    /// executable is put back: rollback is impossible, and operators may want to start a node by hand.
+    /// Proves that the start changed nothing, and leaves the interlock engaged. If that cannot be
+    /// proven, the executable is put back: rollback is impossible, and operators may want to
+    /// start a node by hand.
     async fn undo(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
         ensure_undo_exists(ctx)?;
         let workers_may_have_started =
@@ -96,13 +102,15 @@ impl HostStep for StartStep {
             return Err(StepError::new(Code::UndoImpossible, message));
         }
         ensure_no_data_node_ran(host, ctx).await?;
+
         let this = host.clone();
         ctx.run_blocking(move |ctx| {
-            let verified =
+            let result =
                 engage_interlock(&this, ctx).and_then(|()| ensure_metadata_unchanged(&this, ctx));
-            let Err(mut error) = verified else {
+            let Err(mut error) = result else {
                 return Ok("the executable is held, and the metadata equal the backup".into());
             };
+
             let interlock = installation_interlock(ctx);
             if interlock.state() == InterlockState::On
                 && let Err(release_error) = interlock.turn_off(&*this.disk)
@@ -129,7 +137,8 @@ async fn start_all(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepE
     Ok("every node of this host was started".into())
 }
 
-/// Without the executable bit nodes would fail to start silently, because the start scripts run them in the background.
+/// Without the executable bit nodes would fail to start silently, because the start scripts run
+/// them in the background.
 fn ensure_executable(ctx: &Context) -> Result<(), StepError> {
     let path = installation_interlock(ctx).open;
     let mode = path.stat().map_or(0, |metadata| metadata.mode());
@@ -144,7 +153,8 @@ async fn mark_logs(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
     if ctx.captured(&LOG_MARKS)?.is_none() {
         let nodes = host.local_nodes(ctx, |_| true).await?;
         let marks = ctx.with_deadline(host.nodes(ctx).mark_logs(ctx, &nodes)).await?;
-        // An unreadable log must not keep a node down: a response from the node then has to suffice.
+        // An unreadable log must not keep a node down: a response from the node then has to
+        // suffice.
         let marks = marks.unwrap_or_else(|error| {
             tracing::warn!(%error, "the start marker is not looked for");
             Value::Null
@@ -171,8 +181,8 @@ fn record_start_failure(ctx: &Context, error: &StepError) {
     }
 }
 
-/// Returns why starting was abandoned, until an operator orders a retry. The step is repeated immediately, which helps
-/// if a node died later; here it would only add delay.
+/// Returns why starting was abandoned, until an operator orders a retry. The step is repeated
+/// immediately, which helps if a node died later; here it would only add delay.
 fn recorded_start_failure(ctx: &Context) -> Option<StepError> {
     let file = start_failure_file(ctx);
     if ctx.is_ordered() {
@@ -184,8 +194,8 @@ fn recorded_start_failure(ctx: &Context) -> Option<StepError> {
     Some(StepError::new(code, message))
 }
 
-/// Adds a hint that the host also waits for nodes that an operator accepted as down. Accepting them lets the upgrade
-/// begin, but not finish.
+/// Adds a hint that the host also waits for nodes that an operator accepted as down. Accepting them
+/// lets the upgrade begin, but not finish.
 pub(super) fn add_accepted_down_hint(ctx: &Context, mut error: StepError) -> StepError {
     let accepted = ctx.plan().down.as_deref().unwrap_or_default();
     let nodes = ctx.host_plan().nodes.iter().map(|node| &node.alias);
@@ -196,8 +206,8 @@ pub(super) fn add_accepted_down_hint(ctx: &Context, mut error: StepError) -> Ste
         && matches!(error.code, Code::StartFailed | Code::StartObstructed | Code::JoinFailed)
     {
         error.message.push_str(&format!(
-            "; this host is finished only when all its nodes run, also those that were accepted as down ({own}): \
-             repair what does not start, and retry", own = accepted_here
+            "; this host is finished only when all its nodes run, also those that were accepted \
+             as down ({accepted_here}): repair what does not start, and retry"
         ));
     }
     error

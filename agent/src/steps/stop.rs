@@ -36,8 +36,8 @@ pub(super) struct StopStep;
 
 impl HostStep for StopStep {
     async fn precheck(host: &HostSteps, ctx: &Context) -> Result<Precheck, StepError> {
-        // The running nodes must be known before anything more is stopped. If none runs, because `quiesce` stopped the
-        // controller too, the systemd units are still stopped.
+        // The running nodes must be known before anything more is stopped. If none runs, because
+        // `quiesce` stopped the controller too, the systemd units are still stopped.
         host.local_nodes(ctx, |_| true).await?;
         Ok(Precheck::Ready)
     }
@@ -52,10 +52,11 @@ impl HostStep for StopStep {
                 if count == 0 {
                     return Ok("no process of the installation runs".into());
                 }
-                let took = format_duration(millis(ctx.now().duration_since(started_at)));
+                let elapsed = format_duration(millis(ctx.now().duration_since(started_at)));
                 let noun = if count == 1 { "process" } else { "processes" };
-                return Ok(format!("{count} {what} ended after {took}", what = noun).into());
+                return Ok(format!("{count} {noun} ended after {elapsed}").into());
             }
+
             count += running.len();
             match &ctx.installation().stop {
                 StopMethod::Signal => stop_by_signal(host, ctx, &running).await?,
@@ -64,8 +65,9 @@ impl HostStep for StopStep {
             // A process that started before the interlock engaged is found in the next round.
             hold_executable(host, ctx).await?;
         }
-        let message = "processes of the installation keep coming back while they are stopped: find out \
-            what starts them";
+
+        let message = "processes of the installation keep coming back while they are stopped: \
+                       find out what starts them";
         Err(StepError::new(Code::ProcessAppeared, message))
     }
 
@@ -90,9 +92,10 @@ impl HostStep for StopStep {
     }
 }
 
-/// Stops controllers one at a time. A DolphinDB agent that runs again, or still (an older host agent stopped it in this
-/// step), is stopped with the first one. Data nodes that came back are stopped first, with their own permit and guard:
-/// the host agent may have been down since, and chunks may depend on them by now.
+/// Stops controllers one at a time. A DolphinDB agent that runs again, or still (an older host
+/// agent stopped it in this step), is stopped with the first one. Data nodes that came back are
+/// stopped first, with their own permit and guard: the host agent may have been down since, and
+/// chunks may depend on them by now.
 async fn stop_by_signal(
     host: &HostSteps,
     ctx: &Context,
@@ -102,6 +105,7 @@ async fn stop_by_signal(
         running.iter().filter(|node| is_selected(node.spec.role)).cloned().collect()
     };
     stop_nodes(host, ctx, &with_role(|role| !is_control_role(role))).await?;
+
     let mut first_batch = with_role(|role| role == NodeRole::DdbAgent);
     let mut controllers = with_role(|role| role == NodeRole::Controller).into_iter();
     first_batch.extend(controllers.next());
@@ -125,13 +129,15 @@ async fn stop_by_script(
         controllers.filter_map(|node| Some(node.process.as_ref()?.pid)).collect();
     check_scope(installation, script, owner.uid, &controller_pids)?;
     let program = site_program(installation, owner, script, &installation.work_dir);
+
     record_stop_intent(host, ctx, running).await?;
     fail_point("step.stop.going_down");
     let helper = host.helper(ctx);
     let result = ctx.with_deadline(helper.run(&program, "", SCRIPT_TIMEOUT)).await?;
     result.map_err(|e| process_error(&e, "run the stop script"))?;
-    // The script's exit code is meaningless (123 when there was nothing to do), so its targets are signalled again by
-    // identity, and waited for.
+
+    // The script's exit code is meaningless (123 when there was nothing to do), so its targets are
+    // signalled again by identity, and waited for.
     let targets = stop_targets(running);
     signal_all(&targets)?;
     wait_or_kill(ctx, &targets).await.map(drop)

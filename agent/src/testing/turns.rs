@@ -10,8 +10,8 @@ use grayfin_types::{Incarnation, Term, Token, host_sequence::SequenceState, plan
 
 use crate::ledger::{Error, LOCK_ROOM, Ledger};
 
-/// Writes the entries that a host agent would if each host of a plan took one turn for another tool: promises for the
-/// other hosts, and its own lock from the order to the close.
+/// Writes the entries that a host agent would if each host of a plan took one turn for another
+/// tool: promises for the other hosts, and its own lock from the order to the close.
 ///
 /// # Errors
 /// If the ledger rejects a write.

@@ -44,8 +44,8 @@ impl Host {
         self.copy_early_with(&RealDisk, 0).unwrap()
     }
 
-    /// Takes the backup `one`, and proves that it is what the host has now. Returns the backup's bytes, and
-    /// how many were read from sources and copies.
+    /// Takes the backup `one`, and proves that it is what the host has now. Returns the backup's
+    /// bytes, and how many were read from sources and copies.
     fn take_after_early(&self) -> (u64, u64) {
         let read = Arc::new(AtomicU64::new(0));
         let seen = Arc::clone(&read);
@@ -195,7 +195,8 @@ fn raft_file(name: &str) -> String {
     format!("server/clusterDemo/data/HActl43/raft/{name}")
 }
 
-/// A clock that was set back, mapped memory and other file systems can give new bytes the old times.
+/// A clock that was set back, mapped memory and other file systems can give new bytes the old
+/// times.
 #[test]
 fn other_bytes_are_found_whatever_size_and_times_say() {
     let host = Host::new();
@@ -306,8 +307,8 @@ fn owner((host, cluster): &(HostId, ClusterId)) -> (&HostId, &ClusterId) {
     (host, cluster)
 }
 
-/// A life ends at every third operation of the early copy and of the backup that is made of it, with the
-/// machine's power or alone.
+/// A life ends at every third operation of the early copy and of the backup that is made of it,
+/// with the machine's power or alone.
 #[test]
 fn a_life_that_ends_anywhere_leaves_a_whole_backup_to_the_next() {
     for (first, loses_power) in [(0, true), (1, false)] {

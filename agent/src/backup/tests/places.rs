@@ -1,4 +1,5 @@
-//! Every directory of state that the manual names, in the places of all versions, and those that it does not.
+//! Every directory of state that the manual names, in the places of all versions, and those that it
+//! does not.
 
 use super::*;
 use crate::{

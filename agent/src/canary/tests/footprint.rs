@@ -1,4 +1,5 @@
-//! What the canary leaves in the cluster: few rows while a rollout waits, and none of earlier rollouts.
+//! What the canary leaves in the cluster: few rows while a rollout waits, and none of earlier
+//! rollouts.
 
 use standin_lang::value::{Type, Vector};
 
@@ -25,7 +26,8 @@ impl Bench {
         self.until("idle", |status| status.state == "idle").await
     }
 
-    /// Lets the writer make three more reports: at least half a second, in which the full rate is a hundred rows.
+    /// Lets the writer make three more reports: at least half a second, in which the full rate is a
+    /// hundred rows.
     async fn some_reports(&mut self) {
         while self.reports.try_recv().is_ok() {}
         for _ in 0..3 {

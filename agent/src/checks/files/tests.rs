@@ -1,4 +1,5 @@
-//! A process of another account has files open that are taken from it. Only root can play somebody else.
+//! A process of another account has files open that are taken from it. Only root can play somebody
+//! else.
 
 use std::{
     fs::{File, Permissions},
@@ -172,7 +173,8 @@ fn files_that_were_made_immutable_are_missed() {
     while_immutable("log");
 }
 
-/// Systemd opens the file for a unit's output as root, and a shell that root typed in leaves its files open.
+/// Systemd opens the file for a unit's output as root, and a shell that root typed in leaves its
+/// files open.
 #[test]
 #[ignore = "needs root: `cargo lab suite --part root` runs it"]
 fn what_root_opened_for_a_node_does_not_keep_it_from_starting() {
@@ -196,7 +198,7 @@ fn only_files_of_a_disk_that_are_open_for_writing_count() {
     let place = Place::new(uid);
     let found = open_files(place.child.id());
     let log = &found[&place.at("log/controller.log").canonicalize().unwrap()];
-    assert!(!log.is_output && log.wanted == WRITE, "{log:?}");
+    assert!(!log.is_output && log.access == WRITE, "{log:?}");
     let output = &found[&place.at("controller.nohup").canonicalize().unwrap()];
     assert!(output.is_output, "{output:?}");
     assert_eq!(found.len(), 2, "{found:?}");

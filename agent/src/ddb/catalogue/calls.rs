@@ -88,21 +88,21 @@ pub static TABLE_INSERT: Function = Function {
 pub(super) const CANARY_TABLE: &[&Function] =
     &[&EXISTS_TABLE, &DATABASE, &CREATE_PARTITIONED_TABLE, &DROP_TABLE, &LOAD_TABLE, &TABLE_INSERT];
 
-/// Creates the canary's own database and table, with `partitions` partitions. The names are interpolated into the
-/// script: the caller must have validated them.
+/// Creates the canary's own database and table, with `partitions` partitions. The names are
+/// interpolated into the script: the caller must have validated them.
 pub fn create_canary_table(database: &str, table: &str, engine: &str, partitions: u32) -> Script {
     let last = partitions.saturating_sub(1);
     // OLAP is the default engine in every version.
-    let (chosen, more) = match engine {
+    let (engine_option, table_options) = match engine {
         // Stores an epoch's rows together, in order.
         "TSDB" => (", engine=\"TSDB\"", ", sortColumns=`epoch`seq"),
         "PKEY" => (", engine=\"PKEY\"", ", primaryKey=`epoch`seq`part"),
         _ => ("", ""),
     };
     let source = format!(
-        "grayfin_db = database(\"{database}\", VALUE, 0..{last}{chosen})\n\
-         grayfin_t = table(1:0, `epoch`seq`attempt`part`sent, [LONG, LONG, INT, INT, TIMESTAMP])\n\
-         grayfin_db.createPartitionedTable(grayfin_t, `{table}, `part{more})"
+        "grayfin_db = database(\"{database}\", VALUE, 0..{last}{engine_option})\ngrayfin_t = \
+         table(1:0, `epoch`seq`attempt`part`sent, [LONG, LONG, INT, INT, \
+         TIMESTAMP])\ngrayfin_db.createPartitionedTable(grayfin_t, `{table}, `part{table_options})"
     );
     Script::new(&CREATE_PARTITIONED_TABLE, &[&DATABASE], source)
 }
@@ -113,8 +113,8 @@ pub fn sample_row(database: &str, table: &str) -> Script {
     Script::new(&LOAD_TABLE, &[], source)
 }
 
-/// Drops the canary's own table, unless it has a row of these epochs. Check and drop are one script, so that a script
-/// that the node runs late sees the rows written since.
+/// Drops the canary's own table, unless it has a row of these epochs. Check and drop are one
+/// script, so that a script that the node runs late sees the rows written since.
 pub fn drop_canary_table(database: &str, table: &str, (first, last): (i64, i64)) -> Script {
     let source = format!(
         "grayfin_n = exec count(*) from loadTable(\"{database}\", \"{table}\") where epoch >= {first}l and epoch <= {last}l\n\
@@ -126,7 +126,8 @@ pub fn drop_canary_table(database: &str, table: &str, (first, last): (i64, i64))
 /// When the newest row outside these epochs was sent; null if there is none.
 pub fn newest_other_row(database: &str, table: &str, (first, last): (i64, i64)) -> Script {
     let source = format!(
-        "select max(sent) as newest from loadTable(\"{database}\", \"{table}\") where epoch < {first}l or epoch > {last}l"
+        "select max(sent) as newest from loadTable(\"{database}\", \"{table}\") where epoch < \
+         {first}l or epoch > {last}l"
     );
     Script::new(&LOAD_TABLE, &[], source)
 }
@@ -137,18 +138,20 @@ pub fn insert_into(database: &str, table: &str) -> PartialApplication {
     PartialApplication::new(&TABLE_INSERT, &[&LOAD_TABLE], text)
 }
 
-/// Counts the rows of a canary's first partition: a cheap query that shows whether its table is readable.
+/// Counts the rows of a canary's first partition: a cheap query that shows whether its table is
+/// readable.
 pub fn count_first_partition(database: &str, table: &str) -> Script {
     let source =
         format!("exec count(*) from loadTable(\"{database}\", \"{table}\") where part == 0");
     Script::new(&LOAD_TABLE, &[], source)
 }
 
-/// Counts the copies of each row of an epoch: columns `seq` and `n`. The literals have the LONG suffix, because the
-/// epoch does not fit into an INT.
+/// Counts the copies of each row of an epoch: columns `seq` and `n`. The literals have the LONG
+/// suffix, because the epoch does not fit into an INT.
 pub fn count_canary_rows(database: &str, table: &str, epoch: i64, from: u64, to: u64) -> Script {
     let source = format!(
-        "select count(*) as n from loadTable(\"{database}\", \"{table}\") where epoch == {epoch}l and seq >= {from}l and seq < {to}l group by seq"
+        "select count(*) as n from loadTable(\"{database}\", \"{table}\") where epoch == {epoch}l \
+         and seq >= {from}l and seq < {to}l group by seq"
     );
     Script::new(&LOAD_TABLE, &[], source)
 }
@@ -156,8 +159,8 @@ pub fn count_canary_rows(database: &str, table: &str, epoch: i64, from: u64, to:
 /// The consequence if a cluster function is unavailable.
 const UNKNOWN_CLUSTER: &str = "the cluster's nodes are unknown, and no host goes down";
 
-/// Every node with its state. To be called on the leader alone, never on several controllers at the same
-/// time: versions before 3.00.3.3 can hang then.
+/// Every node with its state. To be called on the leader alone, never on several controllers at the
+/// same time: versions before 3.00.3.3 can hang then.
 pub static GET_CLUSTER_PERF: Function = Function {
     name: "getClusterPerf",
     has_fallback: true,
@@ -206,7 +209,8 @@ pub static LOAD_CLUSTER_NODES_CONFIGS: Function = Function {
     ..READS
 };
 
-/// Every chunk of the cluster with its replicas. The leading controller builds all of it for each call.
+/// Every chunk of the cluster with its replicas. The leading controller builds all of it for each
+/// call.
 pub static GET_CLUSTER_CHUNKS_STATUS: Function = Function {
     name: "getClusterChunksStatus",
     trial: None,
@@ -243,7 +247,8 @@ pub(super) const CLUSTER: &[&Function] = &[
     &GET_RECOVERY_TASK_STATUS,
 ];
 
-/// Counts recovery tasks by their state and by the node that they copy to: columns `Status`, `Dest` and `n`.
+/// Counts recovery tasks by their state and by the node that they copy to: columns `Status`, `Dest`
+/// and `n`.
 pub fn recovery_tasks() -> Script {
     let source = "select count(*) as n from getRecoveryTaskStatus() group by Status, Dest";
     Script::new(&GET_RECOVERY_TASK_STATUS, &[], source)
@@ -319,7 +324,8 @@ pub static GET_STREAM_ENGINE_STAT: Function = Function {
     ..HELD
 };
 
-/// Takes Orca's subscriptions out of [`GET_STREAMING_STAT`]. The manual does not have it; the vendor's console uses it.
+/// Takes Orca's subscriptions out of [`GET_STREAMING_STAT`]. The manual does not have it; the
+/// vendor's console uses it.
 pub static FILTER_STREAMING_STAT: Function = Function { name: "filterStreamingStat", ..FILTERS };
 
 /// The same for [`GET_STREAM_ENGINE_STAT`].
@@ -348,8 +354,8 @@ pub static GET_LOADED_PLUGINS: Function = Function {
     ..HELD
 };
 
-/// The newest batch jobs. A node returns all since its start, which after months are too many to fetch:
-/// [`running_jobs`] filters them on the node.
+/// The newest batch jobs. A node returns all since its start, which after months are too many to
+/// fetch: [`running_jobs`] filters them on the node.
 pub static GET_RECENT_JOBS: Function = Function {
     name: "getRecentJobs",
     arguments: "top",
@@ -367,7 +373,8 @@ pub static GET_SCHEDULED_JOBS: Function = Function {
     ..HELD
 };
 
-/// The same, for their times. The columns of times and days have no documented type where a job has several.
+/// The same, for their times. The columns of times and days have no documented type where a job has
+/// several.
 pub static GET_JOB_SCHEDULES: Function = Function {
     name: "getScheduledJobs",
     arguments: "jobIdPattern",
@@ -394,7 +401,8 @@ const SCHEDULES: Function = Function {
     ..READS
 };
 
-/// The queries that are running. Their column `desc` has script text, perhaps with passwords: never record it.
+/// The queries that are running. Their column `desc` has script text, perhaps with passwords: never
+/// record it.
 pub static GET_CONSOLE_JOBS: Function = Function {
     name: "getConsoleJobs",
     on: CallTarget::Workers,
@@ -419,7 +427,8 @@ pub static GET_ALL_CHUNKS: Function = Function {
     trial: None,
     on: CallTarget::DataNodes,
     purpose: "see whether a data node has its chunks again after the start",
-    without: "a data node that came up without its chunks is noticed later, by what the cluster lacks",
+    without: "a data node that came up without its chunks is noticed later, by what the cluster \
+              lacks",
     ..READS
 };
 
@@ -479,7 +488,8 @@ const LED: Function = Function {
 const GROUPED: Function = Function {
     trial: None,
     needs: "a persisted stream table",
-    without: "stream tables of Raft groups count as lost in a restart, unless a startup script makes them",
+    without: "stream tables of Raft groups count as lost in a restart, unless a startup script \
+              makes them",
     ..HELD
 };
 
@@ -524,8 +534,8 @@ pub fn count_own_chunks() -> Script {
     Script::new(&GET_ALL_CHUNKS, &[], "exec count(*) from getAllChunks()")
 }
 
-/// The Raft group of each persisted stream table, in order. The names are interpolated into the script: the caller must
-/// have validated them.
+/// The Raft group of each persisted stream table, in order. The names are interpolated into the
+/// script: the caller must have validated them.
 pub fn table_raft_groups(names: &[&String]) -> Script {
     persistence_meta_field(names, "raftGroup")
 }
@@ -536,9 +546,10 @@ pub fn table_log_positions(names: &[&String]) -> Script {
 }
 
 fn persistence_meta_field(names: &[&String], key: &str) -> Script {
-    let one = |name: &&String| format!("getPersistenceMeta(objByName(\"{name}\", true)).{key}");
-    let all: Vec<String> = names.iter().map(one).collect();
-    Script::new(&GET_PERSISTENCE_META, &[&OBJ_BY_NAME], format!("[{}]", all.join(", ")))
+    let expression =
+        |name: &&String| format!("getPersistenceMeta(objByName(\"{name}\", true)).{key}");
+    let expressions: Vec<String> = names.iter().map(expression).collect();
+    Script::new(&GET_PERSISTENCE_META, &[&OBJ_BY_NAME], format!("[{}]", expressions.join(", ")))
 }
 
 /// The consequence if a node status function is unavailable.
@@ -606,7 +617,8 @@ pub static IS_NODE_INITIALIZED: Function = Function {
     ..READS
 };
 
-/// The entire running configuration. Guests may call it, but get almost nothing if `enableConfigAccessControl` is on.
+/// The entire running configuration. Guests may call it, but get almost nothing if
+/// `enableConfigAccessControl` is on.
 pub static GET_CONFIG: Function = Function {
     name: "getConfig",
     answer: ReturnShape::Dictionary(&[]),
@@ -666,8 +678,9 @@ pub static GET_USER_ACCESS: Function = Function {
     ..READS
 };
 
-/// The days on which a market trades, for the years whose holidays are in its file. For a later year it treats every
-/// weekday as a trading day, so it is called without dates. 1.30.21 has it as well.
+/// The days on which a market trades, for the years whose holidays are in its file. For a later
+/// year it treats every weekday as a trading day, so it is called without dates. 1.30.21 has it as
+/// well.
 pub static GET_MARKET_CALENDAR: Function = Function {
     name: "getMarketCalendar",
     arguments: "market",
@@ -735,8 +748,8 @@ pub static FLUSH_COMPUTE_NODE_MEM_CACHE: Function = Function {
     ..FLUSHES
 };
 
-/// Checkpoints the log of a Raft group of MVCC tables. The manual does not say who may call it, nor whether every
-/// member accepts it.
+/// Checkpoints the log of a Raft group of MVCC tables. The manual does not say who may call it, nor
+/// whether every member accepts it.
 pub static CHECKPOINT_HA_MVCC: Function = Function {
     name: "checkpointHaMvcc",
     arguments: "groupId",
@@ -774,8 +787,9 @@ pub static RESUME_RECOVERY: Function = Function {
     ..QUIETS
 };
 
-/// Sets after how many seconds a controller automatically restarts a lost node; 0 is never. A controller restart resets
-/// it. The function is newer than the setting: 2.00.9 has only the latter.
+/// Sets after how many seconds a controller automatically restarts a lost node; 0 is never. A
+/// controller restart resets it. The function is newer than the setting: 2.00.9 has only the
+/// latter.
 pub static SET_DATANODE_RESTART_INTERVAL: Function = Function {
     name: "setDatanodeRestartInterval",
     may_miss: true,
@@ -813,7 +827,8 @@ pub(super) const ORDERS: &[&Function] = &[
     &GET_DATANODE_RESTART_INTERVAL,
 ];
 
-/// Stores in the session the deadline for [`call_before_deadline`] to begin, by the node's own clock.
+/// Stores in the session the deadline for [`call_before_deadline`] to begin, by the node's own
+/// clock.
 pub fn set_call_deadline(function: &'static Function, from_now: Duration) -> Script {
     let source = format!("grayfinLatest = now() + {}", from_now.as_millis());
     Script::new(function, &[], source)
@@ -821,8 +836,8 @@ pub fn set_call_deadline(function: &'static Function, from_now: Duration) -> Scr
 
 /// Calls a function unless the deadline set by [`set_call_deadline`] has passed.
 pub fn call_before_deadline(function: &'static Function, arguments: &str) -> Script {
-    let late = "if(now() > grayfinLatest){ throw \"it came too late\" }";
-    Script::new(function, &[], format!("{late}\n{function}({arguments})"))
+    let deadline_check = "if(now() > grayfinLatest){ throw \"it came too late\" }";
+    Script::new(function, &[], format!("{deadline_check}\n{function}({arguments})"))
 }
 
 /// Calls a function without a deadline. Only for tests that break a rule on purpose.
@@ -830,16 +845,18 @@ pub fn call_without_deadline(function: &'static Function, arguments: &str) -> Sc
     Script::new(function, &[], format!("{function}({arguments})"))
 }
 
-/// The licensee of the simulated server for tests. A cluster with this licence proves nothing for a real one.
+/// The licensee of the simulated server for tests. A cluster with this licence proves nothing for a
+/// real one.
 pub const STAND_IN: &str = "Grayfin's stand-in for tests";
 
-/// Defaults for the functions that find the engines in use. A non-administrator sees only some databases; the others
-/// are silently omitted.
+/// Defaults for the functions that find the engines in use. A non-administrator sees only some
+/// databases; the others are silently omitted.
 const USES: Function = Function {
     on: CallTarget::Workers,
     account: Account::Operate,
     right: Privilege::Administrator,
-    without: "what the cluster uses is unknown: the canary writes to the engine OLAP alone, and an upgrade here proves nothing for other clusters",
+    without: "what the cluster uses is unknown: the canary writes to the engine OLAP alone, and \
+              an upgrade here proves nothing for other clusters",
     ..READS
 };
 
@@ -871,10 +888,10 @@ pub static OPEN_DATABASE: Function = Function {
 
 pub(super) const USED: &[&Function] = &[&GET_CLUSTER_DFS_DATABASES, &SCHEMA, &OPEN_DATABASE];
 
-/// The engine of each database, in order; an empty string is OLAP. The paths are interpolated into the script: the
-/// caller must have validated them.
+/// The engine of each database, in order; an empty string is OLAP. The paths are interpolated into
+/// the script: the caller must have validated them.
 pub fn database_engines(databases: &[&str]) -> Script {
-    let one = |path: &&str| format!("string(schema(database(\"{path}\"))[\"engineType\"])");
-    let all: Vec<String> = databases.iter().map(one).collect();
-    Script::new(&SCHEMA, &[&OPEN_DATABASE], format!("[{}]", all.join(", ")))
+    let expression = |path: &&str| format!("string(schema(database(\"{path}\"))[\"engineType\"])");
+    let expressions: Vec<String> = databases.iter().map(expression).collect();
+    Script::new(&SCHEMA, &[&OPEN_DATABASE], format!("[{}]", expressions.join(", ")))
 }

@@ -1,15 +1,17 @@
 //! The scripts of a chunk scan. They run one after the other in one session.
 //!
-//! The chunk table is built once. Only a handful of plain string functions touch each of ten million chunks: they
-//! determine whether all replicas are current, and group the chunks by placement. Everything else works on the groups.
-//! If these are too many to send, the nodes' addresses are looked up in them, and only groups with few addresses are
-//! sent; the others are counted by their number of addresses.
+//! The chunk table is built once. Only a handful of plain string functions touch each of ten
+//! million chunks: they determine whether all replicas are current, and group the chunks by
+//! placement. Everything else works on the groups. If these are too many to send, the nodes'
+//! addresses are looked up in them, and only groups with few addresses are sent; the others are
+//! counted by their number of addresses.
 //!
-//! A controller writes replicas as `alias:version:corrupt`, newer ones add `:inResolution:time:volume`; the number of
-//! fields is detected from the table itself. Some versions put a volume's number in front of the alias.
+//! A controller writes replicas as `alias:version:corrupt`, newer ones add
+//! `:inResolution:time:volume`; the number of fields is detected from the table itself. Some
+//! versions put a volume's number in front of the alias.
 //!
-//! How `regexReplace` advances from one match to the next is not documented. So no pattern has `^` or can match the
-//! empty string: the start of a text is marked with `@`, which no alias contains.
+//! How `regexReplace` advances from one match to the next is not documented. So no pattern has `^`
+//! or can match the empty string: the start of a text is marked with `@`, which no alias contains.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +19,8 @@ use grayfin_types::NodeAlias;
 
 use crate::ddb::catalogue::{GET_CLUSTER_CHUNKS_STATUS, Script};
 
-/// The most replicas per chunk that one comparison recognizes as all current; more are checked individually.
+/// The most replicas per chunk that one comparison recognizes as all current; more are checked
+/// individually.
 const REPLICAS_MAX: usize = 6;
 
 /// Pads a list of aliases. No alias contains this character.
@@ -57,17 +60,17 @@ impl ChunkGroups {
 
     /// The columns that flag current replicas, each preceded by a comma.
     fn flag_columns(self) -> String {
-        (1..=self.flag_count()).map(|at| format!(", c{at}")).collect()
+        (1..=self.flag_count()).map(|index| format!(", c{index}")).collect()
     }
 }
 
-/// Stores the chunk table in a session variable, which lives as long as the connection. Set `volumes` if a volume
-/// number prefix can be distinguished from the alias.
+/// Stores the chunk table in a session variable, which lives as long as the connection. Set
+/// `volumes` if a volume number prefix can be distinguished from the alias.
 pub fn fetch_chunks(volumes: bool) -> Script {
-    let aside = if volumes { ":[^,]*|P[0-9]+-" } else { ":[^,]*" };
+    let strip_pattern = if volumes { ":[^,]*|P[0-9]+-" } else { ":[^,]*" };
     scan_script(format!(
         "grayfin_c = select chunkId, file, version, state, replicaCount, replicas, \
-         regexReplace(replicas, \"{aside}\", \"\") as place from getClusterChunksStatus()"
+         regexReplace(replicas, \"{strip_pattern}\", \"\") as place from getClusterChunksStatus()"
     ))
 }
 
@@ -83,27 +86,30 @@ fn not_corrupt_literal(sample: &str) -> &'static str {
     if matches!(corrupt, "false" | "true") { "false" } else { "0" }
 }
 
-/// Normalizes each chunk's replicas to `|version:corrupt|version:corrupt;` and records whether all are current.
+/// Normalizes each chunk's replicas to `|version:corrupt|version:corrupt;` and records whether all
+/// are current.
 pub fn split_replicas(sample: &str) -> Script {
     let first = sample.split(',').next().unwrap_or_default();
-    let more = first.split(':').count().saturating_sub(3);
-    let sound = not_corrupt_literal(sample);
+    let extra_fields = first.split(':').count().saturating_sub(3);
+    let not_corrupt = not_corrupt_literal(sample);
     // What follows the third field of an entry, up to the comma.
-    let tail = if more == 0 { ",".to_owned() } else { format!("(:[^:,]*){{{more}}},") };
-    let mut whole = Vec::new();
-    let mut sum = "one".to_owned();
+    let tail =
+        if extra_fields == 0 { ",".to_owned() } else { format!("(:[^:,]*){{{extra_fields}}},") };
+
+    let mut comparisons = Vec::new();
+    let mut expected = "one".to_owned();
     for _ in 0..REPLICAS_MAX {
-        whole.push(format!("(held == ({sum} + \";\"))"));
-        sum.push_str(" + one");
+        comparisons.push(format!("(held == ({expected} + \";\"))"));
+        expected.push_str(" + one");
     }
+
     let columns = "chunkId, file, version, state, replicaCount, replicas, place";
     scan_script(format!(
-        "grayfin_s = select {columns}, \
-         regexReplace(\";\" + regexReplace(replicas + \",\", \"{tail}\", \";\"), \";[^:;]*:\", \"|\") as held, \
-         \"|\" + string(version) + \":{sound}\" as one from grayfin_c\n\
-         grayfin_c = NULL\n\
-         grayfin_s = select {columns}, held, iif({}, 1, 0) as whole from grayfin_s",
-        whole.join(" or ")
+        "grayfin_s = select {columns}, regexReplace(\";\" + regexReplace(replicas + \",\", \
+         \"{tail}\", \";\"), \";[^:;]*:\", \"|\") as held, \"|\" + string(version) + \
+         \":{not_corrupt}\" as one from grayfin_c\ngrayfin_c = NULL\ngrayfin_s = select \
+         {columns}, held, iif({}, 1, 0) as whole from grayfin_s",
+        comparisons.join(" or ")
     ))
 }
 
@@ -124,7 +130,8 @@ pub fn count_uneven_chunks() -> Script {
 /// Lists the chunks that have a replica that is not current.
 pub fn uneven_chunks(limit: usize) -> Script {
     scan_script(format!(
-        "select top {limit} file, state, version, replicaCount, replicas from grayfin_s where whole == 0"
+        "select top {limit} file, state, version, replicaCount, replicas from grayfin_s where \
+         whole == 0"
     ))
 }
 
@@ -135,25 +142,30 @@ pub fn widest_uneven_chunk() -> Script {
     )
 }
 
-/// Groups the uneven chunks by placement and by which of their first `replicas` replicas are current, and counts them.
+/// Groups the uneven chunks by placement and by which of their first `replicas` replicas are
+/// current, and counts them.
 pub fn group_uneven_chunks(replicas: usize, sample: &str) -> Script {
     let groups = ChunkGroups::Uneven { replicas };
-    let (table, sound) = (groups.table_name(), not_corrupt_literal(sample));
+    let table = groups.table_name();
+    let not_corrupt = not_corrupt_literal(sample);
     let mut lines = vec![format!(
-        "{table} = select file, state, replicaCount, place, regexReplace(\"@\" + held, \"@[|]?\", \"\") as held, \
-         string(version) + \":{sound}\" as one from grayfin_s where whole == 0"
+        "{table} = select file, state, replicaCount, place, regexReplace(\"@\" + held, \"@[|]?\", \
+         \"\") as held, string(version) + \":{not_corrupt}\" as one from grayfin_s where whole == \
+         0"
     )];
-    for at in 1..=replicas {
-        let before = ChunkGroups::Uneven { replicas: at - 1 }.flag_columns();
+
+    for index in 1..=replicas {
+        let earlier_flags = ChunkGroups::Uneven { replicas: index - 1 }.flag_columns();
         lines.push(format!(
-            "{table} = select file, state, replicaCount, place{before}, \
-             iif(regexReplace(held, \"[|;].*\", \"\") == one, 1, 0) as c{at}, \
+            "{table} = select file, state, replicaCount, place{earlier_flags}, \
+             iif(regexReplace(held, \"[|;].*\", \"\") == one, 1, 0) as c{index}, \
              regexReplace(\"@\" + held, \"@[^|;]*[|;]?\", \"\") as held, one from {table}"
         ));
     }
+
     lines.push(format!(
-        "{table} = select count(*) as n, first(file) as example from {table} \
-         group by state, replicaCount, place{}",
+        "{table} = select count(*) as n, first(file) as example from {table} group by state, \
+         replicaCount, place{}",
         groups.flag_columns()
     ));
     scan_script(lines.join("\n"))
@@ -171,55 +183,63 @@ pub fn widest_group(groups: ChunkGroups) -> Script {
     ))
 }
 
-/// Computes for each group how many current replicas are on these nodes, and at how many distinct addresses. Only the
-/// first `replicas` replicas are considered.
+/// Computes for each group how many current replicas are on these nodes, and at how many distinct
+/// addresses. Only the first `replicas` replicas are considered.
 pub fn measure_groups(
     groups: ChunkGroups,
     replicas: usize,
     nodes: &[(NodeAlias, String)],
 ) -> Script {
-    let (table, flags) = (groups.table_name(), groups.flag_columns());
+    let table = groups.table_name();
+    let flags = groups.flag_columns();
     let mut by_address: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for (alias, address) in nodes {
         by_address.entry(address).or_default().push(alias.as_str());
     }
-    // Each address has the same number of slots in the list, so a node's index identifies its address.
-    let room = by_address.values().map(Vec::len).max().unwrap_or(1);
+
+    // Each address has the same number of slots in the list, so a node's index identifies its
+    // address.
+    let slots = by_address.values().map(Vec::len).max().unwrap_or(1);
     let mut names = Vec::new();
     for aliases in by_address.values() {
         let padded = aliases.iter().copied().chain(std::iter::repeat(NO_NODE));
-        names.extend(padded.take(room).map(|alias| format!("\"{alias}\"")));
+        names.extend(padded.take(slots).map(|alias| format!("\"{alias}\"")));
     }
     if names.is_empty() {
         names.push(format!("\"{NO_NODE}\""));
     }
+
     let mut lines = vec![format!("grayfin_n = [{}]", names.join(", "))];
-    let (mut known, mut rest) = (String::new(), "place");
-    for at in 1..=replicas {
-        let current = if at <= groups.flag_count() { format!(" * c{at}") } else { String::new() };
+    let mut address_columns = String::new();
+    let mut rest = "place";
+    for index in 1..=replicas {
+        let current =
+            if index <= groups.flag_count() { format!(" * c{index}") } else { String::new() };
         // 0 for a node that is not in the list.
         let address = format!(
-            "(find(grayfin_n, regexReplace({rest}, \",.*\", \"\")) + {room}) / {room}{current}"
+            "(find(grayfin_n, regexReplace({rest}, \",.*\", \"\")) + {slots}) / {slots}{current}"
         );
         lines.push(format!(
-            "{table} = select state, replicaCount, place, n, example{flags}{known}, {address} as a{at}, \
-             regexReplace(\"@\" + {rest}, \"@[^,]*,?\", \"\") as rest from {table}"
+            "{table} = select state, replicaCount, place, n, example{flags}{address_columns}, \
+             {address} as a{index}, regexReplace(\"@\" + {rest}, \"@[^,]*,?\", \"\") as rest from \
+             {table}"
         ));
-        known.push_str(&format!(", a{at}"));
+        address_columns.push_str(&format!(", a{index}"));
         rest = "rest";
     }
-    let live = (1..=replicas).map(|at| format!("iif(a{at} > 0, 1, 0)"));
-    let live: Vec<String> = live.collect();
-    let first_there = |at: usize| {
-        let others = (1..at).map(|before| format!(" and (a{at} != a{before})"));
-        format!("iif((a{at} > 0){}, 1, 0)", others.collect::<String>())
+
+    let live_terms = (1..=replicas).map(|index| format!("iif(a{index} > 0, 1, 0)"));
+    let live_terms: Vec<String> = live_terms.collect();
+    let distinct_term = |index: usize| {
+        let others = (1..index).map(|earlier| format!(" and (a{index} != a{earlier})"));
+        format!("iif((a{index} > 0){}, 1, 0)", others.collect::<String>())
     };
-    let addresses: Vec<String> = (1..=replicas).map(first_there).collect();
+    let address_terms: Vec<String> = (1..=replicas).map(distinct_term).collect();
     lines.push(format!(
-        "{table} = select state, replicaCount, place, n, example{flags}, {} as addresses, {} as live \
-         from {table}",
-        addresses.join(" + "),
-        live.join(" + ")
+        "{table} = select state, replicaCount, place, n, example{flags}, {} as addresses, {} as \
+         live from {table}",
+        address_terms.join(" + "),
+        live_terms.join(" + ")
     ));
     scan_script(lines.join("\n"))
 }
@@ -227,17 +247,20 @@ pub fn measure_groups(
 /// Counts measured groups, and the chunks in them, by state, address count and live replica count.
 pub fn count_measured(groups: ChunkGroups) -> Script {
     scan_script(format!(
-        "select count(*) as places, sum(n) as chunks, first(example) as example from {} \
-         group by state, addresses, live",
+        "select count(*) as places, sum(n) as chunks, first(example) as example from {} group by \
+         state, addresses, live",
         groups.table_name()
     ))
 }
 
 /// Lists all groups, or those measured at up to `addresses` addresses.
 pub fn list_groups(groups: ChunkGroups, addresses: Option<u32>) -> Script {
-    let which = addresses.map(|most| format!(" where addresses <= {most}")).unwrap_or_default();
-    let (table, flags) = (groups.table_name(), groups.flag_columns());
-    scan_script(format!("select state, replicaCount, place, n, example{flags} from {table}{which}"))
+    let filter = addresses.map(|max| format!(" where addresses <= {max}")).unwrap_or_default();
+    let table = groups.table_name();
+    let flags = groups.flag_columns();
+    scan_script(format!(
+        "select state, replicaCount, place, n, example{flags} from {table}{filter}"
+    ))
 }
 
 /// Selects the chunks that may be under-replicated.
@@ -252,20 +275,22 @@ pub struct ReplicaFilter {
 impl ReplicaFilter {
     /// Also matches some chunks with enough replicas; each chunk's replica list decides.
     fn condition(&self) -> String {
-        let mut doubtful = "whole == 0".to_owned();
+        let mut condition = "whole == 0".to_owned();
         if !self.down.is_empty() {
             let down: Vec<&str> = self.down.iter().map(NodeAlias::as_str).collect();
-            let listed = "(\",\" + place + \",\")";
-            let without = format!("regexReplace({listed}, \",({}),\", \"\")", down.join("|"));
-            doubtful = format!("{doubtful} or {listed} != {without}");
+            let alias_list = "(\",\" + place + \",\")";
+            let without_down =
+                format!("regexReplace({alias_list}, \",({}),\", \"\")", down.join("|"));
+            condition = format!("{condition} or {alias_list} != {without_down}");
         }
-        format!("(replicaCount < {} or (state == \"COMPLETE\" and ({doubtful})))", self.factor)
+        format!("(replicaCount < {} or (state == \"COMPLETE\" and ({condition})))", self.factor)
     }
 }
 
-/// The expression for a chunk's replica list where the count alone is inconclusive; empty for all other chunks.
-fn ambiguous_replicas_expr(short: Option<&ReplicaFilter>) -> &'static str {
-    if short.is_some_and(|short| !short.down.is_empty()) {
+/// The expression for a chunk's replica list where the count alone is inconclusive; empty for all
+/// other chunks.
+fn ambiguous_replicas_expr(filter: Option<&ReplicaFilter>) -> &'static str {
+    if filter.is_some_and(|filter| !filter.down.is_empty()) {
         "iif(state != \"COMPLETE\", \"\", replicas)"
     } else {
         "iif(whole == 1 or state != \"COMPLETE\", \"\", replicas)"
@@ -277,22 +302,22 @@ pub fn recovering_chunks(limit: usize) -> Script {
     list_chunks_where(limit, None, "state == \"RECOVERING\"")
 }
 
-/// Lists other chunks that are not complete, or may have too few replicas. Where the factor was lowered once, old
-/// chunks keep more than new ones get.
-pub fn incomplete_chunks(limit: usize, short: Option<&ReplicaFilter>) -> Script {
-    let other = short.map_or_else(
+/// Lists other chunks that are not complete, or may have too few replicas. Where the factor was
+/// lowered once, old chunks keep more than new ones get.
+pub fn incomplete_chunks(limit: usize, filter: Option<&ReplicaFilter>) -> Script {
+    let condition = filter.map_or_else(
         || "state != \"COMPLETE\"".to_owned(),
-        |short| format!("(state != \"COMPLETE\" or {})", short.condition()),
+        |filter| format!("(state != \"COMPLETE\" or {})", filter.condition()),
     );
-    list_chunks_where(limit, short, &format!("state != \"RECOVERING\" and {other}"))
+    list_chunks_where(limit, filter, &format!("state != \"RECOVERING\" and {condition}"))
 }
 
 /// Lists chunks that may be under-replicated.
-pub fn under_replicated_chunks(limit: usize, short: &ReplicaFilter) -> Script {
+pub fn under_replicated_chunks(limit: usize, filter: &ReplicaFilter) -> Script {
     list_chunks_where(
         limit,
-        Some(short),
-        &format!("state != \"RECOVERING\" and {}", short.condition()),
+        Some(filter),
+        &format!("state != \"RECOVERING\" and {}", filter.condition()),
     )
 }
 
@@ -301,32 +326,32 @@ pub fn constructing_chunks(limit: usize) -> Script {
     list_chunks_where(limit, None, "state != \"RECOVERING\" and state != \"COMPLETE\"")
 }
 
-fn list_chunks_where(limit: usize, short: Option<&ReplicaFilter>, condition: &str) -> Script {
+fn list_chunks_where(limit: usize, filter: Option<&ReplicaFilter>, condition: &str) -> Script {
     scan_script(format!(
         "select top {limit} string(chunkId) as id, file, state, version, replicaCount, {} as told \
          from grayfin_s where {condition}",
-        ambiguous_replicas_expr(short)
+        ambiguous_replicas_expr(filter)
     ))
 }
 
 /// Counts chunks that may be under-replicated, and those of them that are complete.
-pub fn count_under_replicated(short: &ReplicaFilter) -> Script {
+pub fn count_under_replicated(filter: &ReplicaFilter) -> Script {
     scan_script(format!(
-        "select count(*) as chunks, sum(iif(state == \"COMPLETE\", 1, 0)) as complete from grayfin_s \
-         where state != \"RECOVERING\" and {}",
-        short.condition()
+        "select count(*) as chunks, sum(iif(state == \"COMPLETE\", 1, 0)) as complete from \
+         grayfin_s where state != \"RECOVERING\" and {}",
+        filter.condition()
     ))
 }
 
 /// Stores the possibly under-replicated chunks in a session table, sorted by id.
-pub fn sort_under_replicated(short: &ReplicaFilter) -> Script {
+pub fn sort_under_replicated(filter: &ReplicaFilter) -> Script {
     scan_script(format!(
         "grayfin_l = select string(chunkId) as id, file, version, replicaCount, \
          iif(state == \"COMPLETE\", 1, 0) as complete, {} as told \
          from grayfin_s where state != \"RECOVERING\" and {}\n\
          grayfin_l = select * from grayfin_l order by id",
-        ambiguous_replicas_expr(Some(short)),
-        short.condition()
+        ambiguous_replicas_expr(Some(filter)),
+        filter.condition()
     ))
 }
 
@@ -353,11 +378,13 @@ pub fn count_scanned_chunks() -> Script {
     scan_script("exec count(*) from grayfin_s")
 }
 
-/// Lists some chunks as the controller wrote them: either those that the scan considers fully current, or the others.
+/// Lists some chunks as the controller wrote them: either those that the scan considers fully
+/// current, or the others.
 pub fn sample_chunks(limit: usize, whole: bool) -> Script {
     let whole = u8::from(whole);
     scan_script(format!(
-        "select top {limit} file, state, version, replicaCount, replicas from grayfin_s where whole == {whole}"
+        "select top {limit} file, state, version, replicaCount, replicas from grayfin_s where \
+         whole == {whole}"
     ))
 }
 

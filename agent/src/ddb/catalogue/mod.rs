@@ -1,12 +1,14 @@
 //! The catalogue of every call that Grayfin makes to DolphinDB.
 //!
-//! A [`Function`] has a call's name, where and by whom it may be called, since which version, what it returns, and what
-//! a rollout needs it for. A [`Script`] is source text that runs on a node, a [`PartialApplication`] a function whose
-//! first arguments are in its text; both list the functions in them. Connections accept nothing else, and only this
-//! module can construct them: an unlisted call does not compile. The table of account rights in
-//! `docs/operate/security.md` is checked against the list, and so are the simulated server's responses.
+//! A [`Function`] has a call's name, where and by whom it may be called, since which version, what
+//! it returns, and what a rollout needs it for. A [`Script`] is source text that runs on a node, a
+//! [`PartialApplication`] a function whose first arguments are in its text; both list the functions
+//! in them. Connections accept nothing else, and only this module can construct them: an unlisted
+//! call does not compile. The table of account rights in `docs/operate/security.md` is checked
+//! against the list, and so are the simulated server's responses.
 //!
-//! The entries follow the vendor's manual. Where that is silent, `since` is empty and the wider privilege is assumed.
+//! The entries follow the vendor's manual. Where that is silent, `since` is empty and the wider
+//! privilege is assumed.
 
 mod calls;
 mod chunk_scan;
@@ -94,8 +96,8 @@ pub struct Function {
     pub name: &'static str,
     /// A description of the arguments that Grayfin passes.
     pub arguments: &'static str,
-    /// Arguments for a test call that is safe at any time and changes nothing. `None` if there are none, or if the
-    /// response could be too large.
+    /// Arguments for a test call that is safe at any time and changes nothing. `None` if there are
+    /// none, or if the response could be too large.
     pub trial: Option<fn() -> Vec<Value>>,
     /// What must exist before it can be called; empty for nothing.
     pub needs: &'static str,
@@ -105,15 +107,16 @@ pub struct Function {
     pub account: Account,
     /// The privilege that this account needs.
     pub right: Privilege,
-    /// The first version that has it, for each line; empty if all versions that we upgrade have it. A line that is not
-    /// listed has it if it is newer than those that are.
+    /// The first version that has it, for each line; empty if all versions that we upgrade have
+    /// it. A line that is not listed has it if it is newer than those that are.
     pub since: &'static [[u16; 4]],
     pub answer: ReturnShape,
     /// What it changes; none where it only reads.
     pub changes: Option<&'static str>,
     /// Some versions lack it regardless of `since`. Grayfin uses an alternative there.
     pub may_miss: bool,
-    /// A rollout can proceed if its response is unreadable: there is a fallback, or it is only a convenience.
+    /// A rollout can proceed if its response is unreadable: there is a fallback, or it is only a
+    /// convenience.
     pub has_fallback: bool,
     /// No failure of it blocks a rollout, not even a missing privilege.
     pub is_advisory: bool,
@@ -137,8 +140,8 @@ impl Function {
         same_line.or_else(|| self.since.iter().max()).is_none_or(|since| numbers >= *since)
     }
 
-    /// The account to call it with on a node of this role: DolphinDB's agents know no accounts, and no
-    /// password is sent where none is needed.
+    /// The account to call it with on a node of this role: DolphinDB's agents know no accounts, and
+    /// no password is sent where none is needed.
     pub const fn account_on(&self, role: NodeRole) -> Account {
         if matches!(role, NodeRole::DdbAgent) { Account::Guest } else { self.account }
     }
@@ -206,8 +209,8 @@ pub enum ReturnShape {
     Tables(&'static str, &'static [Column]),
 }
 
-/// The logical type of a column's or key's values. Versions differ in the exact types, and the manual often does not
-/// name them, so any compatible type is accepted.
+/// The logical type of a column's or key's values. Versions differ in the exact types, and the
+/// manual often does not name them, so any compatible type is accepted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Shape {
     /// STRING, SYMBOL; also UUID.
@@ -244,21 +247,24 @@ const fn optional(name: &'static str, shape: Shape) -> Column {
 
 impl Shape {
     /// Whether values of this type are compatible with the shape. Empty columns may have any type.
-    fn accepts(self, found: &Elements) -> bool {
-        if found.count == 0 {
+    fn accepts(self, elements: &Elements) -> bool {
+        if elements.count == 0 {
             return true;
         }
-        let whole = matches!(
-            found.kind,
+
+        let is_integer = matches!(
+            elements.kind,
             DataType::Bool | DataType::Char | DataType::Short | DataType::Int | DataType::Long
         );
-        match (self, found.kind) {
+        match (self, elements.kind) {
             (_, DataType::Void | DataType::Any) => true,
             (Self::Text, kind) => {
                 matches!(kind, DataType::Text | DataType::Symbol | DataType::Uuid)
             }
-            (Self::Whole | Self::Flag, _) => whole,
-            (Self::Number, kind) => whole || matches!(kind, DataType::Float | DataType::Double),
+            (Self::Whole | Self::Flag, _) => is_integer,
+            (Self::Number, kind) => {
+                is_integer || matches!(kind, DataType::Float | DataType::Double)
+            }
             (Self::Moment, DataType::Text | DataType::Symbol) => true,
             (Self::Moment, kind) => {
                 (DataType::Date.code()..=DataType::Nanotimestamp.code()).contains(&kind.code())
@@ -283,9 +289,10 @@ impl fmt::Display for ReturnShape {
     /// For example `a table with jobId, endTime`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let names = |columns: &[Column]| {
-            let needed = columns.iter().filter(|column| !column.may_miss);
-            needed.map(|column| column.name).collect::<Vec<_>>().join(", ")
+            let required = columns.iter().filter(|column| !column.may_miss);
+            required.map(|column| column.name).collect::<Vec<_>>().join(", ")
         };
+
         match self {
             Self::Nothing => f.write_str("any answer"),
             Self::One(shape) => shape.fmt(f),
@@ -308,31 +315,36 @@ impl ReturnShape {
     }
 
     /// Validates a value's schema alone.
-    pub fn check_schema(&self, form: &ResponseSchema) -> Result<(), String> {
+    pub fn check_schema(&self, schema: &ResponseSchema) -> Result<(), String> {
         match self {
             Self::Nothing => Ok(()),
             Self::One(shape) => {
-                let fits = matches!(form, ResponseSchema::Scalar(found) if shape.accepts(found));
+                let is_valid =
+                    matches!(schema, ResponseSchema::Scalar(found) if shape.accepts(found));
                 let missing = || Err(format!("no {shape:?}").to_lowercase());
-                if fits || form.is_null() { Ok(()) } else { missing() }
+                if is_valid || schema.is_null() { Ok(()) } else { missing() }
             }
             Self::Texts => {
-                let found = match form {
-                    ResponseSchema::Scalar(found) | ResponseSchema::Vector(found) => Some(found),
+                let elements = match schema {
+                    ResponseSchema::Scalar(elements) | ResponseSchema::Vector(elements) => {
+                        Some(elements)
+                    }
                     ResponseSchema::Nothing
                     | ResponseSchema::Matrix
                     | ResponseSchema::Dictionary(_)
                     | ResponseSchema::Table(_) => None,
                 };
-                let fits = found.is_some_and(|found| Shape::Text.accepts(found));
-                if fits { Ok(()) } else { Err("no texts".to_owned()) }
+                let is_valid = elements.is_some_and(|it| Shape::Text.accepts(it));
+                if is_valid { Ok(()) } else { Err("no texts".to_owned()) }
             }
             Self::Dates => {
-                let ResponseSchema::Vector(found) = form else { return Err("no dates".to_owned()) };
-                let fits = found.count == 0 || found.kind == DataType::Date;
-                if fits { Ok(()) } else { Err("no dates".to_owned()) }
+                let ResponseSchema::Vector(elements) = schema else {
+                    return Err("no dates".to_owned());
+                };
+                let is_valid = elements.count == 0 || elements.kind == DataType::Date;
+                if is_valid { Ok(()) } else { Err("no dates".to_owned()) }
             }
-            Self::Setting => match form {
+            Self::Setting => match schema {
                 ResponseSchema::Nothing | ResponseSchema::Scalar(_) | ResponseSchema::Vector(_) => {
                     Ok(())
                 }
@@ -341,29 +353,31 @@ impl ReturnShape {
                 | ResponseSchema::Table(_) => Err("no setting".to_owned()),
             },
             Self::Table(columns) => {
-                let ResponseSchema::Table(found) = form else { return Err("no table".to_owned()) };
-                check_table(found, columns)
+                let ResponseSchema::Table(fields) = schema else {
+                    return Err("no table".to_owned());
+                };
+                check_table(fields, columns)
             }
             Self::Dictionary(keys) => {
-                let ResponseSchema::Dictionary(found) = form else {
+                let ResponseSchema::Dictionary(fields) = schema else {
                     return Err("no dictionary".to_owned());
                 };
-                let has = |key: &Column| found.iter().any(|entry| entry.column == key.name);
-                let missing = keys.iter().find(|key| !key.may_miss && !has(key));
+                let has_key = |key: &Column| fields.iter().any(|entry| entry.column == key.name);
+                let missing = keys.iter().find(|key| !key.may_miss && !has_key(key));
                 missing.map_or(Ok(()), |key| Err(format!("no key `{}`", key.name)))
             }
             Self::Tables(name, columns) => {
-                let ResponseSchema::Dictionary(found) = form else {
+                let ResponseSchema::Dictionary(fields) = schema else {
                     return Err("no dictionary".to_owned());
                 };
                 if !name.is_empty() {
-                    let named = found.iter().find(|entry| entry.column == *name);
-                    let Some(ResponseSchema::Table(table)) = named.map(|entry| &entry.holds) else {
+                    let field = fields.iter().find(|entry| entry.column == *name);
+                    let Some(ResponseSchema::Table(table)) = field.map(|entry| &entry.holds) else {
                         return Err(format!("no table `{name}`"));
                     };
                     return check_table(table, columns);
                 }
-                for entry in found {
+                for entry in fields {
                     let ResponseSchema::Table(table) = &entry.holds else {
                         return Err("something that is no table".to_owned());
                     };
@@ -375,14 +389,16 @@ impl ReturnShape {
     }
 }
 
-fn check_table(found: &[SchemaField], columns: &[Column]) -> Result<(), String> {
+fn check_table(fields: &[SchemaField], columns: &[Column]) -> Result<(), String> {
     for column in columns {
-        match ResponseSchema::find(found, column.name) {
+        match ResponseSchema::find(fields, column.name) {
             None if column.may_miss => {}
             None => return Err(format!("no column `{}`", column.name)),
             Some(ResponseSchema::Vector(values)) if column.shape.accepts(values) => {}
             Some(ResponseSchema::Vector(values)) => {
-                let (name, kind, shape) = (column.name, values.kind, column.shape);
+                let name = column.name;
+                let kind = values.kind;
+                let shape = column.shape;
                 return Err(format!("a column `{name}` of {kind:?} instead of {shape:?}"));
             }
             Some(_) => return Err(format!("a column `{}` that is no vector", column.name)),
@@ -445,9 +461,9 @@ impl ResponseSchema {
             Value::Vector(vector) => Self::Vector(Elements::from_vector(vector)),
             Value::Matrix => Self::Matrix,
             Value::Dictionary(dictionary) => {
-                let entry = |at| SchemaField {
-                    column: dictionary.keys.text_at(at).unwrap_or_default().into_owned(),
-                    holds: Self::from_element(&dictionary.values, at),
+                let entry = |index| SchemaField {
+                    column: dictionary.keys.text_at(index).unwrap_or_default().into_owned(),
+                    holds: Self::from_element(&dictionary.values, index),
                 };
                 Self::Dictionary((0..dictionary.keys.len()).map(entry).collect())
             }
@@ -461,9 +477,9 @@ impl ResponseSchema {
         }
     }
 
-    fn from_element(values: &Vector, at: usize) -> Self {
-        let plain = || Self::Scalar(Elements { kind: values.kind, count: 1, null: false });
-        values.value(at).map_or_else(plain, Self::from_value)
+    fn from_element(values: &Vector, index: usize) -> Self {
+        let scalar = || Self::Scalar(Elements { kind: values.kind, count: 1, null: false });
+        values.value(index).map_or_else(scalar, Self::from_value)
     }
 
     /// Whether the response is absent or a null scalar.
@@ -471,11 +487,12 @@ impl ResponseSchema {
         matches!(self, Self::Nothing | Self::Scalar(Elements { null: true, .. }))
     }
 
-    /// Finds a column or a key: exactly, or else case-insensitively, because versions differ in case.
+    /// Finds a column or a key: exactly, or else case-insensitively, because versions differ in
+    /// case.
     pub fn find<'a>(entries: &'a [SchemaField], name: &str) -> Option<&'a Self> {
         let exact = entries.iter().find(|entry| entry.column == name);
-        let alike = || entries.iter().find(|entry| entry.column.eq_ignore_ascii_case(name));
-        exact.or_else(alike).map(|entry| &entry.holds)
+        let ignoring_case = || entries.iter().find(|entry| entry.column.eq_ignore_ascii_case(name));
+        exact.or_else(ignoring_case).map(|entry| &entry.holds)
     }
 }
 
@@ -486,15 +503,16 @@ impl fmt::Display for ResponseSchema {
             let first = entries.iter().take(NAMES_MAX).map(|entry| entry.column.as_str());
             let first = first.collect::<Vec<_>>().join(", ");
             match entries.len().checked_sub(NAMES_MAX) {
-                Some(more) if more > 0 => format!("{first} and {more} more"),
+                Some(omitted) if omitted > 0 => format!("{first} and {omitted} more"),
                 Some(_) | None => first,
             }
         };
+
         match self {
             Self::Nothing => f.write_str("nothing"),
             Self::Scalar(Elements { null: true, .. }) => f.write_str("null"),
-            Self::Scalar(one) => write!(f, "one {:?}", one.kind),
-            Self::Vector(many) => write!(f, "{} of {:?}", many.count, many.kind),
+            Self::Scalar(scalar) => write!(f, "one {:?}", scalar.kind),
+            Self::Vector(vector) => write!(f, "{} of {:?}", vector.count, vector.kind),
             Self::Matrix => f.write_str("a matrix"),
             Self::Dictionary(keys) if keys.is_empty() => f.write_str("an empty dictionary"),
             Self::Dictionary(keys) => write!(f, "a dictionary with {}", names(keys)),
@@ -522,18 +540,18 @@ pub struct PartialApplication {
     calls: Vec<&'static str>,
 }
 
-fn function_names(function: &'static Function, more: &[&'static Function]) -> Vec<&'static str> {
-    std::iter::once(&function).chain(more).map(|function| function.name).collect()
+fn function_names(function: &'static Function, others: &[&'static Function]) -> Vec<&'static str> {
+    std::iter::once(&function).chain(others).map(|function| function.name).collect()
 }
 
 impl Script {
     /// Private: only the catalogue constructs scripts.
     fn new(
         function: &'static Function,
-        more: &[&'static Function],
+        others: &[&'static Function],
         source: impl Into<String>,
     ) -> Self {
-        let calls = function_names(function, more);
+        let calls = function_names(function, others);
         Self { source: source.into(), calls, account: function.account }
     }
 
@@ -549,8 +567,8 @@ impl Script {
 
 impl PartialApplication {
     /// Private: only the catalogue constructs partial applications.
-    fn new(function: &'static Function, more: &[&'static Function], text: String) -> Self {
-        Self { function, text, calls: function_names(function, more) }
+    fn new(function: &'static Function, others: &[&'static Function], text: String) -> Self {
+        Self { function, text, calls: function_names(function, others) }
     }
 
     /// The text that is sent in place of the function's name.

@@ -37,7 +37,8 @@ pub static GET_MASTER_REPLICATION_STATUS: Function = Function {
     ..REPLICATION
 };
 
-/// On a standby: one row for each queue. The manual has two spellings of the column with the backlog.
+/// On a standby: one row for each queue. The manual has two spellings of the column with the
+/// backlog.
 pub static GET_SLAVE_REPLICATION_QUEUE_STATUS: Function = Function {
     name: "getSlaveReplicationQueueStatus",
     since: &[[1, 30, 22, 2], [2, 0, 10, 2]],
@@ -95,7 +96,8 @@ pub(super) const PIPELINES: &[&Function] = &[
     &GET_ORCA_STREAM_ENGINE_META,
 ];
 
-/// The column `newest`. The limit bounds the work for a long backlog, and still reaches beyond the finished tasks.
+/// The column `newest`. The limit bounds the work for a long backlog, and still reaches beyond the
+/// finished tasks.
 pub fn newest_replication_task() -> Script {
     let source = "select max(taskId) as newest from getMasterReplicationStatus(10100)";
     Script::new(&GET_MASTER_REPLICATION_STATUS, &[], source)

@@ -49,14 +49,15 @@ pub(super) fn assess(
     let layout = Layout { is_single_node, ..layout(config, &nodes) };
     let controller = config.controller.as_ref().map(|it| it.to_spec(NodeRole::Controller));
     let workers = layout.nodes.iter().filter(|it| WORKERS.contains(&it.role));
-    let of_controller = file_settings("controller.cfg", &config.controller_cfg, &controller);
-    let of_workers = file_settings("cluster.cfg", &config.cluster_cfg, workers.clone());
+    let controller_settings = file_settings("controller.cfg", &config.controller_cfg, &controller);
+    let worker_settings = file_settings("cluster.cfg", &config.cluster_cfg, workers.clone());
 
     let mut site = SiteFiles { layout, ..SiteFiles::default() };
     let mut gaps = vec![
-        "other hosts' files, and the live settings, which may differ: an HA cluster reads cluster.cfg and cluster.nodes only at its first start",
+        "other hosts' files, and the live settings, which may differ: an HA cluster reads \
+         cluster.cfg and cluster.nodes only at its first start",
     ];
-    site.settings.add_nodes(None, &controller, &of_controller);
+    site.settings.add_nodes(None, &controller, &controller_settings);
     if controller.is_none() {
         site.settings.add_unread(&[NodeRole::Controller]);
         gaps.push("the settings of controllers, which need a controller.cfg");
@@ -67,7 +68,7 @@ pub(super) fn assess(
             "the settings of data and compute nodes, which need both cluster.cfg and cluster.nodes",
         );
     } else {
-        site.settings.add_nodes(None, workers, &of_workers);
+        site.settings.add_nodes(None, workers, &worker_settings);
     }
 
     if layout.nodes.is_empty() || layout.replication_factor.is_none() {
@@ -93,10 +94,10 @@ pub(super) fn print(out: &mut impl Write, assessment: &OfflineAssessment) -> io:
             Line::Labelled(label, text) => {
                 let label = translate(label);
                 // A Chinese character takes two columns.
-                let padded =
+                let label_width =
                     INDENT.saturating_sub(label.chars().filter(|it| !it.is_ascii()).count());
                 let rows = wrap(&translate(&text), width.saturating_sub(INDENT));
-                writeln!(out, "{label:padded$}{}", rows.join(&format!("\n{:INDENT$}", "")))?;
+                writeln!(out, "{label:label_width$}{}", rows.join(&format!("\n{:INDENT$}", "")))?;
             }
         }
     }

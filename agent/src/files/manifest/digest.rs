@@ -1,4 +1,5 @@
-//! Streaming file digests: SHA-256 for manifests, and the faster BLAKE3 to check whether a file is unchanged.
+//! Streaming file digests: SHA-256 for manifests, and the faster BLAKE3 to check whether a file is
+//! unchanged.
 
 use std::{collections::BTreeMap, fs::File, path::Path};
 
@@ -7,9 +8,9 @@ use sha2::{Digest as _, Sha256};
 
 use crate::files::{Disk, Error, IoControl};
 
-/// Bytes per read: large enough that system calls do not matter, small enough to stay in cache. Below glibc's mmap
-/// threshold of 128 KiB: after one such allocation glibc retains twice as much in each thread's arena forever, some 15
-/// MiB in an idle host agent.
+/// Bytes per read: large enough that system calls do not matter, small enough to stay in cache.
+/// Below glibc's mmap threshold of 128 KiB: after one such allocation glibc retains twice as much
+/// in each thread's arena forever, some 15 MiB in an idle host agent.
 pub(crate) const BLOCK: usize = 64 << 10;
 
 /// A running SHA-256.
@@ -46,18 +47,18 @@ impl Blake3Hasher {
 #[derive(Debug, Default)]
 pub struct Digests {
     pub(super) sha256: Hasher,
-    quick: Blake3Hasher,
+    blake3: Blake3Hasher,
 }
 
 impl Digests {
     pub fn update(&mut self, bytes: &[u8]) {
         self.sha256.update(bytes);
-        self.quick.update(bytes);
+        self.blake3.update(bytes);
     }
 
     /// Returns SHA-256 and BLAKE3 in hex.
     pub fn finish(self) -> (String, String) {
-        (self.sha256.finish(), self.quick.finish())
+        (self.sha256.finish(), self.blake3.finish())
     }
 }
 
@@ -73,7 +74,8 @@ pub fn hash_file(
     sha256_open_file(disk, (&file, path), &mut vec![0; BLOCK], control)
 }
 
-/// Hashes a regular file with BLAKE3, without following a link at its name. Returns digest and length.
+/// Hashes a regular file with BLAKE3, without following a link at its name. Returns digest and
+/// length.
 pub fn blake3_file(
     disk: &dyn Disk,
     path: &Path,
@@ -102,9 +104,9 @@ pub(crate) fn blake3_open_file(
     buffer: &mut [u8],
     control: &IoControl,
 ) -> Result<(String, u64), Error> {
-    let mut quick = Blake3Hasher::default();
-    let length = read_blocks(disk, file, buffer, control, &mut |bytes| quick.update(bytes))?;
-    Ok((quick.finish(), length))
+    let mut hasher = Blake3Hasher::default();
+    let length = read_blocks(disk, file, buffer, control, &mut |bytes| hasher.update(bytes))?;
+    Ok((hasher.finish(), length))
 }
 
 /// Reads an open file to its end; returns its length.
@@ -113,14 +115,14 @@ fn read_blocks(
     (file, path): (&File, &Path),
     buffer: &mut [u8],
     control: &IoControl,
-    take: &mut dyn FnMut(&[u8]),
+    consume: &mut dyn FnMut(&[u8]),
 ) -> Result<u64, Error> {
     let mut length = 0_u64;
     loop {
         control.check_cancelled()?;
         let count = disk.read(file, path, buffer).map_err(Error::with_context("read", path))?;
         let Some(bytes) = buffer.get(..count).filter(|bytes| !bytes.is_empty()) else { break };
-        take(bytes);
+        consume(bytes);
         length += bytes.len() as u64;
         control.advance(bytes.len() as u64)?;
     }

@@ -16,12 +16,13 @@ pub(super) fn with_timeout<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Option<T> {
     assert_can_block();
-    let (done, result) = mpsc::channel();
-    std::thread::Builder::new().spawn(move || drop(done.send(work()))).ok()?;
-    result.recv_timeout(limit).ok()
+    let (sender, receiver) = mpsc::channel();
+    std::thread::Builder::new().spawn(move || drop(sender.send(work()))).ok()?;
+    receiver.recv_timeout(limit).ok()
 }
 
-/// Allows one access at a time to a place that is polled, so that a hung volume blocks one thread only.
+/// Allows one access at a time to a place that is polled, so that a hung volume blocks one thread
+/// only.
 #[derive(Debug, Default)]
 pub(crate) struct HangGuard(Arc<(Mutex<Option<Instant>>, Condvar)>);
 
@@ -46,19 +47,20 @@ impl HangGuard {
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Option<T> {
         assert_can_block();
-        let (since, ended) = &*self.0;
-        let mut since = since.lock();
-        while let Some(begun) = *since {
-            let left = HANGS.checked_sub(begun.elapsed())?;
-            ended.wait_for(&mut since, left);
+        let (busy_since, idle_signal) = &*self.0;
+        let mut busy_since = busy_since.lock();
+        while let Some(started_at) = *busy_since {
+            let remaining = HANGS.checked_sub(started_at.elapsed())?;
+            idle_signal.wait_for(&mut busy_since, remaining);
         }
-        *since = Some(Instant::now());
-        drop(since);
-        let begun = InFlightGuard(Arc::clone(&self.0));
+        *busy_since = Some(Instant::now());
+        drop(busy_since);
+
+        let in_flight = InFlightGuard(Arc::clone(&self.0));
         with_timeout(limit, move || {
-            let done = work();
-            drop(begun);
-            done
+            let result = work();
+            drop(in_flight);
+            result
         })
     }
 }

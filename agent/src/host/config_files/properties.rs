@@ -15,41 +15,44 @@ pub struct Properties {
 impl Properties {
     /// Parses the valid lines, and returns the bad ones too.
     pub fn parse_lenient(file: &str, text: &DecodedText) -> (Self, Vec<BadLine>) {
-        let (mut lines, mut bad) = (Vec::new(), Vec::new());
+        let mut lines = Vec::new();
+        let mut bad_lines = Vec::new();
         if text.text.starts_with("site,mode") {
-            let why = "this is a list of nodes, of a DolphinDB that is older than any that Grayfin upgrades";
+            let why = "this is a list of nodes, of a DolphinDB that is older than any that \
+                       Grayfin upgrades";
             return (Self { lines }, vec![BadLine::new(file, 1, why.to_owned())]);
         }
         if text.text.lines().next().is_some_and(|line| line.trim().is_empty()) {
-            bad.push(BadLine::blank_first_line(file));
+            bad_lines.push(BadLine::blank_first_line(file));
         }
-        for (at, line) in text.text.lines().enumerate() {
-            let said = strip_comment(line);
-            if said.is_empty() {
+
+        for (index, line) in text.text.lines().enumerate() {
+            let content = strip_comment(line);
+            if content.is_empty() {
                 continue;
             }
-            match parse_pair(said) {
+            match parse_pair(content) {
                 Ok((_, value)) if text.guessed && !value.is_ascii() => {
-                    bad.push(BadLine::not_utf8(file, at + 1));
+                    bad_lines.push(BadLine::not_utf8(file, index + 1));
                 }
-                Ok((key, value)) => lines.push((at + 1, key.to_owned(), value.to_owned())),
-                Err(why) => bad.push(BadLine::new(file, at + 1, why)),
+                Ok((key, value)) => lines.push((index + 1, key.to_owned(), value.to_owned())),
+                Err(why) => bad_lines.push(BadLine::new(file, index + 1, why)),
             }
         }
-        (Self { lines }, bad)
+        (Self { lines }, bad_lines)
     }
 
     /// Parses a text in which every line must be valid.
     pub fn parse(file: &str, text: &str) -> Result<Self, BadLine> {
-        let (read, bad) =
+        let (properties, bad_lines) =
             Self::parse_lenient(file, &DecodedText { text: text.to_owned(), guessed: false });
-        bad.into_iter().next().map_or(Ok(read), Err)
+        bad_lines.into_iter().next().map_or(Ok(properties), Err)
     }
 
     /// Returns the last value of a key (case-insensitive), with its line number.
     pub fn get_with_line(&self, key: &str) -> Option<(usize, &str)> {
-        let found = self.lines.iter().rev().find(|(_, name, _)| name.eq_ignore_ascii_case(key));
-        found.map(|(line, _, value)| (*line, value.as_str()))
+        let entry = self.lines.iter().rev().find(|(_, name, _)| name.eq_ignore_ascii_case(key));
+        entry.map(|(line, _, value)| (*line, value.as_str()))
     }
 
     /// Returns the last value of a key.
@@ -62,8 +65,9 @@ impl Properties {
         self.lines
             .iter()
             .filter(move |(_, name, _)| {
-                let last = name.rsplit_once('.').map_or(name.as_str(), |(_, last)| last);
-                last.eq_ignore_ascii_case(key)
+                let bare_key =
+                    name.rsplit_once('.').map_or(name.as_str(), |(_, bare_key)| bare_key);
+                bare_key.eq_ignore_ascii_case(key)
             })
             .map(|(_, _, value)| value.as_str())
     }
@@ -91,28 +95,30 @@ fn parse_pair(line: &str) -> Result<(&str, &str), String> {
 
 // The settings of one node from `cluster.cfg`, for nodes that cannot be queried.
 //
-// A running node's own responses always take precedence; in HA mode the file may be out of date. For a node that is
-// down (a repair) it is the best source.
+// A running node's own responses always take precedence; in HA mode the file may be out of date.
+// For a node that is down (a repair) it is the best source.
 
-/// Resolves a node's settings: `alias.key` overrides a wildcard (`%`, `?`), which overrides the plain key. A later line
-/// overrides an earlier one, and `<ALIAS>` is expanded in values.
+/// Resolves a node's settings: `alias.key` overrides a wildcard (`%`, `?`), which overrides the
+/// plain key. A later line overrides an earlier one, and `<ALIAS>` is expanded in values.
 pub fn effective_settings(lines: &[(String, String)], alias: &str) -> BTreeMap<String, String> {
-    let mut best: BTreeMap<String, (u8, String)> = BTreeMap::new();
-    for (left, value) in lines {
-        let (rank, key) = match left.rsplit_once('.') {
-            Some((whose, key)) if whose == alias => (2, key),
-            Some((whose, key)) if whose.contains(['%', '?']) && matches_wildcard(whose, alias) => {
+    let mut ranked_values: BTreeMap<String, (u8, String)> = BTreeMap::new();
+    for (full_key, value) in lines {
+        let (rank, key) = match full_key.rsplit_once('.') {
+            Some((prefix, key)) if prefix == alias => (2, key),
+            Some((prefix, key))
+                if prefix.contains(['%', '?']) && matches_wildcard(prefix, alias) =>
+            {
                 (1, key)
             }
             Some(_) => continue,
-            None => (0, left.as_str()),
+            None => (0, full_key.as_str()),
         };
-        let entry = best.entry(key.to_owned()).or_default();
+        let entry = ranked_values.entry(key.to_owned()).or_default();
         if rank >= entry.0 {
             *entry = (rank, expand_alias(value, alias));
         }
     }
-    best.into_iter().map(|(key, (_, value))| (key, value)).collect()
+    ranked_values.into_iter().map(|(key, (_, value))| (key, value)).collect()
 }
 
 /// Replaces the macro for the node's alias.
@@ -122,30 +128,33 @@ pub fn expand_alias(value: &str, alias: &str) -> String {
 
 /// `%` stands for any characters, `?` for one.
 pub(super) fn matches_wildcard(pattern: &str, text: &str) -> bool {
-    let (pattern, text): (Vec<char>, Vec<char>) =
-        (pattern.chars().collect(), text.chars().collect());
+    let pattern: Vec<char> = pattern.chars().collect();
+    let text: Vec<char> = text.chars().collect();
+
     // Two-pointer matching: on a mismatch the last `%` takes one more character.
-    let (mut p, mut t) = (0, 0);
-    let mut retry: Option<(usize, usize)> = None;
-    while t < text.len() {
-        match pattern.get(p) {
+    let mut pattern_index = 0;
+    let mut text_index = 0;
+    let mut backtrack: Option<(usize, usize)> = None;
+    while text_index < text.len() {
+        match pattern.get(pattern_index) {
             Some('%') => {
-                retry = Some((p, t));
-                p += 1;
+                backtrack = Some((pattern_index, text_index));
+                pattern_index += 1;
             }
-            Some(c) if *c == '?' || text.get(t) == Some(c) => {
-                p += 1;
-                t += 1;
+            Some(c) if *c == '?' || text.get(text_index) == Some(c) => {
+                pattern_index += 1;
+                text_index += 1;
             }
-            Some(_) | None => match retry {
-                Some((star, from)) => {
-                    retry = Some((star, from + 1));
-                    p = star + 1;
-                    t = from + 1;
+            Some(_) | None => match backtrack {
+                Some((wildcard_index, match_end)) => {
+                    backtrack = Some((wildcard_index, match_end + 1));
+                    pattern_index = wildcard_index + 1;
+                    text_index = match_end + 1;
                 }
                 None => return false,
             },
         }
     }
-    pattern.get(p..).unwrap_or_default().iter().all(|c| *c == '%')
+
+    pattern.get(pattern_index..).unwrap_or_default().iter().all(|c| *c == '%')
 }

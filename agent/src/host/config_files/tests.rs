@@ -44,7 +44,8 @@ fn a_bad_line_leaves_open_only_what_it_could_have_said() {
 
 #[test]
 fn own_nodes_are_those_with_the_address_of_this_hosts_controller_or_agent() {
-    let agent = "mode=agent\nsites=db1:8921:a1:agent,10.0.0.1:8920:c1:controller,10.0.0.2:8920:c2:controller:voter\n";
+    let agent = "mode=agent\nsites=db1:8921:a1:agent,10.0.0.1:8920:c1:controller,10.0.0.2:8920:c2:\
+                 controller:voter\n";
     let (_dir, places) = write_config_dir(&[("cluster.nodes", NODES), ("agent.cfg", agent)]);
     let configured = DdbConfig::load(&places);
     assert!(configured.problems.is_empty(), "{:?}", configured.problems);
@@ -96,7 +97,8 @@ const EXAMPLES: [(&str, &str); 3] = [
     ("controller.cfg", "mode=controller\nlocalSite=localhost:8900:controller8900\n"),
     (
         "agent.cfg",
-        "mode=agent\nlocalSite=localhost:8901:agent1\ncontrollerSite=localhost:8900:controller8900\n",
+        "mode=agent\nlocalSite=localhost:8901:agent1\ncontrollerSite=localhost:8900:\
+         controller8900\n",
     ),
     ("cluster.nodes", "localSite,mode\nlocalhost:8901:agent1,agent\nlocalhost:8902:d1,datanode\n"),
 ];
@@ -151,7 +153,8 @@ fn on_one_machine_the_examples_are_the_cluster() {
     assert!(unused.is_empty(), "{unused:?}");
     assert_eq!(configured.controller.unwrap().alias.as_str(), "controller8900");
     // The machine's own address in one file does not make the others wrong.
-    let agent = "mode=agent\nlocalSite=10.0.0.4:8901:agent1\ncontrollerSite=localhost:8900:controller8900\n";
+    let agent = "mode=agent\nlocalSite=10.0.0.4:8901:agent1\ncontrollerSite=localhost:8900:\
+                 controller8900\n";
     let (configured, unused) = load(&[("agent.cfg", agent)]);
     assert!(configured.controller.is_some() && unused.is_empty(), "{unused:?}");
 }
@@ -276,8 +279,8 @@ const TWO_HOSTS: &str = "localSite,mode\n10.0.0.1:8900:c1,controller\n10.0.0.1:8
 const OLD: &str = "10.0.0.1";
 const OWN: &str = "10.0.0.4";
 
-/// On the host `10.0.0.4`, with the addresses that its files give: which nodes are its own, and which file was
-/// copied.
+/// On the host `10.0.0.4`, with the addresses that its files give: which nodes are its own, and
+/// which file was copied.
 fn own(
     controller: &str,
     agent: &str,
@@ -317,7 +320,8 @@ fn a_file_that_was_copied_with_its_folder_claims_nothing() {
         assert_eq!(own(OLD, OWN, seen, &known), only("controller.cfg"), "{seen:?}");
     }
     assert_eq!(own(OWN, OLD, &[NodeRole::Controller], &known), only("agent.cfg"));
-    // What runs says enough where the machine is known to others by an address that it does not have itself.
+    // What runs says enough where the machine is known to others by an address that it does not
+    // have itself.
     let translated = |_: &str| Some(false);
     assert_eq!(own(OLD, OWN, &[NodeRole::DdbAgent], &translated), only("controller.cfg"));
 }

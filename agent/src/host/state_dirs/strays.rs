@@ -1,7 +1,7 @@
 //! Directories where a node may store state that no part accounts for.
 //!
-//! The manual does not name every directory, and the next version may add one. They are not copied, as they may be
-//! anything, and of any size; the plan lists them, so that an operator can decide.
+//! The manual does not name every directory, and the next version may add one. They are not copied,
+//! as they may be anything, and of any size; the plan lists them, so that an operator can decide.
 
 use std::{
     fs,
@@ -33,29 +33,29 @@ struct SearchRoots<'a> {
     /// Directories that are each searched separately.
     roots: Vec<PathBuf>,
     /// Data, caches and what is rewritten at each start.
-    known: Vec<PathBuf>,
+    ignored_dirs: Vec<PathBuf>,
     /// Network file systems that no node uses. One may hang for days, so they are not searched.
-    far: Vec<PathBuf>,
-    found: Vec<BackupSource>,
+    remote_mounts: Vec<PathBuf>,
+    strays: Vec<BackupSource>,
     /// Found beyond [`TOLD_MAX`].
-    more: usize,
+    omitted_count: usize,
 }
 
-/// Searches the nodes' homes, volumes and working directory, and each directory that their configuration names. Blocks
-/// for a few dozen path lookups.
+/// Searches the nodes' homes, volumes and working directory, and each directory that their
+/// configuration names. Blocks for a few dozen path lookups.
 pub(super) fn find_strays(
     installation: &InstallationSource,
     nodes: &[NodeSource],
     parts: &[BackupSource],
 ) -> Vec<BackupSource> {
-    let mut known = installation.apart.clone();
+    let mut ignored_dirs = installation.apart.clone();
     let mut roots: Vec<(&str, PathBuf)> = Vec::new();
     for node in nodes {
         let alias = node.spec.alias.as_str();
-        known.extend(transient_dirs(node));
+        ignored_dirs.extend(transient_dirs(node));
         if node.spec.role == NodeRole::DataNode {
             let volumes = volumes(node);
-            known.extend(volumes.iter().map(|volume| volume.join(CHUNKS)));
+            ignored_dirs.extend(volumes.iter().map(|volume| volume.join(CHUNKS)));
             roots.extend(volumes.into_iter().map(|volume| (alias, volume)));
         }
         roots.push((alias, node.home.clone()));
@@ -65,12 +65,21 @@ pub(super) fn find_strays(
     if installation.work_dir.starts_with(&installation.server_dir) {
         roots.push(("", installation.work_dir.clone()));
     }
-    let places: Vec<PathBuf> = roots.iter().map(|(_, root)| root.clone()).collect();
+
+    let root_paths: Vec<PathBuf> = roots.iter().map(|(_, root)| root.clone()).collect();
     let paths = parts.iter().map(BackupSource::path).collect();
-    let mut far = remote_mount_points();
-    far.retain(|mount| !places.iter().any(|root| root.starts_with(mount)));
-    let mut search =
-        SearchRoots { parts, paths, roots: places, known, far, found: Vec::new(), more: 0 };
+    let mut remote_mounts = remote_mount_points();
+    remote_mounts.retain(|mount| !root_paths.iter().any(|root| root.starts_with(mount)));
+    let mut search = SearchRoots {
+        parts,
+        paths,
+        roots: root_paths,
+        ignored_dirs,
+        remote_mounts,
+        strays: Vec::new(),
+        omitted_count: 0,
+    };
+
     for (alias, root) in &roots {
         search.search_dir(alias, root, 0);
     }
@@ -83,15 +92,16 @@ pub(super) fn find_strays(
             );
         }
     }
-    if let Some(last) = search.found.last_mut().filter(|_| search.more > 0) {
-        last.what.push_str(&format!("; {} more such directories", search.more));
+
+    if let Some(last) = search.strays.last_mut().filter(|_| search.omitted_count > 0) {
+        last.what.push_str(&format!("; {} more such directories", search.omitted_count));
     }
-    search.found
+    search.strays
 }
 
 impl SearchRoots<'_> {
     fn search_dir(&mut self, alias: &str, folder: &Path, level: usize) {
-        for path in list_subdirs(folder, &self.far) {
+        for path in list_subdirs(folder, &self.remote_mounts) {
             if self.has_known_descendant(&path) && level < LEVELS_MAX {
                 if !self.roots.contains(&path) {
                     self.search_dir(alias, &path, level + 1);
@@ -104,50 +114,54 @@ impl SearchRoots<'_> {
 
     /// Whether something under this path is accounted for.
     fn has_known_descendant(&self, path: &Path) -> bool {
-        let below = |it: &Path| it.starts_with(path) && it != path;
-        self.paths.iter().chain(&self.known).any(|known| below(known))
+        let is_descendant = |other: &Path| other.starts_with(path) && other != path;
+        self.paths.iter().chain(&self.ignored_dirs).any(|other| is_descendant(other))
             || self.roots.iter().any(|root| root.starts_with(path))
     }
 
     /// Records a directory as a stray unless it is accounted for, or empty.
-    fn record_if_stray(&mut self, alias: &str, path: &Path, what: &str) {
-        let ours = path
+    fn record_if_stray(&mut self, alias: &str, path: &Path, description: &str) {
+        let is_ours = path
             .file_name()
             .is_some_and(|name| name.as_encoded_bytes().starts_with(OWN_PREFIX.as_bytes()));
         // A part's path is the target of the symlink.
-        let real = path.realpath().unwrap_or_else(|_| path.to_owned());
-        let accounted = ours
-            || self.parts.iter().any(|part| part.covers(path) || part.covers(&real))
-            || self.known.iter().any(|known| path.starts_with(known))
+        let real_path = path.realpath().unwrap_or_else(|_| path.to_owned());
+        let is_accounted_for = is_ours
+            || self.parts.iter().any(|part| part.covers(path) || part.covers(&real_path))
+            || self.ignored_dirs.iter().any(|dir| path.starts_with(dir))
             || self.has_known_descendant(path)
-            || self.found.iter().any(|stray| path.starts_with(stray.path()));
+            || self.strays.iter().any(|stray| path.starts_with(stray.path()));
         let is_empty = || path.list_dir().map_or(true, |mut entries| entries.next().is_none());
-        if accounted || is_empty() {
+        if is_accounted_for || is_empty() {
             return;
         }
-        if self.found.len() >= TOLD_MAX {
-            self.more += 1;
+
+        if self.strays.len() >= TOLD_MAX {
+            self.omitted_count += 1;
             return;
         }
-        let what = format!("{what} that Grayfin does not know; copy it yourself if it matters");
-        let id = format!("{ID_PREFIX}{}", self.found.len() + 1);
-        self.found.push(BackupSource::new(alias, &id, Optional, false, &what, path));
+        let description =
+            format!("{description} that Grayfin does not know; copy it yourself if it matters");
+        let id = format!("{ID_PREFIX}{}", self.strays.len() + 1);
+        self.strays.push(BackupSource::new(alias, &id, Optional, false, &description, path));
     }
 }
 
-/// Lists the subdirectories, except those that are on, or link to, the mounts in `far`.
-fn list_subdirs(folder: &Path, far: &[PathBuf]) -> Vec<PathBuf> {
-    let is_far = |path: &Path| far.iter().any(|mount| path.starts_with(mount));
-    let leads_away = |entry: &fs::DirEntry| {
+/// Lists the subdirectories, except those that are on, or link to, the mounts in `remote_mounts`.
+fn list_subdirs(folder: &Path, remote_mounts: &[PathBuf]) -> Vec<PathBuf> {
+    let is_remote = |path: &Path| remote_mounts.iter().any(|mount| path.starts_with(mount));
+    let links_to_remote = |entry: &fs::DirEntry| {
         let is_link = entry.file_type().is_ok_and(|kind| kind.is_symlink());
-        is_link && entry.path().link_target().is_ok_and(|target| is_far(&folder.join(target)))
+        is_link && entry.path().link_target().is_ok_and(|target| is_remote(&folder.join(target)))
     };
+
     let entries = folder.list_dir().into_iter().flatten().flatten();
-    let near = entries.filter(|entry| !is_far(&entry.path()) && !leads_away(entry));
-    let mut found: Vec<PathBuf> =
-        near.map(|entry| entry.path()).filter(|path| path.is_directory()).collect();
-    found.sort();
-    found
+    let local_entries =
+        entries.filter(|entry| !is_remote(&entry.path()) && !links_to_remote(entry));
+    let mut subdirs: Vec<PathBuf> =
+        local_entries.map(|entry| entry.path()).filter(|path| path.is_directory()).collect();
+    subdirs.sort();
+    subdirs
 }
 
 #[cfg(test)]

@@ -54,7 +54,8 @@ impl ScriptedPrompter {
         self.write(format!("{config}/agent.cfg"), "mode=agent\nlocalSite=10.0.0.1:8901:agent1\n");
         self.write(
             format!("{config}/cluster.nodes"),
-            "localSite,mode\n10.0.0.1:8901:agent1,agent\n10.0.0.1:8902:node1,datanode\n10.0.0.2:8901:agent2,agent\n10.0.0.2:8902:node2,datanode\n",
+            "localSite,mode\n10.0.0.1:8901:agent1,agent\n10.0.0.1:8902:node1,datanode\n10.0.0.2:\
+             8901:agent2,agent\n10.0.0.2:8902:node2,datanode\n",
         );
         self.write(
             format!("{place}/clusterDemo/startController.sh"),

@@ -1,10 +1,12 @@
 //! The baseline: the chunks that were under-replicated before a rollout (S7).
 //!
-//! Old chunks keep the replicas that they had when the replication factor was raised, and a site can have millions of
-//! them. So the baseline stays on a host agent's disk, as a file of ids and counts sorted by id. The controller sorts
-//! its chunks the same way: both are streamed once, in a merge join, and neither is ever fully in memory.
+//! Old chunks keep the replicas that they had when the replication factor was raised, and a site
+//! can have millions of them. So the baseline stays on a host agent's disk, as a file of ids and
+//! counts sorted by id. The controller sorts its chunks the same way: both are streamed once, in a
+//! merge join, and neither is ever fully in memory.
 //!
-//! A baseline is created once per rollout, before its first host, and is immutable. Its digest identifies it.
+//! A baseline is created once per rollout, before its first host, and is immutable. Its digest
+//! identifies it.
 
 use std::{
     fs::{self, File},
@@ -49,9 +51,9 @@ pub(super) struct BaselineEntry {
 
 impl BaselineEntry {
     pub(super) fn new(id: &str, replicas: u32) -> Result<Self, String> {
-        let parsed = Uuid::parse_str(id)
+        let uuid = Uuid::parse_str(id)
             .map_err(|_| format!("the chunk id `{id}` has a form that Grayfin does not know"))?;
-        Ok(Self { id: parsed.as_u128(), replicas: u8::try_from(replicas).unwrap_or(u8::MAX) })
+        Ok(Self { id: uuid.as_u128(), replicas: u8::try_from(replicas).unwrap_or(u8::MAX) })
     }
 }
 
@@ -73,8 +75,8 @@ struct DegradedChunk {
 /// The result of comparing the chunks with a baseline.
 #[derive(Debug, PartialEq, Eq)]
 struct BaselineResult {
-    list: BaselineRef,
-    fewer: u64,
+    baseline: BaselineRef,
+    degraded_count: u64,
     examples: Vec<DegradedChunk>,
 }
 
@@ -82,69 +84,88 @@ struct BaselineResult {
 pub(super) async fn compare(
     session: &mut ScanSession<'_>,
     replicas: &Replicas<'_>,
-    short: &ReplicaFilter,
-    wanted: &BaselineRequest,
+    filter: &ReplicaFilter,
+    request: &BaselineRequest,
     folder: &Path,
-    found: &mut UnderReplicatedChunks,
+    counts: &mut UnderReplicatedChunks,
 ) -> Result<BaselineComparison, String> {
-    let path = checked_path(folder, wanted)?;
-    session.query(catalogue::sort_under_replicated(short)).await?;
-    let all = as_count(&session.query(catalogue::count_sorted_chunks()).await?);
-    let (send, receive) = mpsc::channel(1);
-    let (list, factor) = (wanted.clone(), short.factor);
-    let work = tokio::spawn(run_blocking(move || compare_or_create(&path, &list, factor, receive)));
-    (found.chunks, found.complete) = (0, 0);
-    for from in (0..all).step_by(PAGE) {
-        let answer = session.query(catalogue::sorted_chunks(&(from..from + PAGE))).await?;
-        let rows = as_table(&answer)?;
+    let path = checked_path(folder, request)?;
+    session.query(catalogue::sort_under_replicated(filter)).await?;
+    let total = as_count(&session.query(catalogue::count_sorted_chunks()).await?);
+
+    let (sender, receiver) = mpsc::channel(1);
+    let worker_request = request.clone();
+    let factor = filter.factor;
+    let worker = tokio::spawn(run_blocking(move || {
+        compare_or_create(&path, &worker_request, factor, receiver)
+    }));
+
+    (counts.chunks, counts.complete) = (0, 0);
+    for offset in (0..total).step_by(PAGE) {
+        let response = session.query(catalogue::sorted_chunks(&(offset..offset + PAGE))).await?;
+        let rows = as_table(&response)?;
         let mut entries = Vec::with_capacity(rows.rows);
-        for at in 0..rows.rows {
-            let has = replicas.count_at(rows, at)?;
-            if has >= short.factor {
+        for row in 0..rows.rows {
+            let replica_count = replicas.count_at(rows, row)?;
+            if replica_count >= filter.factor {
                 continue;
             }
-            entries.push(BaselineEntry::new(&text_cell(rows, "id", at)?, has)?);
-            found.chunks = found.chunks.saturating_add(1);
-            found.complete = found.complete.saturating_add(int_cell(rows, "complete", at)?);
+            entries.push(BaselineEntry::new(&text_cell(rows, "id", row)?, replica_count)?);
+            counts.chunks = counts.chunks.saturating_add(1);
+            counts.complete = counts.complete.saturating_add(int_cell(rows, "complete", row)?);
         }
-        if send.send(BaselinePage::Entries(entries)).await.is_err() {
+        if sender.send(BaselinePage::Entries(entries)).await.is_err() {
             break;
         }
     }
+
     // If the worker has exited early, its result has the reason.
-    send.send(BaselinePage::End).await.ok();
-    let outcome = work.await.map_err(|error| error.to_string())??;
+    sender.send(BaselinePage::End).await.ok();
+    let outcome = worker.await.map_err(|error| error.to_string())??;
     let examples = fetch_paths(session, &outcome.examples).await?;
-    let rollout = wanted.rollout.clone();
-    Ok(BaselineComparison { rollout, list: outcome.list, fewer: outcome.fewer, examples })
+    let rollout = request.rollout.clone();
+    Ok(BaselineComparison {
+        rollout,
+        list: outcome.baseline,
+        fewer: outcome.degraded_count,
+        examples,
+    })
 }
 
-/// Like `compare`, for the plain scan, which has all entries in memory. `paths` covers only some of the chunks.
+/// Like `compare`, for the plain scan, which has all entries in memory. `paths` covers only some of
+/// the chunks.
 pub(super) async fn compare_entries(
     mut entries: Vec<BaselineEntry>,
     paths: &[(String, String)],
     factor: u32,
-    wanted: &BaselineRequest,
+    request: &BaselineRequest,
     folder: &Path,
 ) -> Result<BaselineComparison, String> {
-    let (path, list) = (checked_path(folder, wanted)?, wanted.clone());
+    let path = checked_path(folder, request)?;
+    let worker_request = request.clone();
     let outcome = run_blocking(move || {
         entries.sort_unstable_by_key(|entry| entry.id);
-        let (send, receive) = mpsc::channel(2);
-        for part in [BaselinePage::Entries(entries), BaselinePage::End] {
-            send.try_send(part).map_err(|_| aborted_message())?;
+        let (sender, receiver) = mpsc::channel(2);
+        for page in [BaselinePage::Entries(entries), BaselinePage::End] {
+            sender.try_send(page).map_err(|_| aborted_message())?;
         }
-        compare_or_create(&path, &list, factor, receive)
+        compare_or_create(&path, &worker_request, factor, receiver)
     });
-    let BaselineResult { list, fewer, examples } = outcome.await?;
+
+    let BaselineResult { baseline, degraded_count, examples } = outcome.await?;
     let examples = with_paths(&examples, paths);
-    Ok(BaselineComparison { rollout: wanted.rollout.clone(), list, fewer, examples })
+    Ok(BaselineComparison {
+        rollout: request.rollout.clone(),
+        list: baseline,
+        fewer: degraded_count,
+        examples,
+    })
 }
 
 /// Returns the baseline's path. Fails if the request names a digest and the file is missing.
-fn checked_path(folder: &Path, wanted: &BaselineRequest) -> Result<PathBuf, String> {
-    let path = baseline_path(folder, &wanted.rollout);
-    if wanted.digest.is_some() && !path.is_file() {
+fn checked_path(folder: &Path, request: &BaselineRequest) -> Result<PathBuf, String> {
+    let path = baseline_path(folder, &request.rollout);
+    if request.digest.is_some() && !path.is_file() {
         return Err("this host agent has lost its list of them".to_owned());
     }
     Ok(path)
@@ -152,31 +173,32 @@ fn checked_path(folder: &Path, wanted: &BaselineRequest) -> Result<PathBuf, Stri
 
 async fn fetch_paths(
     session: &mut ScanSession<'_>,
-    fewer: &[DegradedChunk],
+    chunks: &[DegradedChunk],
 ) -> Result<Vec<UnderReplicatedChunk>, String> {
-    if fewer.is_empty() {
+    if chunks.is_empty() {
         return Ok(Vec::new());
     }
-    let id = |fewer: &DegradedChunk| Uuid::from_u128(fewer.id).to_string();
-    let ids: Vec<String> = fewer.iter().map(id).collect();
-    let answer = session.query(catalogue::chunk_paths(&ids)).await?;
-    let rows = as_table(&answer)?;
+
+    let id = |chunk: &DegradedChunk| Uuid::from_u128(chunk.id).to_string();
+    let ids: Vec<String> = chunks.iter().map(id).collect();
+    let response = session.query(catalogue::chunk_paths(&ids)).await?;
+    let rows = as_table(&response)?;
     let mut paths = Vec::new();
-    for at in 0..rows.rows {
-        paths.push((text_cell(rows, "id", at)?, text_cell(rows, "file", at)?));
+    for row in 0..rows.rows {
+        paths.push((text_cell(rows, "id", row)?, text_cell(rows, "file", row)?));
     }
-    Ok(with_paths(fewer, &paths))
+    Ok(with_paths(chunks, &paths))
 }
 
 /// Adds the paths that are known, by the chunks' ids.
-fn with_paths(fewer: &[DegradedChunk], paths: &[(String, String)]) -> Vec<UnderReplicatedChunk> {
-    let one = |fewer: &DegradedChunk| {
-        let id = Uuid::from_u128(fewer.id).to_string();
-        let path = paths.iter().find(|(known, _)| known.eq_ignore_ascii_case(&id));
+fn with_paths(chunks: &[DegradedChunk], paths: &[(String, String)]) -> Vec<UnderReplicatedChunk> {
+    let with_path = |chunk: &DegradedChunk| {
+        let id = Uuid::from_u128(chunk.id).to_string();
+        let path = paths.iter().find(|(chunk_id, _)| chunk_id.eq_ignore_ascii_case(&id));
         let path = path.map(|(_, path)| path.clone()).unwrap_or_default();
-        UnderReplicatedChunk { id, path, replicas: u32::from(fewer.replicas), needed: fewer.needed }
+        UnderReplicatedChunk { id, path, replicas: u32::from(chunk.replicas), needed: chunk.needed }
     };
-    fewer.iter().map(one).collect()
+    chunks.iter().map(with_path).collect()
 }
 
 fn baseline_path(folder: &Path, rollout: &RolloutId) -> PathBuf {
@@ -191,20 +213,22 @@ fn header_line(rollout: &RolloutId) -> String {
 /// Compares the incoming pages with the baseline, or creates it from them. Blocks.
 fn compare_or_create(
     path: &Path,
-    wanted: &BaselineRequest,
+    request: &BaselineRequest,
     factor: u32,
-    parts: mpsc::Receiver<BaselinePage>,
+    pages: mpsc::Receiver<BaselinePage>,
 ) -> Result<BaselineResult, String> {
     if !path.exists() {
-        return create_baseline(path, &wanted.rollout, parts);
+        return create_baseline(path, &request.rollout, pages);
     }
-    let outcome = merge_compare(path, &wanted.rollout, factor, parts);
-    let is_it = |list: &BaselineRef| wanted.digest.as_ref().is_none_or(|it| *it == list.digest);
+
+    let outcome = merge_compare(path, &request.rollout, factor, pages);
+    let is_expected =
+        |baseline: &BaselineRef| request.digest.as_ref().is_none_or(|it| *it == baseline.digest);
     match outcome {
-        Ok(outcome) if is_it(&outcome.list) => Ok(outcome),
+        Ok(outcome) if is_expected(&outcome.baseline) => Ok(outcome),
         Ok(_) => Err(format!("`{}` is not the list that was made then", path.display())),
         Err(BaselineError::Damaged) => {
-            if wanted.digest.is_none() {
+            if request.digest.is_none() {
                 // Nothing depends on it yet: the next scan creates a new one.
                 drop(fs::remove_file(path));
             }
@@ -220,19 +244,19 @@ fn aborted_message() -> String {
 
 /// Receives the next page and checks its sort order; `None` at the end.
 fn recv_page(
-    parts: &mut mpsc::Receiver<BaselinePage>,
-    last: &mut Option<u128>,
+    pages: &mut mpsc::Receiver<BaselinePage>,
+    last_id: &mut Option<u128>,
 ) -> Result<Option<Vec<BaselineEntry>>, String> {
-    let entries = match parts.blocking_recv() {
+    let entries = match pages.blocking_recv() {
         Some(BaselinePage::Entries(entries)) => entries,
         Some(BaselinePage::End) => return Ok(None),
         None => return Err(aborted_message()),
     };
     for entry in &entries {
-        if *last >= Some(entry.id) {
+        if *last_id >= Some(entry.id) {
             return Err("the controller did not sort the chunks by their ids".to_owned());
         }
-        *last = Some(entry.id);
+        *last_id = Some(entry.id);
     }
     Ok(Some(entries))
 }
@@ -240,56 +264,62 @@ fn recv_page(
 fn create_baseline(
     path: &Path,
     rollout: &RolloutId,
-    mut parts: mpsc::Receiver<BaselinePage>,
+    mut pages: mpsc::Receiver<BaselinePage>,
 ) -> Result<BaselineResult, String> {
     let folder = path.parent().unwrap_or(path);
     create_dirs_durably(&RealDisk, folder, 0o700).map_err(|error| error_chain(&error))?;
-    let fresh = temp_path(path);
+    let temp = temp_path(path);
     // An interrupted attempt may have left it behind.
-    drop(fs::remove_file(&fresh));
-    let failed = |error: io::Error| format!("write `{}`: {error}", fresh.display());
-    let written = write_entries(&fresh, rollout, &mut parts, &failed);
-    let list = match written {
-        Ok(list) => list,
+    drop(fs::remove_file(&temp));
+
+    let write_error = |error: io::Error| format!("write `{}`: {error}", temp.display());
+    let result = write_entries(&temp, rollout, &mut pages, &write_error);
+    let baseline = match result {
+        Ok(baseline) => baseline,
         Err(why) => {
-            drop(fs::remove_file(&fresh));
+            drop(fs::remove_file(&temp));
             return Err(why);
         }
     };
-    rename_durably(&RealDisk, &fresh, path).map_err(|error| error_chain(&error))?;
+    rename_durably(&RealDisk, &temp, path).map_err(|error| error_chain(&error))?;
+
     // A cluster has one rollout at a time, so other baselines are obsolete.
     for other in fs::read_dir(folder).into_iter().flatten().flatten() {
         if other.path() != path {
             drop(fs::remove_file(other.path()));
         }
     }
-    Ok(BaselineResult { list, fewer: 0, examples: Vec::new() })
+    Ok(BaselineResult { baseline, degraded_count: 0, examples: Vec::new() })
 }
 
 fn write_entries(
-    fresh: &Path,
+    path: &Path,
     rollout: &RolloutId,
-    parts: &mut mpsc::Receiver<BaselinePage>,
-    failed: &impl Fn(io::Error) -> String,
+    pages: &mut mpsc::Receiver<BaselinePage>,
+    write_error: &impl Fn(io::Error) -> String,
 ) -> Result<BaselineRef, String> {
-    let file = RealDisk.create_file(fresh, 0o600).map_err(failed)?;
-    let (mut file, mut hash) = (BufWriter::new(file), Hasher::default());
-    let (mut chunks, mut last) = (0_u64, None);
-    let mut put = |bytes: &[u8]| {
-        hash.update(bytes);
-        file.write_all(bytes).map_err(failed)
+    let file = RealDisk.create_file(path, 0o600).map_err(write_error)?;
+    let mut file = BufWriter::new(file);
+    let mut hasher = Hasher::default();
+    let mut chunks = 0_u64;
+    let mut last_id = None;
+    let mut write = |bytes: &[u8]| {
+        hasher.update(bytes);
+        file.write_all(bytes).map_err(write_error)
     };
-    put(header_line(rollout).as_bytes())?;
-    while let Some(entries) = recv_page(parts, &mut last)? {
+
+    write(header_line(rollout).as_bytes())?;
+    while let Some(entries) = recv_page(pages, &mut last_id)? {
         for entry in entries {
-            put(&entry.id.to_be_bytes())?;
-            put(&[entry.replicas])?;
+            write(&entry.id.to_be_bytes())?;
+            write(&[entry.replicas])?;
             chunks = chunks.saturating_add(1);
         }
     }
-    let file = file.into_inner().map_err(|error| failed(error.into_error()))?;
-    file.sync_all().map_err(failed)?;
-    Ok(BaselineRef { digest: hash.finish(), chunks })
+
+    let file = file.into_inner().map_err(|error| write_error(error.into_error()))?;
+    file.sync_all().map_err(write_error)?;
+    Ok(BaselineRef { digest: hasher.finish(), chunks })
 }
 
 /// Why a baseline cannot be used.
@@ -308,7 +338,7 @@ impl From<String> for BaselineError {
 struct BaselineReader {
     path: PathBuf,
     file: BufReader<File>,
-    hash: Hasher,
+    hasher: Hasher,
     next: Option<BaselineEntry>,
     chunks: u64,
 }
@@ -318,11 +348,13 @@ impl BaselineReader {
         let file = RealDisk.open_read(path);
         let file = file.map_err(|error| format!("read `{}`: {error}", path.display()))?;
         let file = BufReader::new(file);
-        let (path, hash) = (path.to_owned(), Hasher::default());
-        let mut reader = Self { path, file, hash, next: None, chunks: 0 };
+        let path = path.to_owned();
+        let hasher = Hasher::default();
+        let mut reader = Self { path, file, hasher, next: None, chunks: 0 };
+
         let expected = header_line(rollout);
-        let mut head = vec![0; expected.len()];
-        if reader.fill(&mut head)? != head.len() || head != expected.as_bytes() {
+        let mut header = vec![0; expected.len()];
+        if reader.fill(&mut header)? != header.len() || header != expected.as_bytes() {
             return Err(BaselineError::Damaged);
         }
         reader.advance()?;
@@ -331,19 +363,19 @@ impl BaselineReader {
 
     /// Reads until the buffer is full or the file ends. Returns the byte count.
     fn fill(&mut self, buffer: &mut [u8]) -> Result<usize, BaselineError> {
-        let mut have = 0;
-        while let Some(rest) = buffer.get_mut(have..).filter(|rest| !rest.is_empty()) {
+        let mut filled_len = 0;
+        while let Some(rest) = buffer.get_mut(filled_len..).filter(|rest| !rest.is_empty()) {
             match self.file.read(rest) {
                 Ok(0) => break,
-                Ok(read) => have += read,
+                Ok(count) => filled_len += count,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => {
                     return Err(format!("read `{}`: {error}", self.path.display()).into());
                 }
             }
         }
-        self.hash.update(buffer.get(..have).unwrap_or_default());
-        Ok(have)
+        self.hasher.update(buffer.get(..filled_len).unwrap_or_default());
+        Ok(filled_len)
     }
 
     fn advance(&mut self) -> Result<(), BaselineError> {
@@ -363,36 +395,41 @@ impl BaselineReader {
     }
 }
 
-/// Merge-joins the baseline with the incoming pages. A chunk in the baseline needs as many replicas as it had; any
-/// other needs the replication factor. A chunk that is not in the pages has enough, or is gone.
+/// Merge-joins the baseline with the incoming pages. A chunk in the baseline needs as many replicas
+/// as it had; any other needs the replication factor. A chunk that is not in the pages has enough,
+/// or is gone.
 fn merge_compare(
     path: &Path,
     rollout: &RolloutId,
     factor: u32,
-    mut parts: mpsc::Receiver<BaselinePage>,
+    mut pages: mpsc::Receiver<BaselinePage>,
 ) -> Result<BaselineResult, BaselineError> {
-    let mut before = BaselineReader::open(path, rollout)?;
-    let (mut last, mut fewer, mut examples) = (None, 0_u64, Vec::new());
-    while let Some(entries) = recv_page(&mut parts, &mut last)? {
-        for now in entries {
-            while before.next.is_some_and(|entry| entry.id < now.id) {
-                before.advance()?;
+    let mut reader = BaselineReader::open(path, rollout)?;
+    let mut last_id = None;
+    let mut degraded_count = 0_u64;
+    let mut examples = Vec::new();
+
+    while let Some(entries) = recv_page(&mut pages, &mut last_id)? {
+        for chunk in entries {
+            while reader.next.is_some_and(|entry| entry.id < chunk.id) {
+                reader.advance()?;
             }
-            let known = before.next.filter(|entry| entry.id == now.id);
-            let needed = known.map_or(factor, |entry| u32::from(entry.replicas));
-            if !check_rule("chunk-has-enough", u32::from(now.replicas) >= needed) {
-                fewer = fewer.saturating_add(1);
+            let baseline_entry = reader.next.filter(|entry| entry.id == chunk.id);
+            let needed = baseline_entry.map_or(factor, |entry| u32::from(entry.replicas));
+            if !check_rule("chunk-has-enough", u32::from(chunk.replicas) >= needed) {
+                degraded_count = degraded_count.saturating_add(1);
                 if examples.len() < NAMED_MAX {
-                    examples.push(DegradedChunk { id: now.id, replicas: now.replicas, needed });
+                    examples.push(DegradedChunk { id: chunk.id, replicas: chunk.replicas, needed });
                 }
             }
         }
     }
-    while before.next.is_some() {
-        before.advance()?;
+
+    while reader.next.is_some() {
+        reader.advance()?;
     }
-    let list = BaselineRef { digest: before.hash.finish(), chunks: before.chunks };
-    Ok(BaselineResult { list, fewer, examples })
+    let baseline = BaselineRef { digest: reader.hasher.finish(), chunks: reader.chunks };
+    Ok(BaselineResult { baseline, degraded_count, examples })
 }
 
 #[cfg(test)]
@@ -427,21 +464,26 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("lists/r1.chunks");
         let made = with(&path, "r1", None, &BEFORE).unwrap();
-        assert_eq!((made.list.chunks, made.fewer), (5, 0));
-        let digest = made.list.digest.as_str();
+        assert_eq!((made.baseline.chunks, made.degraded_count), (5, 0));
+        let digest = made.baseline.digest.as_str();
         let again = with(&path, "r1", Some(digest), &BEFORE).unwrap();
         assert_eq!(again, made, "it is not made again");
 
-        // 1 has more than before, 5 has lost one, 7 has enough or is gone, 8 is new; the sum is the same.
+        // 1 has more than before, 5 has lost one, 7 has enough or is gone, 8 is new; the sum is the
+        // same.
         let now = [(1, 2), (5, 1), (8, 2), (9, 2), (u128::MAX, 0)];
         let found = with(&path, "r1", Some(digest), &now).unwrap();
-        assert_eq!(found.fewer, 2, "one has lost a replica, and one is new");
-        assert_eq!(found.list, made.list);
+        assert_eq!(found.degraded_count, 2, "one has lost a replica, and one is new");
+        assert_eq!(found.baseline, made.baseline);
         let named: Vec<_> =
             found.examples.iter().map(|it| (it.id, it.replicas, it.needed)).collect();
         assert_eq!(named, [(5, 1, 2), (8, 2, 3)]);
         let found = with(&path, "r1", Some(digest), &[]).unwrap();
-        assert_eq!((found.fewer, &found.list), (0, &made.list), "it is read to its end");
+        assert_eq!(
+            (found.degraded_count, &found.baseline),
+            (0, &made.baseline),
+            "it is read to its end"
+        );
     }
 
     #[test]
@@ -453,10 +495,10 @@ mod tests {
         assert!(!path.exists(), "nothing depended on it");
 
         with(&path, "r1", None, &BEFORE[1..]).unwrap();
-        let why = with(&path, "r1", Some(&made.list.digest), &BEFORE).unwrap_err();
+        let why = with(&path, "r1", Some(&made.baseline.digest), &BEFORE).unwrap_err();
         assert!(why.contains("is not the list"), "{why}");
         fs::write(&path, &fs::read(&path).unwrap()[..90]).unwrap();
-        let why = with(&path, "r1", Some(&made.list.digest), &BEFORE).unwrap_err();
+        let why = with(&path, "r1", Some(&made.baseline.digest), &BEFORE).unwrap_err();
         assert!(why.contains("damaged") && path.exists(), "{why}");
     }
 

@@ -1,17 +1,18 @@
 //! The chunk scan: replica placement, counted on the server, rate-limited and bounded.
 //!
-//! The leading controller builds its entire chunk table for a scan (10 million chunks are gigabytes). So scans run only
-//! there, one at a time, on a dedicated connection that is closed afterwards. The cooldown after a scan is twenty times
-//! its duration, at most ten minutes.
+//! The leading controller builds its entire chunk table for a scan (10 million chunks are
+//! gigabytes). So scans run only there, one at a time, on a dedicated connection that is closed
+//! afterwards. The cooldown after a scan is twenty times its duration, at most ten minutes.
 //!
-//! The server groups chunks by placement. A large cluster has too many placements to send several times a minute: then
-//! only those that a few hosts could take offline are listed, and the others are summarized by their spread
-//! ([`grayfin_types::cluster`]).
+//! The server groups chunks by placement. A large cluster has too many placements to send several
+//! times a minute: then only those that a few hosts could take offline are listed, and the others
+//! are summarized by their spread ([`grayfin_types::cluster`]).
 //!
-//! If very many chunks are under-replicated, their baseline from before a rollout stays on this host.
+//! If very many chunks are under-replicated, their baseline from before a rollout stays on this
+//! host.
 //!
-//! Each scan is checked against a sample that is parsed here. If they differ, or the server refuses a script, the
-//! [`plain`] scan fetches all rows instead.
+//! Each scan is checked against a sample that is parsed here. If they differ, or the server refuses
+//! a script, the [`plain`] scan fetches all rows instead.
 
 mod baseline;
 mod plain;
@@ -55,15 +56,15 @@ const REST_MAX: Duration = Duration::from_secs(600);
 pub(crate) struct Scanner {
     last: Mutex<LastScan>,
     /// Held while a scan runs.
-    turn: Arc<Semaphore>,
+    scan_slot: Arc<Semaphore>,
     /// The number of finished scans.
-    ended: watch::Sender<u64>,
+    finished_scans: watch::Sender<u64>,
 }
 
 impl Default for Scanner {
     fn default() -> Self {
-        let turn = Arc::new(Semaphore::new(1));
-        Self { last: Mutex::default(), turn, ended: watch::Sender::new(0) }
+        let scan_slot = Arc::new(Semaphore::new(1));
+        Self { last: Mutex::default(), scan_slot, finished_scans: watch::Sender::new(0) }
     }
 }
 
@@ -71,16 +72,16 @@ impl Default for Scanner {
 #[derive(Debug, Default)]
 struct LastScan {
     facts: Option<Result<ChunkFacts, String>>,
-    ended: Option<Instant>,
-    took: Duration,
+    ended_at: Option<Instant>,
+    duration: Duration,
 }
 
 impl LastScan {
     /// The last result with its age as of now.
     fn aged_facts(&self) -> Observed<ChunkFacts> {
-        match (&self.facts, self.ended) {
-            (Some(Ok(facts)), Some(ended)) => {
-                let age_ms = millis(ended.elapsed());
+        match (&self.facts, self.ended_at) {
+            (Some(Ok(facts)), Some(ended_at)) => {
+                let age_ms = millis(ended_at.elapsed());
                 Observed::Known(ChunkFacts { age_ms, ..facts.clone() })
             }
             (Some(Err(why)), _) => Observed::Unknown(why.clone()),
@@ -122,43 +123,45 @@ impl Scanner {
 
     /// Acquires the permit for a scan; `None` if one is running or the cooldown is not over.
     pub(crate) fn try_begin(&self) -> Option<OwnedSemaphorePermit> {
-        let permit = Arc::clone(&self.turn).try_acquire_owned().ok()?;
+        let permit = Arc::clone(&self.scan_slot).try_acquire_owned().ok()?;
         let last = self.lock_last();
-        let rest = last.took.saturating_mul(RATION).min(REST_MAX);
-        let early = last.ended.is_some_and(|ended| ended.elapsed() < rest);
-        (!early).then_some(permit)
+        let cooldown = last.duration.saturating_mul(RATION).min(REST_MAX);
+        let is_cooling_down = last.ended_at.is_some_and(|ended_at| ended_at.elapsed() < cooldown);
+        (!is_cooling_down).then_some(permit)
     }
 
-    /// Runs a scan. Must not be cancelled, even if nobody waits for it: an aborted scan costs the controller as much as
-    /// a finished one, and would be restarted immediately.
-    pub(super) async fn run(&self, turn: OwnedSemaphorePermit, pool: &Pool, wanted: &ScanInput) {
-        let began = Instant::now();
-        let facts = match &wanted.spare {
+    /// Runs a scan. Must not be cancelled, even if nobody waits for it: an aborted scan costs the
+    /// controller as much as a finished one, and would be restarted immediately.
+    pub(super) async fn run(&self, permit: OwnedSemaphorePermit, pool: &Pool, input: &ScanInput) {
+        let started_at = Instant::now();
+        let facts = match &input.spare {
             Some(why) => Err(why.clone()),
             None => {
-                let before = previous_unsettled(self.lock_last().facts.as_ref());
-                scan(pool, wanted, &Bounds::default(), &before).await
+                let previous = previous_unsettled(self.lock_last().facts.as_ref());
+                scan(pool, input, &Bounds::default(), &previous).await
             }
         };
+
         {
             let mut last = self.lock_last();
-            last.took = began.elapsed();
-            last.ended = Some(Instant::now());
-            let scan_ms = millis(last.took);
+            last.duration = started_at.elapsed();
+            last.ended_at = Some(Instant::now());
+            let scan_ms = millis(last.duration);
             // 0 means that a scan has no id.
             let scan = uuid::Uuid::new_v4().as_u64_pair().0 | 1;
             last.facts = Some(facts.map(|facts| ChunkFacts { scan_ms, scan, ..facts }));
         }
-        drop(turn);
-        self.ended.send_modify(|count| *count += 1);
+
+        drop(permit);
+        self.finished_scans.send_modify(|count| *count += 1);
     }
 
     /// Waits up to `limit` for the running scan. Returns whether one finished.
     pub(super) async fn wait(&self, limit: Duration) -> bool {
-        let mut ended = self.ended.subscribe();
+        let mut finished_scans = self.finished_scans.subscribe();
         // The sender lives in `self`. After a timeout the last scan is reported with its age.
-        self.turn.available_permits() == 0
-            && tokio::time::timeout(limit, ended.changed()).await.is_ok()
+        self.scan_slot.available_permits() == 0
+            && tokio::time::timeout(limit, finished_scans.changed()).await.is_ok()
     }
 }
 
@@ -166,17 +169,17 @@ fn as_table(value: &Value) -> Result<&Table, String> {
     value.table().ok_or_else(|| "the chunk scan answered no table".to_owned())
 }
 
-fn int_cell<T: TryFrom<i64>>(table: &Table, column: &str, at: usize) -> Result<T, String> {
-    let value = table.column(column).and_then(|column| column.integer(at));
+fn int_cell<T: TryFrom<i64>>(table: &Table, column: &str, row: usize) -> Result<T, String> {
+    let value = table.column(column).and_then(|column| column.integer(row));
     let value = value.and_then(|number| T::try_from(number).ok());
-    value.ok_or_else(|| format!("row {at} of the chunk scan has no good `{column}`"))
+    value.ok_or_else(|| format!("row {row} of the chunk scan has no good `{column}`"))
 }
 
-fn text_cell(table: &Table, column: &str, at: usize) -> Result<String, String> {
-    let value = table.column(column).and_then(|column| column.text_at(at));
+fn text_cell(table: &Table, column: &str, row: usize) -> Result<String, String> {
+    let value = table.column(column).and_then(|column| column.text_at(row));
     value
         .map(Cow::into_owned)
-        .ok_or_else(|| format!("row {at} of the chunk scan has no `{column}`"))
+        .ok_or_else(|| format!("row {row} of the chunk scan has no `{column}`"))
 }
 
 type PlacementKey = (Vec<NodeAlias>, Vec<NodeAlias>, String, u32);
@@ -193,16 +196,16 @@ impl<'a> Placements<'a> {
         Self { nodes, total: 0, groups: BTreeMap::new() }
     }
 
-    /// Resolves the node alias in a replica's text. Some versions prefix a volume number (`P1-node1`), which may also
-    /// be part of an alias: the cluster's node list decides.
+    /// Resolves the node alias in a replica's text. Some versions prefix a volume number
+    /// (`P1-node1`), which may also be part of an alias: the cluster's node list decides.
     fn resolve_alias(&self, text: &str) -> Result<NodeAlias, String> {
-        let known = |name: &str| self.nodes.iter().find(|node| node.alias.as_str() == name);
-        let bare = || {
-            let (front, rest) = text.split_once('-')?;
-            let digits = front.strip_prefix('P')?;
+        let find_node = |name: &str| self.nodes.iter().find(|node| node.alias.as_str() == name);
+        let without_prefix = || {
+            let (prefix, rest) = text.split_once('-')?;
+            let digits = prefix.strip_prefix('P')?;
             (!digits.is_empty() && digits.bytes().all(|b| b.is_ascii_digit())).then_some(rest)
         };
-        if let Some(node) = known(text).or_else(|| bare().and_then(known)) {
+        if let Some(node) = find_node(text).or_else(|| without_prefix().and_then(find_node)) {
             return Ok(node.alias.clone());
         }
         NodeAlias::new(text).map_err(|error| format!("a replica's node: {error}"))
@@ -225,23 +228,25 @@ impl<'a> Placements<'a> {
         *count = count.saturating_add(chunks);
     }
 
-    /// Adds rows that were grouped on the server. `told_apart` is the number of replicas that have an is-current
-    /// column; if it is 0, all replicas are current.
-    fn add_groups(&mut self, table: &Table, told_apart: usize) -> Result<(), String> {
-        for at in 0..table.rows {
-            let (mut on, mut off) = (Vec::new(), Vec::new());
-            let place = text_cell(table, "place", at)?;
+    /// Adds rows that were grouped on the server. `flag_count` is the number of replicas that have
+    /// an is-current column; if it is 0, all replicas are current.
+    fn add_groups(&mut self, table: &Table, flag_count: usize) -> Result<(), String> {
+        for row in 0..table.rows {
+            let (mut current, mut stale) = (Vec::new(), Vec::new());
+            let place = text_cell(table, "place", row)?;
             for (replica, alias) in place.split(',').filter(|alias| !alias.is_empty()).enumerate() {
-                let is_current = told_apart == 0
-                    || replica < told_apart
-                        && int_cell::<i64>(table, &format!("c{}", replica + 1), at)? == 1;
-                let list = if is_current { &mut on } else { &mut off };
+                let is_current = flag_count == 0
+                    || replica < flag_count
+                        && int_cell::<i64>(table, &format!("c{}", replica + 1), row)? == 1;
+                let list = if is_current { &mut current } else { &mut stale };
                 list.push(self.resolve_alias(alias)?);
             }
-            let (state, replicas) =
-                (text_cell(table, "state", at)?, int_cell(table, "replicaCount", at)?);
-            let (chunks, example) = (int_cell(table, "n", at)?, text_cell(table, "example", at)?);
-            self.add(on, off, state, replicas, chunks, example);
+
+            let state = text_cell(table, "state", row)?;
+            let replicas = int_cell(table, "replicaCount", row)?;
+            let chunks = int_cell(table, "n", row)?;
+            let example = text_cell(table, "example", row)?;
+            self.add(current, stale, state, replicas, chunks, example);
         }
         Ok(())
     }
@@ -252,39 +257,35 @@ impl<'a> Placements<'a> {
         replicas: &str,
         version: i64,
     ) -> Result<(Vec<NodeAlias>, Vec<NodeAlias>), String> {
-        let (mut on, mut off) = (Vec::new(), Vec::new());
+        let (mut current, mut stale) = (Vec::new(), Vec::new());
         for replica in replicas.split(',').map(str::trim).filter(|r| !r.is_empty()) {
             let mut fields = replica.split(':');
             let alias = self.resolve_alias(fields.next().unwrap_or_default())?;
-            let same = fields.next().and_then(|text| text.parse().ok()) == Some(version);
-            let sound = matches!(fields.next(), Some("0" | "false"));
-            if same && sound { on.push(alias) } else { off.push(alias) }
+            let is_same_version = fields.next().and_then(|text| text.parse().ok()) == Some(version);
+            let is_intact = matches!(fields.next(), Some("0" | "false"));
+            if is_same_version && is_intact { current.push(alias) } else { stale.push(alias) }
         }
-        Ok((on, off))
+        Ok((current, stale))
     }
 
     /// Adds chunks one by one.
     fn add_rows(&mut self, table: &Table) -> Result<(), String> {
-        for at in 0..table.rows {
-            let replicas = text_cell(table, "replicas", at)?;
-            let (on, off) = self.parse_replicas(&replicas, int_cell(table, "version", at)?)?;
-            let (state, count) =
-                (text_cell(table, "state", at)?, int_cell(table, "replicaCount", at)?);
-            self.add(on, off, state, count, 1, text_cell(table, "file", at)?);
+        for row in 0..table.rows {
+            let replicas = text_cell(table, "replicas", row)?;
+            let (current, stale) =
+                self.parse_replicas(&replicas, int_cell(table, "version", row)?)?;
+            let state = text_cell(table, "state", row)?;
+            let count = int_cell(table, "replicaCount", row)?;
+            self.add(current, stale, state, count, 1, text_cell(table, "file", row)?);
         }
         Ok(())
     }
 
     fn finish(self) -> Vec<Placement> {
-        let group = |((current_on, stale_on, state, replica_count), (chunks, example))| Placement {
-            current_on,
-            stale_on,
-            state,
-            replica_count,
-            chunks,
-            example,
+        let to_placement = |((current_on, stale_on, state, replica_count), (chunks, example))| {
+            Placement { current_on, stale_on, state, replica_count, chunks, example }
         };
-        self.groups.into_iter().map(group).collect()
+        self.groups.into_iter().map(to_placement).collect()
     }
 }
 
@@ -302,7 +303,8 @@ struct Bounds {
     uneven: usize,
     /// Unsettled chunks of each kind.
     unsettled: usize,
-    /// Placements. If a cluster has more, only those that a few hosts could take offline are listed.
+    /// Placements. If a cluster has more, only those that a few hosts could take offline are
+    /// listed.
     places: usize,
 }
 
@@ -322,16 +324,16 @@ struct ScanSession<'a> {
 }
 
 impl<'a> ScanSession<'a> {
-    async fn open(pool: &'a Pool, wanted: &ScanInput) -> Result<Self, String> {
-        let mut call = CallOptions::normal(wanted.deadline);
+    async fn open(pool: &'a Pool, input: &ScanInput) -> Result<Self, String> {
+        let mut call = CallOptions::normal(input.deadline);
         call.limits.reply_bytes = REPLY_BYTES;
-        let opened = pool.open(&wanted.leader, Account::Probe, wanted.deadline).await;
-        Ok(Self { lease: opened.map_err(|error| error.describe())?, call, is_hopeless: false })
+        let lease = pool.open(&input.leader, Account::Probe, input.deadline).await;
+        Ok(Self { lease: lease.map_err(|error| error.describe())?, call, is_hopeless: false })
     }
 
     async fn query(&mut self, script: Script) -> Result<Value, String> {
-        let answer = self.lease.run_script(&script, &self.call).await;
-        answer.map_err(|error| self.record_failure(&error))
+        let response = self.lease.run_script(&script, &self.call).await;
+        response.map_err(|error| self.record_failure(&error))
     }
 
     fn record_failure(&mut self, error: &Error) -> String {
@@ -345,47 +347,49 @@ impl<'a> ScanSession<'a> {
 /// Scans come every second during a rollout, so their fallback is logged once.
 static FALLBACK_LOGGED: std::sync::Once = std::sync::Once::new();
 
-/// Scans the leading controller's chunks. `before` are those that were unsettled in the last scan.
+/// Scans the leading controller's chunks. `previous` are those that were unsettled in the last
+/// scan.
 async fn scan(
     pool: &Pool,
-    wanted: &ScanInput,
+    input: &ScanInput,
     bounds: &Bounds,
-    before: &[UnsettledChunk],
+    previous: &[UnsettledChunk],
 ) -> Result<ChunkFacts, String> {
-    let mut session = ScanSession::open(pool, wanted).await?;
-    let fast = fast_scan(&mut session, wanted, bounds, before).await;
+    let mut session = ScanSession::open(pool, input).await?;
+    let fast_result = fast_scan(&mut session, input, bounds, previous).await;
     // What the session holds is freed only with its connection.
     session.lease.close();
-    let reason = match fast {
+    let reason = match fast_result {
         Err(reason) if !session.is_hopeless => reason,
-        ended => return ended,
+        result => return result,
     };
+
     FALLBACK_LOGGED.call_once(|| {
         tracing::warn!(%reason, "the fast chunk scan does not work here: all rows are fetched");
     });
-    let mut session = ScanSession::open(pool, wanted).await?;
-    let plain = plain::scan(&mut session, wanted, bounds, before).await;
+    let mut session = ScanSession::open(pool, input).await?;
+    let plain_result = plain::scan(&mut session, input, bounds, previous).await;
     session.lease.close();
-    plain
+    plain_result
 }
 
 /// Counts on the server.
 async fn fast_scan(
     session: &mut ScanSession<'_>,
-    wanted: &ScanInput,
+    input: &ScanInput,
     bounds: &Bounds,
-    before: &[UnsettledChunk],
+    previous: &[UnsettledChunk],
 ) -> Result<ChunkFacts, String> {
-    session.query(catalogue::fetch_chunks(!wanted.nodes.iter().any(has_volume_prefix))).await?;
+    session.query(catalogue::fetch_chunks(!input.nodes.iter().any(has_volume_prefix))).await?;
     let sample = session.query(catalogue::sample_replicas()).await?;
     let sample = sample.vector().and_then(|v| v.str(0)).unwrap_or_default().to_owned();
     session.query(catalogue::split_replicas(&sample)).await?;
     session.query(catalogue::group_current_chunks()).await?;
 
-    let mut found = Placements::new(&wanted.nodes);
+    let mut placements = Placements::new(&input.nodes);
     let mut groups = vec![ChunkGroups::Whole];
     if as_count(&session.query(catalogue::count_uneven_chunks()).await?) <= bounds.uneven {
-        found
+        placements
             .add_rows(as_table(&session.query(catalogue::uneven_chunks(bounds.uneven)).await?)?)?;
     } else {
         let replicas =
@@ -393,79 +397,89 @@ async fn fast_scan(
         session.query(catalogue::group_uneven_chunks(replicas, &sample)).await?;
         groups.push(ChunkGroups::Uneven { replicas });
     }
-    let mut places = 0_usize;
+
+    let mut placement_count = 0_usize;
     for groups in &groups {
-        places = places
+        placement_count = placement_count
             .saturating_add(as_count(&session.query(catalogue::count_groups(*groups)).await?));
     }
-    let mut others = None;
-    let mut listed = Some(None);
-    if places > bounds.places {
-        let mut measured = SpreadGroups::default();
+
+    let mut unlisted = None;
+    let mut list_limit = Some(None);
+    if placement_count > bounds.places {
+        let mut spreads = SpreadGroups::default();
         for groups in &groups {
             let replicas =
                 replicas_from_commas(&session.query(catalogue::widest_group(*groups)).await?);
-            session.query(catalogue::measure_groups(*groups, replicas, &wanted.up)).await?;
-            measured.add(as_table(&session.query(catalogue::count_measured(*groups)).await?)?)?;
+            session.query(catalogue::measure_groups(*groups, replicas, &input.up)).await?;
+            spreads.add(as_table(&session.query(catalogue::count_measured(*groups)).await?)?)?;
         }
-        let widest = measured.max_listed_width(bounds.places);
-        listed = widest.map(Some);
-        others = measured.into_unlisted(widest, &wanted.up);
+        let widest = spreads.max_listed_width(bounds.places);
+        list_limit = widest.map(Some);
+        unlisted = spreads.into_unlisted(widest, &input.up);
     }
-    if let Some(addresses) = listed {
+
+    if let Some(addresses) = list_limit {
         for groups in groups {
             let rows = session.query(catalogue::list_groups(groups, addresses)).await?;
-            found.add_groups(as_table(&rows)?, groups.flag_count())?;
+            placements.add_groups(as_table(&rows)?, groups.flag_count())?;
         }
     }
 
-    let spread =
-        others.iter().flat_map(|others: &UnlistedChunks| &others.groups).map(|group| group.chunks);
-    let total = spread.fold(found.total, u64::saturating_add);
-    check_sample(session, &found, others.as_ref(), total, wanted).await?;
+    let unlisted_counts = unlisted
+        .iter()
+        .flat_map(|others: &UnlistedChunks| &others.groups)
+        .map(|group| group.chunks);
+    let total = unlisted_counts.fold(placements.total, u64::saturating_add);
+    check_sample(session, &placements, unlisted.as_ref(), total, input).await?;
 
-    let loose = fetch_details(session, &found, wanted, bounds.unsettled, before).await?;
+    let details = fetch_details(session, &placements, input, bounds.unsettled, previous).await?;
     Ok(ChunkFacts {
         total,
-        placements: found.finish(),
-        others,
-        unsettled: loose.unsettled,
-        truncated: loose.truncated,
-        short: loose.short,
+        placements: placements.finish(),
+        others: unlisted,
+        unsettled: details.unsettled,
+        truncated: details.truncated,
+        short: details.short,
         ..ChunkFacts::default()
     })
 }
 
-/// Checks that the server's counts account for all chunks, and for each chunk of a sample parsed locally.
+/// Checks that the server's counts account for all chunks, and for each chunk of a sample parsed
+/// locally.
 async fn check_sample(
     session: &mut ScanSession<'_>,
-    found: &Placements<'_>,
+    placements: &Placements<'_>,
     others: Option<&UnlistedChunks>,
     total: u64,
-    wanted: &ScanInput,
+    input: &ScanInput,
 ) -> Result<(), String> {
-    let mut sample = Placements::new(&wanted.nodes);
+    let mut sample = Placements::new(&input.nodes);
     for whole in [true, false] {
         sample
             .add_rows(as_table(&session.query(catalogue::sample_chunks(SAMPLE, whole)).await?)?)?;
     }
+
     let is_counted = |(key, (chunks, _)): (&PlacementKey, &(u64, String))| {
         let (current, _, state, _) = key;
-        let width = plain::live_width(current, &wanted.up);
-        let is_like = |it: &&Spread| it.state == *state && (it.addresses, it.replicas) == width;
-        let unlisted = others.and_then(|others| others.groups.iter().find(is_like));
-        let listed = found.groups.get(key).map_or(0, |(count, _)| *count);
+        let width = plain::live_width(current, &input.up);
+        let is_same_spread = |spread: &&Spread| {
+            spread.state == *state && (spread.addresses, spread.replicas) == width
+        };
+        let unlisted = others.and_then(|others| others.groups.iter().find(is_same_spread));
+        let listed = placements.groups.get(key).map_or(0, |(count, _)| *count);
         listed.saturating_add(unlisted.map_or(0, |it| it.chunks)) >= *chunks
     };
-    let scanned = as_count(&session.query(catalogue::count_scanned_chunks()).await?);
-    if scanned as u64 == total && sample.groups.iter().all(is_counted) {
+
+    let scanned_count = as_count(&session.query(catalogue::count_scanned_chunks()).await?);
+    if scanned_count as u64 == total && sample.groups.iter().all(is_counted) {
         return Ok(());
     }
     Err("the server's count of the chunks differs from a sample".to_owned())
 }
 
-/// Whether an alias contains what looks like a volume prefix. If so, no such prefix is stripped from the replicas'
-/// aliases.
+/// Whether an alias contains what looks like a volume prefix. If so, no such prefix is stripped
+/// from the replicas' aliases.
 fn has_volume_prefix(node: &NodeSpec) -> bool {
     let mut parts = node.alias.as_str().split('P').skip(1);
     parts.any(|part| {
@@ -483,21 +497,22 @@ fn replicas_from_commas(commas: &Value) -> usize {
     as_count(commas).saturating_add(1).min(REPLICAS_MAX)
 }
 
-/// Chunk groups by state, address count and replica count; each with its placements, its chunks, and an example path.
+/// Chunk groups by state, address count and replica count; each with its placements, its chunks,
+/// and an example path.
 #[derive(Debug, Default)]
 struct SpreadGroups(BTreeMap<(String, u32, u32), (usize, u64, String)>);
 
 impl SpreadGroups {
     fn add(&mut self, table: &Table) -> Result<(), String> {
-        for at in 0..table.rows {
+        for row in 0..table.rows {
             let key = (
-                text_cell(table, "state", at)?,
-                int_cell(table, "addresses", at)?,
-                int_cell(table, "live", at)?,
+                text_cell(table, "state", row)?,
+                int_cell(table, "addresses", row)?,
+                int_cell(table, "live", row)?,
             );
             let (places, chunks): (usize, u64) =
-                (int_cell(table, "places", at)?, int_cell(table, "chunks", at)?);
-            self.add_group(key, places, chunks, text_cell(table, "example", at)?);
+                (int_cell(table, "places", row)?, int_cell(table, "chunks", row)?);
+            self.add_group(key, places, chunks, text_cell(table, "example", row)?);
         }
         Ok(())
     }
@@ -515,12 +530,12 @@ impl SpreadGroups {
             let sum = by_width.entry(*addresses).or_default();
             *sum = sum.saturating_add(*places);
         }
-        let mut listed = 0_usize;
-        let fits = by_width.into_iter().take_while(|(_, places)| {
-            listed = listed.saturating_add(*places);
-            listed <= places_max
+        let mut listed_count = 0_usize;
+        let listable = by_width.into_iter().take_while(|(_, places)| {
+            listed_count = listed_count.saturating_add(*places);
+            listed_count <= places_max
         });
-        fits.last().map(|(addresses, _)| addresses)
+        listable.last().map(|(addresses, _)| addresses)
     }
 
     /// Returns the groups that span more addresses than `widest`.
@@ -529,15 +544,16 @@ impl SpreadGroups {
         widest: Option<u32>,
         up: &[(NodeAlias, String)],
     ) -> Option<UnlistedChunks> {
-        let left = self.0.into_iter().filter(|((_, addresses, _), _)| Some(*addresses) > widest);
-        let spread = |((state, addresses, replicas), (_, chunks, example))| Spread {
+        let unlisted =
+            self.0.into_iter().filter(|((_, addresses, _), _)| Some(*addresses) > widest);
+        let to_spread = |((state, addresses, replicas), (_, chunks, example))| Spread {
             state,
             addresses,
             replicas,
             chunks,
             example,
         };
-        let groups: Vec<Spread> = left.map(spread).collect();
+        let groups: Vec<Spread> = unlisted.map(to_spread).collect();
         (!groups.is_empty()).then(|| UnlistedChunks { groups, nodes: up.to_vec() })
     }
 }
@@ -559,119 +575,133 @@ struct Replicas<'a> {
 }
 
 impl Replicas<'_> {
-    /// Returns a chunk's replica count. Where the controller's number is not enough, the row lists the replicas.
-    fn count_at(&self, rows: &Table, at: usize) -> Result<u32, String> {
-        let (counted, told) = (int_cell(rows, "replicaCount", at)?, text_cell(rows, "told", at)?);
-        if told.is_empty() {
-            return Ok(counted);
+    /// Returns a chunk's replica count. Where the controller's number is not enough, the row lists
+    /// the replicas.
+    fn count_at(&self, rows: &Table, row: usize) -> Result<u32, String> {
+        let reported_count = int_cell(rows, "replicaCount", row)?;
+        let replica_list = text_cell(rows, "told", row)?;
+        if replica_list.is_empty() {
+            return Ok(reported_count);
         }
-        let (current, _) = self.places.parse_replicas(&told, int_cell(rows, "version", at)?)?;
+        let (current, _) =
+            self.places.parse_replicas(&replica_list, int_cell(rows, "version", row)?)?;
         let live = current.iter().filter(|node| self.up.contains(node)).count();
-        Ok(u32::try_from(live).map_or(counted, |live| live.min(counted)))
+        Ok(u32::try_from(live).map_or(reported_count, |live| live.min(reported_count)))
     }
 
     fn parse_unsettled(&self, value: &Value) -> Result<Vec<UnsettledChunk>, String> {
         let rows = as_table(value)?;
-        let row = |at| {
+        let parse_row = |row| {
             Ok(UnsettledChunk {
-                id: text_cell(rows, "id", at)?,
-                path: text_cell(rows, "file", at)?,
-                state: text_cell(rows, "state", at)?,
-                version: int_cell(rows, "version", at)?,
-                replica_count: self.count_at(rows, at)?,
+                id: text_cell(rows, "id", row)?,
+                path: text_cell(rows, "file", row)?,
+                state: text_cell(rows, "state", row)?,
+                version: int_cell(rows, "version", row)?,
+                replica_count: self.count_at(rows, row)?,
             })
         };
-        (0..rows.rows).map(row).collect()
+        (0..rows.rows).map(parse_row).collect()
     }
 }
 
-/// Fetches the unsettled and under-replicated chunks, at most `max` of each kind. `before` is the last scan's list.
+/// Fetches the unsettled and under-replicated chunks, at most `max` of each kind. `previous` is the
+/// last scan's list.
 async fn fetch_details(
     session: &mut ScanSession<'_>,
-    places: &Placements<'_>,
-    wanted: &ScanInput,
+    placements: &Placements<'_>,
+    input: &ScanInput,
     max: usize,
-    before: &[UnsettledChunk],
+    previous: &[UnsettledChunk],
 ) -> Result<ChunkDetails, String> {
-    let replicas = Replicas { places, up: wanted.up.iter().map(|(node, _)| node).collect() };
-    let short = wanted.factor.map(|factor| ReplicaFilter { factor, down: down_data_nodes(wanted) });
+    let replicas =
+        Replicas { places: placements, up: input.up.iter().map(|(node, _)| node).collect() };
+    let filter = input.factor.map(|factor| ReplicaFilter { factor, down: down_data_nodes(input) });
     let limit = max.saturating_add(1);
+
     // Recovering chunks must not be truncated in favor of others.
     let mut unsettled =
         replicas.parse_unsettled(&session.query(catalogue::recovering_chunks(limit)).await?)?;
     let mut truncated = unsettled.len() > max;
     unsettled.truncate(max);
-    let answer = session.query(catalogue::incomplete_chunks(limit, short.as_ref())).await?;
-    let mut others = replicas.parse_unsettled(&answer)?;
-    let mut all_short = true;
-    if others.len() > max {
+
+    let response = session.query(catalogue::incomplete_chunks(limit, filter.as_ref())).await?;
+    let mut incomplete = replicas.parse_unsettled(&response)?;
+    let mut lists_all_short = true;
+    if incomplete.len() > max {
         truncated = true;
-        others = match &short {
-            Some(short) => replicas.parse_unsettled(
-                &session.query(catalogue::under_replicated_chunks(limit, short)).await?,
+        incomplete = match &filter {
+            Some(filter) => replicas.parse_unsettled(
+                &session.query(catalogue::under_replicated_chunks(limit, filter)).await?,
             )?,
             None => Vec::new(),
         };
-        all_short = others.len() <= max;
-        others.truncate(max);
-        let most = limit.saturating_mul(LOOKED_THROUGH);
-        let answer = session.query(catalogue::constructing_chunks(most)).await?;
-        let known: BTreeSet<&str> = others.iter().map(|chunk| chunk.id.as_str()).collect();
-        let mut constructing = replicas.parse_unsettled(&answer)?;
-        constructing.retain(|chunk| !known.contains(chunk.id.as_str()));
-        others.extend(longest_unchanged(before, constructing, max));
+        lists_all_short = incomplete.len() <= max;
+        incomplete.truncate(max);
+
+        let inspect_limit = limit.saturating_mul(LOOKED_THROUGH);
+        let response = session.query(catalogue::constructing_chunks(inspect_limit)).await?;
+        let listed_ids: BTreeSet<&str> = incomplete.iter().map(|chunk| chunk.id.as_str()).collect();
+        let mut constructing = replicas.parse_unsettled(&response)?;
+        constructing.retain(|chunk| !listed_ids.contains(chunk.id.as_str()));
+        incomplete.extend(longest_unchanged(previous, constructing, max));
     }
-    let lacks = |chunk: &UnsettledChunk| {
-        short.as_ref().is_some_and(|short| chunk.replica_count < short.factor)
+
+    let lacks_replicas = |chunk: &UnsettledChunk| {
+        filter.as_ref().is_some_and(|filter| chunk.replica_count < filter.factor)
     };
-    others.retain(|chunk| chunk.state != "COMPLETE" || lacks(chunk));
-    let mut told = None;
-    if let Some(short) = &short {
-        let few: Vec<&UnsettledChunk> = others.iter().filter(|chunk| lacks(chunk)).collect();
-        let complete = few.iter().filter(|chunk| chunk.state == "COMPLETE").count();
-        let mut found = UnderReplicatedChunks {
-            chunks: few.len() as u64,
+    incomplete.retain(|chunk| chunk.state != "COMPLETE" || lacks_replicas(chunk));
+
+    let mut under_replicated = None;
+    if let Some(filter) = &filter {
+        let short_chunks: Vec<&UnsettledChunk> =
+            incomplete.iter().filter(|chunk| lacks_replicas(chunk)).collect();
+        let complete = short_chunks.iter().filter(|chunk| chunk.state == "COMPLETE").count();
+        let mut summary = UnderReplicatedChunks {
+            chunks: short_chunks.len() as u64,
             complete: complete as u64,
-            example: few.first().map(|chunk| chunk.path.clone()).unwrap_or_default(),
+            example: short_chunks.first().map(|chunk| chunk.path.clone()).unwrap_or_default(),
             list: None,
         };
-        if let Some(list) = &wanted.list {
-            let compared =
-                baseline::compare(session, &replicas, short, list, &wanted.lists, &mut found).await;
-            found.list = Some(match compared {
-                Ok(compared) => Observed::Known(compared),
+
+        if let Some(list) = &input.list {
+            let comparison =
+                baseline::compare(session, &replicas, filter, list, &input.lists, &mut summary)
+                    .await;
+            summary.list = Some(match comparison {
+                Ok(comparison) => Observed::Known(comparison),
                 Err(why) => Observed::Unknown(why),
             });
-        } else if !all_short {
-            let answer = session.query(catalogue::count_under_replicated(short)).await?;
-            let counted = as_table(&answer)?;
-            found.chunks = int_cell(counted, "chunks", 0)?;
-            found.complete = int_cell(counted, "complete", 0)?;
+        } else if !lists_all_short {
+            let response = session.query(catalogue::count_under_replicated(filter)).await?;
+            let counts = as_table(&response)?;
+            summary.chunks = int_cell(counts, "chunks", 0)?;
+            summary.complete = int_cell(counts, "complete", 0)?;
         }
-        told = Some(found);
+        under_replicated = Some(summary);
     }
-    unsettled.extend(others);
-    Ok(ChunkDetails { unsettled, truncated, short: told })
+
+    unsettled.extend(incomplete);
+    Ok(ChunkDetails { unsettled, truncated, short: under_replicated })
 }
 
-fn down_data_nodes(wanted: &ScanInput) -> Vec<NodeAlias> {
-    let up = |alias: &NodeAlias| wanted.up.iter().any(|(node, _)| node == alias);
-    let data = wanted.nodes.iter().filter(|node| node.role == NodeRole::DataNode);
-    data.map(|node| &node.alias).filter(|alias| !up(alias)).cloned().collect()
+fn down_data_nodes(input: &ScanInput) -> Vec<NodeAlias> {
+    let is_up = |alias: &NodeAlias| input.up.iter().any(|(node, _)| node == alias);
+    let data_nodes = input.nodes.iter().filter(|node| node.role == NodeRole::DataNode);
+    data_nodes.map(|node| &node.alias).filter(|alias| !is_up(alias)).cloned().collect()
 }
 
-/// Selects the chunks under construction to list if there are too many. Those listed before and unchanged since come
-/// first, so a stuck chunk stays listed while others rotate out.
+/// Selects the chunks under construction to list if there are too many. Those listed before and
+/// unchanged since come first, so a stuck chunk stays listed while others rotate out.
 fn longest_unchanged(
-    before: &[UnsettledChunk],
-    mut now: Vec<UnsettledChunk>,
+    previous: &[UnsettledChunk],
+    mut chunks: Vec<UnsettledChunk>,
     max: usize,
 ) -> Vec<UnsettledChunk> {
-    let known: HashMap<&str, i64> =
-        before.iter().map(|chunk| (chunk.id.as_str(), chunk.version)).collect();
-    now.sort_by_key(|chunk| known.get(chunk.id.as_str()) != Some(&chunk.version));
-    now.truncate(max);
-    now
+    let previous_versions: HashMap<&str, i64> =
+        previous.iter().map(|chunk| (chunk.id.as_str(), chunk.version)).collect();
+    chunks.sort_by_key(|chunk| previous_versions.get(chunk.id.as_str()) != Some(&chunk.version));
+    chunks.truncate(max);
+    chunks
 }
 
 /// Returns the unsettled chunks of the last scan, if its list was truncated.

@@ -1,7 +1,8 @@
 //! The fallback scan: fetches the raw rows, page by page, and does all parsing and counting here.
 //!
-//! It is slower than counting on the server, but needs no string function there. If even its scripts are refused, it
-//! calls the function directly, which works up to the size limit of one reply.
+//! It is slower than counting on the server, but needs no string function there. If even its
+//! scripts are refused, it calls the function directly, which works up to the size limit of one
+//! reply.
 
 use std::collections::BTreeSet;
 
@@ -30,31 +31,32 @@ const PAGE: usize = if cfg!(test) { 50 } else { 20_000 };
 
 pub(super) async fn scan(
     session: &mut ScanSession<'_>,
-    wanted: &ScanInput,
+    input: &ScanInput,
     bounds: &Bounds,
-    before: &[UnsettledChunk],
+    previous: &[UnsettledChunk],
 ) -> Result<ChunkFacts, String> {
-    let mut tally = Tally::new(wanted, bounds);
+    let mut tally = Tally::new(input, bounds);
     if let Err(reason) = add_pages(session, &mut tally).await {
         if session.is_hopeless {
             return Err(reason);
         }
-        tally = Tally::new(wanted, bounds);
-        let answer =
+        tally = Tally::new(input, bounds);
+        let response =
             session.lease.call_function(&GET_CLUSTER_CHUNKS_STATUS, &[], &session.call).await;
-        tally.add(as_table(&answer.map_err(|error| session.record_failure(&error))?)?)?;
+        tally.add(as_table(&response.map_err(|error| session.record_failure(&error))?)?)?;
     }
-    Ok(tally.finish(before).await)
+    Ok(tally.finish(previous).await)
 }
 
 async fn add_pages(session: &mut ScanSession<'_>, tally: &mut Tally<'_>) -> Result<(), String> {
     let rows = session.query(catalogue::fetch_plain_chunks()).await?.integer();
     let rows = rows.and_then(|rows| usize::try_from(rows).ok());
-    for from in (0..rows.unwrap_or(0)).step_by(PAGE) {
-        tally
-            .add(as_table(&session.query(catalogue::plain_chunks(&(from..from + PAGE))).await?)?)?;
+    for offset in (0..rows.unwrap_or(0)).step_by(PAGE) {
+        tally.add(as_table(
+            &session.query(catalogue::plain_chunks(&(offset..offset + PAGE))).await?,
+        )?)?;
     }
-    if rows.map(|rows| rows as u64) == Some(tally.places.total) {
+    if rows.map(|rows| rows as u64) == Some(tally.placements.total) {
         return Ok(());
     }
     Err("the pages of the chunk table do not add up".to_owned())
@@ -62,22 +64,23 @@ async fn add_pages(session: &mut ScanSession<'_>, tally: &mut Tally<'_>) -> Resu
 
 /// Returns the number of distinct addresses, and of nodes, that are up among `nodes`.
 pub(super) fn live_width(nodes: &[NodeAlias], up: &[(NodeAlias, String)]) -> (u32, u32) {
-    let address = |node: &NodeAlias| up.iter().find(|(it, _)| it == node).map(|(_, at)| at);
-    let live: Vec<&String> = nodes.iter().filter_map(address).collect();
+    let address_of =
+        |node: &NodeAlias| up.iter().find(|(alias, _)| alias == node).map(|(_, address)| address);
+    let live: Vec<&String> = nodes.iter().filter_map(address_of).collect();
     let addresses: BTreeSet<&&String> = live.iter().collect();
-    let small = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
-    (small(addresses.len()), small(live.len()))
+    let to_u32 = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
+    (to_u32(addresses.len()), to_u32(live.len()))
 }
 
 /// Running totals of the rows read so far.
 struct Tally<'a> {
-    wanted: &'a ScanInput,
+    input: &'a ScanInput,
     bounds: &'a Bounds,
     up: BTreeSet<&'a NodeAlias>,
-    places: Placements<'a>,
+    placements: Placements<'a>,
     recovering: Vec<UnsettledChunk>,
     /// The first under-replicated chunks.
-    lacking: Vec<UnsettledChunk>,
+    under_replicated: Vec<UnsettledChunk>,
     /// The first other chunks that are not complete.
     constructing: Vec<UnsettledChunk>,
     short: UnderReplicatedChunks,
@@ -86,14 +89,14 @@ struct Tally<'a> {
 }
 
 impl<'a> Tally<'a> {
-    fn new(wanted: &'a ScanInput, bounds: &'a Bounds) -> Self {
+    fn new(input: &'a ScanInput, bounds: &'a Bounds) -> Self {
         Self {
-            wanted,
+            input,
             bounds,
-            up: wanted.up.iter().map(|(node, _)| node).collect(),
-            places: Placements::new(&wanted.nodes),
+            up: input.up.iter().map(|(node, _)| node).collect(),
+            placements: Placements::new(&input.nodes),
             recovering: Vec::new(),
-            lacking: Vec::new(),
+            under_replicated: Vec::new(),
             constructing: Vec::new(),
             short: UnderReplicatedChunks {
                 chunks: 0,
@@ -106,88 +109,103 @@ impl<'a> Tally<'a> {
     }
 
     fn add(&mut self, rows: &Table) -> Result<(), String> {
-        for at in 0..rows.rows {
-            let (state, path) = (text_cell(rows, "state", at)?, text_cell(rows, "file", at)?);
-            let (version, counted) =
-                (int_cell(rows, "version", at)?, int_cell(rows, "replicaCount", at)?);
+        for row in 0..rows.rows {
+            let state = text_cell(rows, "state", row)?;
+            let path = text_cell(rows, "file", row)?;
+            let version = int_cell(rows, "version", row)?;
+            let reported_count = int_cell(rows, "replicaCount", row)?;
             let (current, stale) =
-                self.places.parse_replicas(&text_cell(rows, "replicas", at)?, version)?;
+                self.placements.parse_replicas(&text_cell(rows, "replicas", row)?, version)?;
+
             let live = current.iter().filter(|node| self.up.contains(node)).count();
-            // While a chunk is written its replicas differ, so only the controller's number counts then.
+            // While a chunk is written its replicas differ, so only the controller's number counts
+            // then.
             let replica_count = match state.as_str() {
-                "COMPLETE" => u32::try_from(live).map_or(counted, |live| live.min(counted)),
-                _ => counted,
+                "COMPLETE" => {
+                    u32::try_from(live).map_or(reported_count, |live| live.min(reported_count))
+                }
+                _ => reported_count,
             };
-            let (id, example) = (text_cell(rows, "chunkId", at)?, path.clone());
-            self.places.add(current, stale, state.clone(), counted, 1, example);
+
+            let id = text_cell(rows, "chunkId", row)?;
+            let example = path.clone();
+            self.placements.add(current, stale, state.clone(), reported_count, 1, example);
             self.record_chunk(UnsettledChunk { id, path, state, version, replica_count });
         }
         Ok(())
     }
 
-    /// Records a chunk unless it is settled. Each list holds one more than is reported, to detect truncation.
+    /// Records a chunk unless it is settled. Each list holds one more than is reported, to detect
+    /// truncation.
     fn record_chunk(&mut self, chunk: UnsettledChunk) {
-        let (limit, is_complete) =
-            (self.bounds.unsettled.saturating_add(1), chunk.state == "COMPLETE");
+        let limit = self.bounds.unsettled.saturating_add(1);
+        let is_complete = chunk.state == "COMPLETE";
         let (list, limit) = if chunk.state == "RECOVERING" {
             (&mut self.recovering, limit)
-        } else if self.wanted.factor.is_some_and(|factor| chunk.replica_count < factor) {
+        } else if self.input.factor.is_some_and(|factor| chunk.replica_count < factor) {
             self.short.chunks += 1;
             self.short.complete += u64::from(is_complete);
-            if let (Some(_), Ok(entries)) = (&self.wanted.list, &mut self.entries) {
+            if let (Some(_), Ok(entries)) = (&self.input.list, &mut self.entries) {
                 match BaselineEntry::new(&chunk.id, chunk.replica_count) {
                     Ok(entry) => entries.push(entry),
                     Err(why) => self.entries = Err(why),
                 }
             }
-            (&mut self.lacking, limit)
+            (&mut self.under_replicated, limit)
         } else if is_complete {
             return;
         } else {
             (&mut self.constructing, limit.saturating_mul(LOOKED_THROUGH))
         };
+
         if list.len() < limit {
             list.push(chunk);
         }
     }
 
-    async fn finish(mut self, before: &[UnsettledChunk]) -> ChunkFacts {
-        let (wanted, max) = (self.wanted, self.bounds.unsettled);
-        self.short.example = self.lacking.first().map(|it| it.path.clone()).unwrap_or_default();
-        if let (Some(list), Some(factor)) = (&wanted.list, wanted.factor) {
-            let paths = self.lacking.iter().map(|chunk| (chunk.id.clone(), chunk.path.clone()));
+    async fn finish(mut self, previous: &[UnsettledChunk]) -> ChunkFacts {
+        let input = self.input;
+        let max = self.bounds.unsettled;
+        self.short.example =
+            self.under_replicated.first().map(|it| it.path.clone()).unwrap_or_default();
+        if let (Some(list), Some(factor)) = (&input.list, input.factor) {
+            let paths =
+                self.under_replicated.iter().map(|chunk| (chunk.id.clone(), chunk.path.clone()));
             let paths: Vec<(String, String)> = paths.collect();
             self.short.list = Some(to_observed(match self.entries {
-                Ok(all) => {
-                    baseline::compare_entries(all, &paths, factor, list, &wanted.lists).await
+                Ok(entries) => {
+                    baseline::compare_entries(entries, &paths, factor, list, &input.lists).await
                 }
                 Err(why) => Err(why),
             }));
         }
-        let lists = [&self.recovering, &self.lacking, &self.constructing];
+
+        let lists = [&self.recovering, &self.under_replicated, &self.constructing];
         let truncated = lists.iter().any(|list| list.len() > max);
-        let first = |list: Vec<UnsettledChunk>| list.into_iter().take(max);
-        let constructing = longest_unchanged(before, self.constructing, max);
-        let unsettled = first(self.recovering).chain(first(self.lacking)).chain(constructing);
+        let truncate = |list: Vec<UnsettledChunk>| list.into_iter().take(max);
+        let constructing = longest_unchanged(previous, self.constructing, max);
+        let unsettled =
+            truncate(self.recovering).chain(truncate(self.under_replicated)).chain(constructing);
 
         let mut others = None;
-        if self.places.groups.len() > self.bounds.places {
-            let mut measured = SpreadGroups::default();
-            for (key, (chunks, example)) in &self.places.groups {
-                let (addresses, live) = live_width(&key.0, &wanted.up);
-                measured.add_group((key.2.clone(), addresses, live), 1, *chunks, example.clone());
+        if self.placements.groups.len() > self.bounds.places {
+            let mut spreads = SpreadGroups::default();
+            for (key, (chunks, example)) in &self.placements.groups {
+                let (addresses, live) = live_width(&key.0, &input.up);
+                spreads.add_group((key.2.clone(), addresses, live), 1, *chunks, example.clone());
             }
-            let widest = measured.max_listed_width(self.bounds.places);
-            self.places.groups.retain(|key, _| Some(live_width(&key.0, &wanted.up).0) <= widest);
-            others = measured.into_unlisted(widest, &wanted.up);
+            let widest = spreads.max_listed_width(self.bounds.places);
+            self.placements.groups.retain(|key, _| Some(live_width(&key.0, &input.up).0) <= widest);
+            others = spreads.into_unlisted(widest, &input.up);
         }
+
         ChunkFacts {
-            total: self.places.total,
-            placements: self.places.finish(),
+            total: self.placements.total,
+            placements: self.placements.finish(),
             others,
             unsettled: unsettled.collect(),
             truncated,
-            short: wanted.factor.map(|_| self.short),
+            short: input.factor.map(|_| self.short),
             ..ChunkFacts::default()
         }
     }

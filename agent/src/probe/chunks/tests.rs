@@ -200,7 +200,8 @@ async fn chunks_are_scanned_without_patterns_and_even_without_scripts() {
 
 const SEEDS: usize = 60;
 
-/// Scans on a server with this loop, which refuses scripts with a word. Returns how often it built its chunk table.
+/// Scans on a server with this loop, which refuses scripts with a word. Returns how often it built
+/// its chunk table.
 async fn judge_random_tables(regex_loop: RegexLoop, refused: Option<&'static str>) -> usize {
     let cluster = Cluster::start(PASSWORD).await;
     *cluster.controllers[1].regex_loop.lock().unwrap() = regex_loop;

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use jiff::civil::date;
 use standin_lang::value::{Type, Value as StandinValue, Vector as StandinVector};
 
-use super::*;
+use super::{votes::Votes, *};
 use crate::{
     ddb::{Data, DataType},
     host::config_files::NodeAddress,

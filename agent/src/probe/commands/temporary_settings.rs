@@ -1,4 +1,5 @@
-//! The DolphinDB controller of this host and its temporary settings (S10): see `grayfin_types::temporary_settings`.
+//! The DolphinDB controller of this host and its temporary settings (S10): see
+//! `grayfin_types::temporary_settings`.
 
 use grayfin_types::{
     host::{NodeSpec, ProcessState},
@@ -26,13 +27,15 @@ impl Prober {
     pub async fn probe_local_controller(&self) -> Result<Option<LocalController>, String> {
         self.0.pool.credentials().refresh();
         let local = self.0.probe_local().await;
-        let own = self.topology(&local).await.own;
-        if own.is_empty() {
+        let local_nodes = self.topology(&local).await.local_nodes;
+        if local_nodes.is_empty() {
             return Err("which nodes are this host's is unknown".to_owned());
         }
-        let Some(spec) = own.into_iter().find(|spec| spec.role == NodeRole::Controller) else {
+        let Some(spec) = local_nodes.into_iter().find(|spec| spec.role == NodeRole::Controller)
+        else {
             return Ok(None);
         };
+
         let alias = spec.alias.clone();
         let process = match local.processes.state(&spec) {
             ProcessState::Running(id) => format!("{} {}", id.pid, id.start_ticks),
@@ -44,6 +47,7 @@ impl Prober {
                 return Err(format!("whether `{alias}` runs is unknown: {why}"));
             }
         };
+
         let interval_s = match self.restart_interval(&spec, &local.configured.controller_cfg).await
         {
             // Then no change is requested: the interlock alone keeps nodes from starting (S6).
@@ -57,26 +61,28 @@ impl Prober {
 
     /// Changes a setting of this host's controller, or restores it.
     ///
-    /// An abandoned call may still be queued in a stalled controller, and cannot be cancelled. So it carries its own
-    /// start deadline, by the controller's clock: half of the time in which it must finish. When this returns, the call
-    /// can no longer take effect.
+    /// An abandoned call may still be queued in a stalled controller, and cannot be cancelled. So
+    /// it carries its own start deadline, by the controller's clock: half of the time in which
+    /// it must finish. When this returns, the call can no longer take effect.
     pub async fn apply_temporary_setting(
         &self,
-        effect: TemporarySetting,
+        setting: TemporarySetting,
         undo: bool,
     ) -> Result<ApplyOutcome, String> {
         let local = self.0.probe_local().await;
-        let own = self.topology(&local).await.own;
-        let spec = own.into_iter().find(|spec| spec.role == NodeRole::Controller);
+        let local_nodes = self.topology(&local).await.local_nodes;
+        let spec = local_nodes.into_iter().find(|spec| spec.role == NodeRole::Controller);
         let Some(spec) = spec else {
             return Ok(ApplyOutcome::NotSent("this host has no DolphinDB controller".to_owned()));
         };
-        let (command, arguments) = setting_call(effect, undo);
+
+        let (command, arguments) = setting_call(setting, undo);
         let (error, was_sent) = match self.call_with_deadline(&spec, command, &arguments).await {
             Ok(Ok(())) => return Ok(ApplyOutcome::Done),
             Ok(Err(error)) => (error, true),
             Err(error) => (error, false),
         };
+
         let failure = |why| if was_sent { Err(why) } else { Ok(ApplyOutcome::NotSent(why)) };
         let why = format!("`{command}` on `{}`: {}", spec.alias, error.describe());
         let Some(error) = error.call_error() else { return failure(why) };
@@ -86,54 +92,61 @@ impl Prober {
         if error.tag() == Some(RedirectTag::NotReady) {
             return Ok(ApplyOutcome::NotSent(why));
         }
-        let said = error.server_text().unwrap_or_default();
-        let is_unparsed = said.starts_with("Syntax Error");
-        // If the controller does not know the function or cannot parse the call, the setting was never changed: there
-        // is nothing to restore.
-        if undo && (is_unparsed || error.is_unknown_function() && said.contains(command.name)) {
+
+        let server_text = error.server_text().unwrap_or_default();
+        let is_unparsed = server_text.starts_with("Syntax Error");
+        // If the controller does not know the function or cannot parse the call, the setting was
+        // never changed: there is nothing to restore.
+        if undo
+            && (is_unparsed || error.is_unknown_function() && server_text.contains(command.name))
+        {
             return Ok(ApplyOutcome::Done);
         }
         if !(error.is_unknown_function() || is_unparsed) {
             return failure(why);
         }
-        if effect == TemporarySetting::SuspendedRecovery
+
+        if setting == TemporarySetting::SuspendedRecovery
             && !undo
             && !self.is_recovery_disabled().await
         {
             return Err(format!(
-                "{why}. This version cannot suspend recovery: type `grayfin rollout abort`, then start again with `--recovery allow`"
+                "{why}. This version cannot suspend recovery: type `grayfin rollout abort`, then \
+                 start again with `--recovery allow`"
             ));
         }
         Ok(ApplyOutcome::Unsupported(why))
     }
 
-    /// Sends a call with a start deadline, and waits until it has finished or can no longer start. After the outer
-    /// error it was not sent.
+    /// Sends a call with a start deadline, and waits until it has finished or can no longer start.
+    /// After the outer error it was not sent.
     async fn call_with_deadline(
         &self,
         spec: &NodeSpec,
         command: &'static Function,
         arguments: &str,
     ) -> Result<Result<(), QueryError>, QueryError> {
-        let (pool, lives) = (&self.0.pool, self.0.options.effect);
+        let pool = &self.0.pool;
+        let timeout = self.0.options.effect;
         let mut lease = pool.open(spec, Account::Operate, self.0.options.probe).await?;
-        let latest = catalogue::set_call_deadline(command, lives / 2);
-        lease.run_script(&latest, &CallOptions::normal(self.0.options.probe)).await?;
-        let ended = Instant::now() + lives;
+        let deadline_script = catalogue::set_call_deadline(command, timeout / 2);
+        lease.run_script(&deadline_script, &CallOptions::normal(self.0.options.probe)).await?;
+
+        let expires_at = Instant::now() + timeout;
         let script = match mutant_active("calls-expire") {
             false => catalogue::call_before_deadline(command, arguments),
             true => catalogue::call_without_deadline(command, arguments),
         };
-        let answer = lease.run_script(&script, &CallOptions::normal(lives)).await;
-        if answer.as_ref().is_err_and(|error| !error.is_server()) {
-            tokio::time::sleep_until(ended).await;
+        let response = lease.run_script(&script, &CallOptions::normal(timeout)).await;
+        if response.as_ref().is_err_and(|error| !error.is_server()) {
+            tokio::time::sleep_until(expires_at).await;
         }
-        Ok(answer.map(drop).map_err(QueryError::from))
+        Ok(response.map(drop).map_err(QueryError::from))
     }
 }
 
-pub(super) fn setting_call(effect: TemporarySetting, undo: bool) -> (&'static Function, String) {
-    match (effect, undo) {
+pub(super) fn setting_call(setting: TemporarySetting, undo: bool) -> (&'static Function, String) {
+    match (setting, undo) {
         (TemporarySetting::SuspendedRecovery, false) => (&SUSPEND_RECOVERY, String::new()),
         (TemporarySetting::SuspendedRecovery, true) => (&RESUME_RECOVERY, String::new()),
         (TemporarySetting::RestartInterval { .. }, false) => {

@@ -1,4 +1,5 @@
-//! Servers that do not answer as expected: each fact is found another way, or is unknown with the raw answer.
+//! Servers that do not answer as expected: each fact is found another way, or is unknown with the
+//! raw answer.
 
 use super::*;
 use crate::probe::tests::memory::empty;

@@ -28,7 +28,15 @@ async fn host_of(cluster: &Cluster, spec: &NodeSpec) -> (LocalFacts, Topology) {
     let mut local = cluster.prober.0.probe_local().await;
     local.processes.all = Ok(vec![process(spec)]);
     let (all, digest) = (cluster.prober.nodes().await, Observed::Known(String::new()));
-    (local, Topology { all, own: vec![spec.clone()], digest, strangers: vec![] })
+    (
+        local,
+        Topology {
+            nodes: all,
+            local_nodes: vec![spec.clone()],
+            digest,
+            unclaimed_processes: vec![],
+        },
+    )
 }
 
 /// Before 2.00.9 only controllers know it.
@@ -76,7 +84,7 @@ async fn nodes_that_hang_cost_a_look_their_deadline_once() {
         let own: Vec<NodeSpec> = nodes.iter().map(|node| node.spec.clone()).collect();
         let (mut local, topology) = host_of(&cluster, &own[0]).await;
         local.processes.all = Ok(own.iter().map(process).collect());
-        let topology = Topology { own, ..topology };
+        let topology = Topology { local_nodes: own, ..topology };
         let began = Instant::now();
         let settings = cluster.prober.probe_settings(&local, &topology).await;
         let took = began.elapsed();

@@ -1,5 +1,5 @@
-//! Reads what an executable or library needs to start. Only little-endian ELF64, as on all machines that DolphinDB runs
-//! on.
+//! Reads what an executable or library needs to start. Only little-endian ELF64, as on all machines
+//! that DolphinDB runs on.
 
 use std::io::{Read, Seek, SeekFrom};
 
@@ -38,21 +38,24 @@ pub(crate) fn read_interpreter(file: &mut (impl Read + Seek)) -> Option<String> 
     String::from_utf8(path.to_vec()).ok()
 }
 
-/// Reads the dynamic string table, of NUL-terminated names. It includes the needed libraries and their symbol versions.
+/// Reads the dynamic string table, of NUL-terminated names. It includes the needed libraries and
+/// their symbol versions.
 pub(crate) fn read_dynstr(file: &mut (impl Read + Seek)) -> Option<Vec<u8>> {
     let segments = read_segments(file)?;
     let dynamic = segments.iter().find(|segment| segment.kind == DYNAMIC)?;
     let dynamic = read_range(file, dynamic.offset, dynamic.length)?;
-    let value = |wanted: u64| {
+    let value = |tag: u64| {
         let mut entries = dynamic.chunks_exact(16);
-        entries.find(|entry| u64_at(entry, 0) == Some(wanted)).and_then(|entry| u64_at(entry, 8))
+        entries.find(|entry| u64_at(entry, 0) == Some(tag)).and_then(|entry| u64_at(entry, 8))
     };
     let (address, length) = (value(NAMES)?, value(NAMES_LENGTH)?);
-    let place = segments.iter().filter(|segment| segment.kind == LOADED).find_map(|segment| {
-        let inside = address.checked_sub(segment.address).filter(|at| *at < segment.length)?;
-        segment.offset.checked_add(inside)
-    });
-    read_range(file, place?, length)
+    let file_offset =
+        segments.iter().filter(|segment| segment.kind == LOADED).find_map(|segment| {
+            let relative =
+                address.checked_sub(segment.address).filter(|offset| *offset < segment.length)?;
+            segment.offset.checked_add(relative)
+        });
+    read_range(file, file_offset?, length)
 }
 
 /// Reads the processor that an ELF file is for.
@@ -66,7 +69,7 @@ pub(crate) fn is_complete(file: &mut (impl Read + Seek)) -> bool {
     let length = file.seek(SeekFrom::End(0)).unwrap_or(0);
     let is_inside =
         |it: &Segment| it.kind != LOADED || it.offset.saturating_add(it.length) <= length;
-    read_segments(file).is_some_and(|all| all.iter().all(is_inside))
+    read_segments(file).is_some_and(|segments| segments.iter().all(is_inside))
 }
 
 /// Finds the newest glibc version in a dynamic string table: 28 for 2.28.
@@ -86,29 +89,33 @@ fn read_segments(file: &mut (impl Read + Seek)) -> Option<Vec<Segment>> {
     if head.get(..6)? != b"\x7fELF\x02\x01" {
         return None;
     }
-    let short = |at: usize| Some(u16::from_le_bytes(head.get(at..at + 2)?.try_into().ok()?));
-    let (table, size, count) = (u64_at(&head, 32)?, u64::from(short(54)?), u64::from(short(56)?));
-    let mut all = Vec::new();
+
+    let u16_at =
+        |offset: usize| Some(u16::from_le_bytes(head.get(offset..offset + 2)?.try_into().ok()?));
+    let table_offset = u64_at(&head, 32)?;
+    let entry_size = u64::from(u16_at(54)?);
+    let count = u64::from(u16_at(56)?);
+    let mut segments = Vec::new();
     for index in 0..count {
-        let entry = read_range(file, table.checked_add(index * size)?, 56)?;
-        all.push(Segment {
+        let entry = read_range(file, table_offset.checked_add(index * entry_size)?, 56)?;
+        segments.push(Segment {
             kind: u32::from_le_bytes(entry.get(..4)?.try_into().ok()?),
             offset: u64_at(&entry, 8)?,
             address: u64_at(&entry, 16)?,
             length: u64_at(&entry, 32)?,
         });
     }
-    Some(all)
+    Some(segments)
 }
 
 /// Reads a byte range of a file; `None` if it is not all there.
-fn read_range(file: &mut (impl Read + Seek), from: u64, length: u64) -> Option<Vec<u8>> {
-    file.seek(SeekFrom::Start(from)).ok()?;
+fn read_range(file: &mut (impl Read + Seek), offset: u64, length: u64) -> Option<Vec<u8>> {
+    file.seek(SeekFrom::Start(offset)).ok()?;
     let mut bytes = Vec::new();
     file.take(length.min(READ_MAX)).read_to_end(&mut bytes).ok()?;
     (bytes.len() as u64 == length).then_some(bytes)
 }
 
-fn u64_at(bytes: &[u8], at: usize) -> Option<u64> {
-    Some(u64::from_le_bytes(bytes.get(at..at + 8)?.try_into().ok()?))
+fn u64_at(bytes: &[u8], offset: usize) -> Option<u64> {
+    Some(u64::from_le_bytes(bytes.get(offset..offset + 8)?.try_into().ok()?))
 }

@@ -1,5 +1,5 @@
-//! Accounts of this host: those in its own files, and those of a directory service (LDAP, SSSD), which only glibc
-//! knows.
+//! Accounts of this host: those in its own files, and those of a directory service (LDAP, SSSD),
+//! which only glibc knows.
 
 use std::{ffi::CString, fs, io, path::Path, sync::mpsc, thread, time::Duration};
 
@@ -27,10 +27,10 @@ pub(crate) struct Account {
 
 impl Account {
     pub(crate) fn from_name(name: &str) -> Result<Self, Error> {
-        let asked = name.to_owned();
-        let found = find_local(|it| it.name == name)
-            .or_else(|| find_remote(move || User::from_name(&asked)));
-        found.ok_or_else(|| {
+        let owned_name = name.to_owned();
+        let account = find_local(|it| it.name == name)
+            .or_else(|| find_remote(move || User::from_name(&owned_name)));
+        account.ok_or_else(|| {
             let why = "neither /etc/passwd nor `getent passwd` has it";
             Error::io("find the account", name)(io::Error::new(io::ErrorKind::NotFound, why))
         })
@@ -41,24 +41,29 @@ impl Account {
             .or_else(|| find_remote(move || User::from_uid(Uid::from_raw(uid))))
     }
 
-    /// Returns its supplementary groups. Without them a node could lose access to its files, so unknown groups are an
-    /// error. A directory service may add groups to a local account too, as at a login. If it does not respond, a local
-    /// account still gets those in `/etc/group`, because its nodes may be down.
+    /// Returns its supplementary groups. Without them a node could lose access to its files, so
+    /// unknown groups are an error. A directory service may add groups to a local account too,
+    /// as at a login. If it does not respond, a local account still gets those in `/etc/group`,
+    /// because its nodes may be down.
     pub(crate) fn groups(&self) -> Result<Vec<u32>, Error> {
-        let (name, gid) = (CString::new(self.name.as_str()), Gid::from_raw(self.gid));
-        let told = name.ok().and_then(|name| lookup_with_timeout(move || getgrouplist(&name, gid)));
-        let told = told.map(|all| all.into_iter().map(Gid::as_raw).collect::<Vec<u32>>());
+        let name = CString::new(self.name.as_str());
+        let gid = Gid::from_raw(self.gid);
+        let directory_groups =
+            name.ok().and_then(|name| lookup_with_timeout(move || getgrouplist(&name, gid)));
+        let directory_groups =
+            directory_groups.map(|gids| gids.into_iter().map(Gid::as_raw).collect::<Vec<u32>>());
         if self.is_remote {
-            return told.ok_or_else(|| {
+            return directory_groups.ok_or_else(|| {
                 let why = io::Error::other("the directory does not tell them");
                 Error::io("find the groups of", &self.name)(why)
             });
         }
+
         let mut groups = read_groups(Path::new(GROUPS), &self.name)?;
-        if told.is_none() {
+        if directory_groups.is_none() {
             tracing::warn!(account = %self.name, "no answer whether a directory adds groups to it");
         }
-        groups.extend(told.unwrap_or_default());
+        groups.extend(directory_groups.unwrap_or_default());
         Ok(groups)
     }
 
@@ -87,9 +92,9 @@ pub(super) fn read_groups(file: &Path, name: &str) -> Result<Vec<u32>, Error> {
     Ok(groups.collect())
 }
 
-pub(super) fn find_local(is_wanted: impl Fn(&Account) -> bool) -> Option<Account> {
+pub(super) fn find_local(is_match: impl Fn(&Account) -> bool) -> Option<Account> {
     let text = fs::read_to_string(ACCOUNTS).unwrap_or_default();
-    text.lines().filter_map(Account::parse).find(|it| is_wanted(it))
+    text.lines().filter_map(Account::parse).find(|it| is_match(it))
 }
 
 pub(super) fn find_remote(
@@ -106,12 +111,13 @@ pub(super) fn find_remote(
     })
 }
 
-/// Runs a directory service lookup; `None` if it fails or times out. No process is spawned for this: it would have the
-/// account's name among its arguments, and stop scripts kill whatever has `dolphindb` there.
+/// Runs a directory service lookup; `None` if it fails or times out. No process is spawned for
+/// this: it would have the account's name among its arguments, and stop scripts kill whatever has
+/// `dolphindb` there.
 fn lookup_with_timeout<T: Send + 'static>(
-    ask: impl FnOnce() -> nix::Result<T> + Send + 'static,
+    lookup: impl FnOnce() -> nix::Result<T> + Send + 'static,
 ) -> Option<T> {
-    let (tell, told) = mpsc::sync_channel(1);
-    thread::spawn(move || tell.send(ask()));
-    told.recv_timeout(ANSWER_MAX).ok()?.ok()
+    let (sender, receiver) = mpsc::sync_channel(1);
+    thread::spawn(move || sender.send(lookup()));
+    receiver.recv_timeout(ANSWER_MAX).ok()?.ok()
 }

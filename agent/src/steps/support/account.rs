@@ -1,8 +1,8 @@
 //! The account that runs the site's scripts, and nodes that were down.
 //!
-//! Anyone who can write under an installation could choose an account by putting another file there. So it is the one
-//! that `agent.toml` names, or that the installation's running processes have. A file that non-root users can change
-//! never runs as root.
+//! Anyone who can write under an installation could choose an account by putting another file
+//! there. So it is the one that `agent.toml` names, or that the installation's running processes
+//! have. A file that non-root users can change never runs as root.
 
 use std::path::Path;
 
@@ -21,9 +21,10 @@ pub(in crate::steps) fn script_account(
     ctx: &Context,
     command: &[String],
 ) -> Result<Owner, StepError> {
-    let (installation, how) = (ctx.installation(), launch_specs(ctx)?);
-    let owner = choose_account(installation, &how)?;
-    reject_guessed_root(&owner, installation, &how)?;
+    let installation = ctx.installation();
+    let launches = launch_specs(ctx)?;
+    let owner = choose_account(installation, &launches)?;
+    reject_guessed_root(&owner, installation, &launches)?;
     check_root_command(&owner, installation, command)?;
     Ok(owner)
 }
@@ -40,36 +41,41 @@ pub(in crate::steps) fn site_program(
     Program { owner: Some(owner), ..program }
 }
 
-/// The configured account; else that of a node, preferably one that was running and not as root; else the executable's
-/// owner.
+/// The configured account; else that of a node, preferably one that was running and not as root;
+/// else the executable's owner.
 pub(in crate::steps) fn choose_account(
     installation: &Installation,
-    how: &[LaunchSpec],
+    launches: &[LaunchSpec],
 ) -> Result<Owner, StepError> {
-    let failed = |e: crate::process::Error| process_error(&e, "find the account for scripts");
+    let to_step_error =
+        |e: crate::process::Error| process_error(&e, "find the account for scripts");
     if let Some(name) = &installation.user {
-        return Owner::from_name(name).map_err(failed);
+        return Owner::from_name(name).map_err(to_step_error);
     }
-    let best = how.iter().min_by_key(|one| (one.identity.is_none(), one.owner.uid == 0));
-    match best {
-        Some(how) => Ok(how.owner.clone()),
-        None => Owner::from_file(&installation.executable_path()).map_err(failed),
+    let preferred =
+        launches.iter().min_by_key(|launch| (launch.identity.is_none(), launch.owner.uid == 0));
+    match preferred {
+        Some(launch) => Ok(launch.owner.clone()),
+        None => Owner::from_file(&installation.executable_path()).map_err(to_step_error),
     }
 }
 
-/// Refuses root if the only evidence for it is the executable's owner. Software is often unpacked by another user than
-/// it runs as, and a node started as root leaves files that the right account cannot use.
+/// Refuses root if the only evidence for it is the executable's owner. Software is often unpacked
+/// by another user than it runs as, and a node started as root leaves files that the right account
+/// cannot use.
 pub(in crate::steps) fn reject_guessed_root(
     owner: &Owner,
     installation: &Installation,
-    how: &[LaunchSpec],
+    launches: &[LaunchSpec],
 ) -> Result<(), StepError> {
-    let is_known = installation.user.is_some() || how.iter().any(|one| one.identity.is_some());
+    let is_known =
+        installation.user.is_some() || launches.iter().any(|launch| launch.identity.is_some());
     if owner.uid != 0 || is_known {
         return Ok(());
     }
-    let text = "as whom DolphinDB runs here is unknown: no node runs, and its executable belongs to root. Name the \
-                account with `user` below `[[installation]]` in agent.toml, and restart the host agent";
+    let text = "as whom DolphinDB runs here is unknown: no node runs, and its executable belongs \
+                to root. Name the account with `user` below `[[installation]]` in agent.toml, and \
+                restart the host agent";
     Err(StepError::new(Code::FactUnknown, text))
 }
 

@@ -27,8 +27,8 @@ pub(in crate::steps) async fn select_parts(
     ctx: &Context,
 ) -> Result<Vec<BackupSource>, StepError> {
     let without_should = ctx.plan().is_overridden(WITHOUT_SHOULD);
-    let least = if without_should { BackupClass::Must } else { BackupClass::Should };
-    Ok(all_parts(host, ctx).await?.into_iter().filter(|part| part.class <= least).collect())
+    let lowest_class = if without_should { BackupClass::Must } else { BackupClass::Should };
+    Ok(all_parts(host, ctx).await?.into_iter().filter(|part| part.class <= lowest_class).collect())
 }
 
 /// The same with the parts that are not copied.
@@ -40,9 +40,10 @@ pub(in crate::steps) async fn all_parts(
     let installation = ctx.installation();
     let mut unit_files = Vec::new();
     for unit in installation.units.names.values() {
-        let shown = installation_systemctl(ctx).unit_files(unit).await;
-        unit_files.extend(shown.map_err(|e| process_error(&e, "ask for a unit"))?);
+        let files = installation_systemctl(ctx).unit_files(unit).await;
+        unit_files.extend(files.map_err(|e| process_error(&e, "ask for a unit"))?);
     }
+
     let source = InstallationSource {
         server_dir: installation.server_dir.clone(),
         executable: installation.executable.clone(),
@@ -50,24 +51,28 @@ pub(in crate::steps) async fn all_parts(
         apart: vec![installation.package_dir.clone(), installation.backup_dir.clone()],
         unit_files,
     };
-    let down =
+
+    let down_nodes =
         if ctx.has_first_start() { Vec::new() } else { down_failed_nodes(host, ctx).await? };
-    ctx.run_blocking(move |ctx| inherit_parts(ctx, find_parts(&source, &sources), &down)).await
+    ctx.run_blocking(move |ctx| inherit_parts(ctx, find_parts(&source, &sources), &down_nodes))
+        .await
 }
 
-/// The directories of a node that does not answer are a guess. Those in which it last had its state take their place.
+/// The directories of a node that does not answer are a guess. Those in which it last had its state
+/// take their place.
 fn inherit_parts(
     ctx: &Context,
     mut parts: Vec<BackupSource>,
-    down: &[NodeAlias],
+    down_nodes: &[NodeAlias],
 ) -> Result<Vec<BackupSource>, StepError> {
-    if down.is_empty() {
+    if down_nodes.is_empty() {
         return Ok(parts);
     }
+
     let mut inherited = inheritance::load(ctx, &BACKUP_SOURCES)?;
     inherited.retain(|part| {
         part.required
-            && down.iter().any(|node| node.as_str() == part.node)
+            && down_nodes.iter().any(|node| node.as_str() == part.node)
             && part.path().entry_exists()
     });
     parts.retain(|part| inherited.iter().all(|it| it.id != part.id && it.path() != part.path()));
@@ -83,46 +88,48 @@ pub(in crate::steps) fn prepare_backup_dir(
     create_backup_dir(&*host.disk, folder).map_err(|e| backup_error(ctx, &e))
 }
 
-/// Rate limit for an early copy while nodes are serving, in bytes per second; each byte is written and read back. The
-/// slowest kind of disk that databases run on does as much.
+/// Rate limit for an early copy while nodes are serving, in bytes per second; each byte is written
+/// and read back. The slowest kind of disk that databases run on does as much.
 pub(in crate::steps) const COPY_PACE: u64 = 128 << 20;
 
 /// Timeout for a probe of the backup volume.
 const SILENT: Duration = Duration::from_secs(30);
 
-/// How many consecutive probes may time out while nodes are down. A restarting file server is back by then, and no host
-/// stays down for hours because of its backup.
+/// How many consecutive probes may time out while nodes are down. A restarting file server is back
+/// by then, and no host stays down for hours because of its backup.
 const SILENT_TIMES: u64 = 4;
 
 /// Fails if the backup volume is unresponsive, since any access to it would block.
 pub(in crate::steps) fn ensure_volume_responsive(ctx: &Context) -> Result<(), StepError> {
     let folder = &ctx.installation().backup_dir;
-    let _looking = ctx.io_tracker().begin_read(folder);
+    let _read_guard = ctx.io_tracker().begin_read(folder);
     if is_responsive(folder, SILENT) { Ok(()) } else { Err(unresponsive_volume_error(ctx)) }
 }
 
 pub(in crate::steps) fn unresponsive_volume_error(ctx: &Context) -> StepError {
     let text = format!(
-        "the volume of `{}`, where backups go, does not answer: see whether its server runs and it is mounted. If it \
-         never comes back, set `backup_dir` in `agent.toml` to a directory elsewhere and start the host agent again",
+        "the volume of `{}`, where backups go, does not answer: see whether its server runs and \
+         it is mounted. If it never comes back, set `backup_dir` in `agent.toml` to a directory \
+         elsewhere and start the host agent again",
         ctx.installation().backup_dir.display()
     );
     StepError::new(Code::BackupIncomplete, text)
 }
 
-/// Whether a backup would also time out with the nodes down: less than half was copied within `limit`, and the volume
-/// was the bottleneck, not the rate limit.
+/// Whether a backup would also time out with the nodes down: less than half was copied within
+/// `limit`, and the volume was the bottleneck, not the rate limit.
 pub(in crate::steps) const fn is_too_slow(copied: u64, total: u64, limit: Duration) -> bool {
-    let moved = copied.saturating_mul(2);
-    moved < COPY_PACE.saturating_mul(limit.as_secs()) / 2 && moved < total
+    let io_bytes = copied.saturating_mul(2);
+    io_bytes < COPY_PACE.saturating_mul(limit.as_secs()) / 2 && io_bytes < total
 }
 
 pub(in crate::steps) fn slow_backup_error(ctx: &Context, copied: u64, total: u64) -> StepError {
     let text = format!(
-        "copying to `{}` is too slow: {} of {} MiB were copied in the time that a backup may take, and with the nodes \
-         down it would not be ready in time either. Set `backup_dir` in `agent.toml` to a faster volume, start the \
-         host agent again and retry. Or end the rollout, set a larger `backup_timeout_ms` in `coordinator.toml`, \
-         restart the coordinators, and start it again",
+        "copying to `{}` is too slow: {} of {} MiB were copied in the time that a backup may \
+         take, and with the nodes down it would not be ready in time either. Set `backup_dir` in \
+         `agent.toml` to a faster volume, start the host agent again and retry. Or end the \
+         rollout, set a larger `backup_timeout_ms` in `coordinator.toml`, restart the \
+         coordinators, and start it again",
         ctx.installation().backup_dir.display(),
         copied >> 20,
         total >> 20
@@ -132,12 +139,12 @@ pub(in crate::steps) fn slow_backup_error(ctx: &Context, copied: u64, total: u64
 
 /// Waits until several consecutive probes of a volume have failed.
 pub(in crate::steps) async fn wait_until_unresponsive(
-    answers: &(dyn Fn() -> Boxed<'static, bool> + Sync),
+    is_responsive: &(dyn Fn() -> Boxed<'static, bool> + Sync),
 ) {
-    let mut missed = 0;
-    while missed < SILENT_TIMES {
+    let mut missed_probes = 0;
+    while missed_probes < SILENT_TIMES {
         tokio::time::sleep(SILENT).await;
-        missed = if answers().await { 0 } else { missed + 1 };
+        missed_probes = if is_responsive().await { 0 } else { missed_probes + 1 };
     }
 }
 

@@ -20,8 +20,8 @@ pub(in crate::steps) fn with_remedy(ctx: &Context, fact: VouchedFact, missing: &
     format!("{missing}; {}", fact.remedy(&ctx.input().rollout, &ctx.input().host))
 }
 
-/// Fail points inside steps, at which a test can kill the process, besides those of the runner and the ledger: one
-/// before and after each kind of effect.
+/// Fail points inside steps, at which a test can kill the process, besides those of the runner and
+/// the ledger: one before and after each kind of effect.
 pub const FAIL_POINTS: [&str; 21] = [
     "step.quiesce.copied",
     "step.quiesce.kept_down",
@@ -66,19 +66,21 @@ pub(in crate::steps) fn installation_systemctl(ctx: &Context) -> Systemctl {
 }
 
 pub(in crate::steps) fn stage_dir(ctx: &Context) -> PathBuf {
-    let (installation, state_dir) = (ctx.installation(), &ctx.input().state_dir);
+    let installation = ctx.installation();
+    let state_dir = &ctx.input().state_dir;
     let cluster = installation.cluster.as_str();
     packages::staging_dir(&installation.server_dir, state_dir, cluster, &staging_digest(ctx))
 }
 
-/// Identifies what is staged: the package's SHA-256, or a digest over it and those of the plugin archives.
+/// Identifies what is staged: the package's SHA-256, or a digest over it and those of the plugin
+/// archives.
 pub(in crate::steps) fn staging_digest(ctx: &Context) -> String {
     let plan = ctx.plan();
     if plan.plugins.is_empty() {
         return plan.package.sha256.clone();
     }
-    let all: Vec<&str> = plan.files().map(|it| it.sha256.as_str()).collect();
-    data_encoding::HEXLOWER.encode(&Sha256::digest(all.join(" ")))
+    let digests: Vec<&str> = plan.files().map(|it| it.sha256.as_str()).collect();
+    data_encoding::HEXLOWER.encode(&Sha256::digest(digests.join(" ")))
 }
 
 /// A control for blocking work, cancelled when the step has to stop.
@@ -89,9 +91,9 @@ pub(in crate::steps) fn cancellable_control(ctx: &Context) -> IoControl {
 
 /// The same, and it reports progress in bytes out of `total`.
 pub(in crate::steps) fn reporting_control(ctx: &Context, total: u64) -> IoControl {
-    let watched = ctx.clone();
+    let reporter = ctx.clone();
     cancellable_control(ctx)
-        .with_progress(move |done| watched.report_progress(done, total, "bytes"))
+        .with_progress(move |bytes_done| reporter.report_progress(bytes_done, total, "bytes"))
 }
 
 /// Converts a file error; for a cancellation, gives its reason.
@@ -135,9 +137,10 @@ pub(in crate::steps) fn is_worker_role(role: NodeRole) -> bool {
 }
 
 /// Joins the non-empty summaries into one.
-pub(in crate::steps) fn join_summaries(seen: impl IntoIterator<Item = String>) -> StepSummary {
-    let seen: Vec<String> = seen.into_iter().filter(|words| !words.is_empty()).collect();
-    seen.join("; ").into()
+pub(in crate::steps) fn join_summaries(summaries: impl IntoIterator<Item = String>) -> StepSummary {
+    let summaries: Vec<String> =
+        summaries.into_iter().filter(|summary| !summary.is_empty()).collect();
+    summaries.join("; ").into()
 }
 
 /// Whether the role is neither data node nor compute node.

@@ -1,8 +1,9 @@
 //! Detects settings that somebody changed since the rollout was prepared.
 //!
-//! Between two hosts somebody may save a setting that only the new version knows. It does no harm until a node of the
-//! old version has to start with it, and then there is no rollback. So the settings are snapshotted when the rollout is
-//! prepared, and the guard compares them before anything is stopped. A retry after the report accepts the change.
+//! Between two hosts somebody may save a setting that only the new version knows. It does no harm
+//! until a node of the old version has to start with it, and then there is no rollback. So the
+//! settings are snapshotted when the rollout is prepared, and the guard compares them before
+//! anything is stopped. A retry after the report accepts the change.
 //!
 //! A restart is exempt: changed settings are its purpose.
 
@@ -45,7 +46,8 @@ pub async fn snapshot_settings(host: &HostSteps, ctx: &Context) -> Result<(), St
         return Ok(());
     }
     if ctx.token() != Token(0) {
-        // The current settings must not pass for the original ones: the guard reports those as missing.
+        // The current settings must not pass for the original ones: the guard reports those as
+        // missing.
         return Ok(());
     }
     let settings = wait_for_settings(host, ctx).await?;
@@ -55,11 +57,12 @@ pub async fn snapshot_settings(host: &HostSteps, ctx: &Context) -> Result<(), St
 
 /// Waits for the live settings: the controllers may be electing a leader.
 async fn wait_for_settings(host: &HostSteps, ctx: &Context) -> Result<SettingDigests, StepError> {
-    let (mut poller, until) = (Poller::default(), ctx.now() + PATIENCE);
+    let mut poller = Poller::default();
+    let deadline = ctx.now() + PATIENCE;
     loop {
         match read_digests(host, ctx).await? {
             (settings, None) => return Ok(settings),
-            (_, Some(why)) if ctx.now() >= until => {
+            (_, Some(why)) if ctx.now() >= deadline => {
                 let text = format!("what {LIVE} says is unknown: {why}");
                 return Err(StepError::new(Code::FactUnknown, text));
             }
@@ -78,39 +81,44 @@ pub(in crate::steps) async fn ensure_no_drift(
     if ctx.plan().kind().is_restart() {
         return Ok(());
     }
-    let before = ctx.run_blocking(|ctx| Ok(load_snapshot(ctx))).await?;
-    let now = wait_for_settings(host, ctx).await?;
+
+    let snapshot = ctx.run_blocking(|ctx| Ok(load_snapshot(ctx))).await?;
+    let current = wait_for_settings(host, ctx).await?;
     let rollout = ctx.input().rollout.clone();
-    let before =
-        before.unwrap_or(ConfigSnapshot { rollout, settings: SettingDigests::new(), told: None });
-    let is_lost = !before.settings.contains_key(LIVE);
-    let changed = describe_changes(&before.settings, &now);
+    let snapshot =
+        snapshot.unwrap_or(ConfigSnapshot { rollout, settings: SettingDigests::new(), told: None });
+
+    let is_lost = !snapshot.settings.contains_key(LIVE);
+    let changes = describe_changes(&snapshot.settings, &current);
     // A retry continues under the same lock, or under a newer one.
     let is_later = |token: Token| token < ctx.token() || ctx.is_ordered();
-    let was_told = |(token, told): &&(Token, SettingDigests)| is_later(*token) && *told == now;
-    if changed.is_empty() && !is_lost {
+    let was_reported =
+        |(token, reported): &&(Token, SettingDigests)| is_later(*token) && *reported == current;
+    if changes.is_empty() && !is_lost {
         return Ok(());
     }
-    if let Some((token, _)) = before.told.as_ref().filter(was_told) {
+    if let Some((token, _)) = snapshot.told.as_ref().filter(was_reported) {
         if *token == ctx.token() {
             // Keeps the change accepted if the host agent restarts under the same lock.
-            save_snapshot(ctx, ConfigSnapshot { told: Some((Token(0), now)), ..before }).await?;
+            save_snapshot(ctx, ConfigSnapshot { told: Some((Token(0), current)), ..snapshot })
+                .await?;
         }
         return Ok(());
     }
-    save_snapshot(ctx, ConfigSnapshot { told: Some((ctx.token(), now)), ..before }).await?;
+
+    save_snapshot(ctx, ConfigSnapshot { told: Some((ctx.token(), current)), ..snapshot }).await?;
     if is_lost {
         let text = format!(
-            "whether settings were changed since the rollout was prepared is unknown: `{}` does not have them. See \
-                 that none was saved that only the new version knows, then retry",
+            "whether settings were changed since the rollout was prepared is unknown: `{}` does \
+             not have them. See that none was saved that only the new version knows, then retry",
             snapshot_path(ctx).display()
         );
         return Err(StepError::new(Code::FactUnknown, text));
     }
     let text = format!(
-        "since the rollout was prepared somebody has changed {}. Hosts of the old version may have to start \
-             with that too: undo it if only the new one knows it, then retry",
-        changed.join(", and ")
+        "since the rollout was prepared somebody has changed {}. Hosts of the old version may \
+         have to start with that too: undo it if only the new one knows it, then retry",
+        changes.join(", and ")
     );
     Err(StepError::new(Code::SettingsSaved, text))
 }
@@ -120,25 +128,28 @@ async fn read_digests(
     host: &HostSteps,
     ctx: &Context,
 ) -> Result<(SettingDigests, Option<String>), StepError> {
-    let mut all = SettingDigests::new();
+    let mut digests = SettingDigests::new();
     for node in host.local_nodes(ctx, |_| true).await? {
         let Some(process) = &node.process else { continue };
         let file = config_file(ctx.installation(), node.spec.role, process.pid);
         if let Some((file, pairs)) =
             file.and_then(|file| Some((file.clone(), read_settings(&file)?)))
         {
-            all.insert(format!("`{}`", file.display()), digest_values(&pairs));
+            digests.insert(format!("`{}`", file.display()), digest_values(&pairs));
         }
     }
+
     let live = ctx.with_deadline(host.nodes(ctx).live_settings(ctx)).await?;
-    let unknown = live.map(|live| all.insert(LIVE.to_owned(), digest_values(&live.pairs))).err();
-    Ok((all, unknown))
+    let live_error =
+        live.map(|live| digests.insert(LIVE.to_owned(), digest_values(&live.pairs))).err();
+    Ok((digests, live_error))
 }
 
-async fn save_snapshot(ctx: &Context, what: ConfigSnapshot) -> Result<(), StepError> {
+async fn save_snapshot(ctx: &Context, snapshot: ConfigSnapshot) -> Result<(), StepError> {
     ctx.run_blocking(move |ctx| {
-        let bytes = serde_json::to_vec(&what).expect("plain data types always serialise");
-        // Written once for a rollout, by whichever step comes first: no part of what a step has to repeat.
+        let bytes = serde_json::to_vec(&snapshot).expect("plain data types always serialise");
+        // Written once for a rollout, by whichever step comes first: no part of what a step has to
+        // repeat.
         write_durably(&RealDisk, &snapshot_path(ctx), &bytes, 0o600)
             .map_err(|e| file_error(ctx, Code::FactUnknown, &e))
     })
@@ -155,8 +166,8 @@ fn snapshot_path(ctx: &Context) -> PathBuf {
 /// The snapshot of this rollout, if there is one.
 fn load_snapshot(ctx: &Context) -> Option<ConfigSnapshot> {
     let bytes = read_owned_file(&snapshot_path(ctx), REMEMBERED_MAX).ok()??;
-    let found: ConfigSnapshot = serde_json::from_slice(&bytes).ok()?;
-    (found.rollout == ctx.input().rollout).then_some(found)
+    let snapshot: ConfigSnapshot = serde_json::from_slice(&bytes).ok()?;
+    (snapshot.rollout == ctx.input().rollout).then_some(snapshot)
 }
 
 pub(in crate::steps) fn digest_values(pairs: &[(String, String)]) -> BTreeMap<String, String> {
@@ -166,13 +177,14 @@ pub(in crate::steps) fn digest_values(pairs: &[(String, String)]) -> BTreeMap<St
 
 /// Names what differs, file by file. A file that is missing on either side is skipped.
 pub(in crate::steps) fn describe_changes(
-    before: &SettingDigests,
-    now: &SettingDigests,
+    previous: &SettingDigests,
+    current: &SettingDigests,
 ) -> Vec<String> {
-    let in_file = |(file, old): (&String, &BTreeMap<String, String>)| {
-        let new = now.get(file)?;
-        let differ = old.keys().chain(new.keys()).filter(|key| old.get(*key) != new.get(*key));
-        Some(format!("{} in {file}", format_keys(differ.map(String::as_str))?))
+    let describe_file = |(file, old): (&String, &BTreeMap<String, String>)| {
+        let new = current.get(file)?;
+        let changed_keys =
+            old.keys().chain(new.keys()).filter(|key| old.get(*key) != new.get(*key));
+        Some(format!("{} in {file}", format_keys(changed_keys.map(String::as_str))?))
     };
-    before.iter().filter_map(in_file).collect()
+    previous.iter().filter_map(describe_file).collect()
 }

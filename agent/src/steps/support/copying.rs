@@ -39,36 +39,40 @@ use crate::{
 /// The burst that is copied without rate limiting: two seconds' work for such a disk.
 const UNPACED: u64 = 256 << 20;
 
-/// The size limit of a manifest copy stored next to the ledger: half of the disk space reserved there.
+/// The size limit of a manifest copy stored next to the ledger: half of the disk space reserved
+/// there.
 const KEPT_MAX: u64 = 8 << 20;
 
 /// The journal's key for the name that was chosen.
 pub(in crate::steps) const NAME: Key<String> = Key::new("name");
 
-/// Copies what it can of the backup while the nodes still run, so that only later changes are copied during the
-/// downtime. If that cannot be written, neither could a backup, and nothing is stopped.
+/// Copies what it can of the backup while the nodes still run, so that only later changes are
+/// copied during the downtime. If that cannot be written, neither could a backup, and nothing is
+/// stopped.
 pub(in crate::steps) async fn precopy(
     host: &HostSteps,
     ctx: &Context,
 ) -> Result<String, StepError> {
-    let here = host.local_nodes(ctx, |_| true).await?;
-    let accepted = ctx.plan().down.as_deref().unwrap_or_default();
-    let runs = |node: &&LocalNode| node.process.is_some();
-    let is_up = |node: &LocalNode| runs(&node) || accepted.contains(&node.spec.alias);
-    if here.iter().filter(runs).count() == 0 || !here.iter().all(is_up) {
+    let nodes = host.local_nodes(ctx, |_| true).await?;
+    let accepted_down = ctx.plan().down.as_deref().unwrap_or_default();
+    let is_running = |node: &&LocalNode| node.process.is_some();
+    let is_up = |node: &LocalNode| is_running(&node) || accepted_down.contains(&node.spec.alias);
+    if nodes.iter().filter(is_running).count() == 0 || !nodes.iter().all(is_up) {
         // The downtime has begun already, and what was copied before is still there.
         return Ok(String::new());
     }
+
     let parts = select_parts(host, ctx).await?;
     let this = host.clone();
-    let copied = ctx.run_blocking(move |ctx| {
+    let copy_task = ctx.run_blocking(move |ctx| {
         ensure_volume_responsive(ctx)?;
         prepare_backup_dir(&this, ctx)?;
+
         let policy = &ctx.plan().policy;
-        let limit = Duration::from_millis(policy.backup_timeout_ms);
-        let until = Instant::now() + limit;
-        let (control, expected) = progress_control(ctx);
-        let done = run_precopy(&PrecopyRequest {
+        let timeout = Duration::from_millis(policy.backup_timeout_ms);
+        let until = Instant::now() + timeout;
+        let (control, expected_bytes) = progress_control(ctx);
+        let result = run_precopy(&PrecopyRequest {
             disk: &*this.disk,
             control: &control.with_rate_limit(COPY_PACE).with_burst(UNPACED),
             backup_dir: &ctx.installation().backup_dir,
@@ -78,42 +82,44 @@ pub(in crate::steps) async fn precopy(
             parts: &parts,
             floor_bytes: policy.free_floor_bytes,
             until,
-            expect: &|bytes| expected.store(bytes, Ordering::Relaxed),
+            expect: &|bytes| expected_bytes.store(bytes, Ordering::Relaxed),
         });
-        let done = done.map_err(|e| file_error(ctx, Code::BackupIncomplete, &e))?;
+        let totals = result.map_err(|e| file_error(ctx, Code::BackupIncomplete, &e))?;
+
         // Copied and read back.
-        let total = expected.load(Ordering::Relaxed) / 2;
-        if Instant::now() >= until && is_too_slow(done.bytes, total, limit) {
-            return Err(slow_backup_error(ctx, done.bytes, total));
+        let total = expected_bytes.load(Ordering::Relaxed) / 2;
+        if Instant::now() >= until && is_too_slow(totals.bytes, total, timeout) {
+            return Err(slow_backup_error(ctx, totals.bytes, total));
         }
-        Ok(done)
+        Ok(totals)
     });
-    let done = copied.await?;
+    let totals = copy_task.await?;
     fail_point("step.quiesce.copied");
+
     // That may have taken an hour, and the guard's probe is as old.
     check_host(host, ctx).await?;
-    Ok(format!("{} files, {} copied before", done.files, format_bytes(done.bytes)))
+    Ok(format!("{} files, {} copied before", totals.files, format_bytes(totals.bytes)))
 }
 
 /// Removes the precopy of a backup that will not be taken.
 pub(in crate::steps) async fn remove_precopy(host: &HostSteps, ctx: &Context) {
     let this = host.clone();
-    let dropped = ctx.run_blocking(move |ctx| {
+    let removal = ctx.run_blocking(move |ctx| {
         ensure_volume_responsive(ctx)?;
         let owner = (&ctx.input().host, &ctx.installation().cluster);
         remove_precopies(&*this.disk, &ctx.installation().backup_dir, owner, None)
             .map_err(|e| file_error(ctx, Code::UndoFailed, &e))
     });
-    if let Err(error) = dropped.await {
+    if let Err(error) = removal.await {
         tracing::warn!(%error, "an early copy stays until the next upgrade has ended");
     }
 }
 
 /// Whether this sequence has a complete, current backup, so that it takes no other one.
 pub(in crate::steps) fn has_backup(host: &HostSteps, ctx: &Context) -> Result<bool, StepError> {
-    let Some(proven) = backup_proof(ctx)? else { return Ok(false) };
+    let Some(proof) = backup_proof(ctx)? else { return Ok(false) };
     Ok(installation_interlock(ctx).state() == InterlockState::On
-        && !is_outdated(host, ctx, &proven)?)
+        && !is_outdated(host, ctx, &proof)?)
 }
 
 /// Keeps everybody from starting a node.
@@ -132,15 +138,15 @@ pub(in crate::steps) async fn back_up_parts(
     parts: Vec<BackupSource>,
     key: &Key<BackupProof>,
 ) -> Result<StepSummary, StepError> {
-    let mine = ctx.clone();
-    let ask = move || -> Boxed<'static, bool> {
-        let ctx = mine.clone();
+    let probe_ctx = ctx.clone();
+    let probe_volume = move || -> Boxed<'static, bool> {
+        let ctx = probe_ctx.clone();
         Box::pin(async move { ctx.run_blocking(ensure_volume_responsive).await.is_ok() })
     };
     tokio::select! {
         biased;
-        done = copy_all(host, ctx, parts, key) => done,
-        () = wait_until_unresponsive(&ask) => Err(unresponsive_volume_error(ctx)),
+        result = copy_all(host, ctx, parts, key) => result,
+        () = wait_until_unresponsive(&probe_volume) => Err(unresponsive_volume_error(ctx)),
     }
 }
 
@@ -156,19 +162,23 @@ async fn copy_all(
         backup_name(ctx)
     });
     let name = name.await?;
-    let (this, mine) = (host.clone(), ctx.clone());
-    let copying = run_cancellable(move |wanted| take_backup(&this, &mine, name, &parts, wanted));
-    let taken = copying.await?;
+
+    let this = host.clone();
+    let copy_ctx = ctx.clone();
+    let copy_task =
+        run_cancellable(move |keepalive| take_backup(&this, &copy_ctx, name, &parts, keepalive));
+    let backup = copy_task.await?;
 
     let key = key.clone();
     ctx.run_blocking(move |ctx| {
         fail_point("step.backup.taken");
         ensure_nothing_runs(ctx)?;
-        let name = taken.path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        let seen = format!("backup `{name}`: {} files, {}", taken.files, format_bytes(taken.bytes));
-        let proven = BackupProof { name, digest: taken.digest, bytes: taken.bytes };
-        ctx.append_journal(&key, &proven)?;
-        Ok(seen.into())
+        let name = backup.path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        let summary =
+            format!("backup `{name}`: {} files, {}", backup.files, format_bytes(backup.bytes));
+        let proof = BackupProof { name, digest: backup.digest, bytes: backup.bytes };
+        ctx.append_journal(&key, &proof)?;
+        Ok(summary.into())
     })
     .await
 }
@@ -179,12 +189,14 @@ fn take_backup(
     ctx: &Context,
     name: String,
     parts: &[BackupSource],
-    wanted: Weak<()>,
+    keepalive: Weak<()>,
 ) -> Result<CompletedBackup, StepError> {
-    let (control, expected) = progress_control(ctx);
-    let mine = ctx.clone();
-    let control =
-        control.with_cancel(move || wanted.strong_count() == 0 || mine.check_cancelled().is_err());
+    let (control, expected_bytes) = progress_control(ctx);
+    let cancel_ctx = ctx.clone();
+    let control = control.with_cancel(move || {
+        keepalive.strong_count() == 0 || cancel_ctx.check_cancelled().is_err()
+    });
+
     let header = BackupHeader {
         name,
         cluster: ctx.plan().cluster.clone(),
@@ -196,31 +208,33 @@ fn take_backup(
         to: ctx.plan().target.clone(),
         parts: Vec::new(),
     };
-    let taken = create_backup(&BackupRequest {
+    let result = create_backup(&BackupRequest {
         disk: &*host.disk,
         control: &control,
         backup_dir: &ctx.installation().backup_dir,
         header,
         parts,
         moved: &[("executable".to_owned(), installation_interlock(ctx).held)],
-        expect: &|bytes| expected.store(bytes, Ordering::Relaxed),
+        expect: &|bytes| expected_bytes.store(bytes, Ordering::Relaxed),
     });
-    let taken = taken.map_err(|e| backup_error(ctx, &e))?;
-    if let Err(error) = store_manifest_copy(ctx, &taken) {
+    let backup = result.map_err(|e| backup_error(ctx, &e))?;
+
+    if let Err(error) = store_manifest_copy(ctx, &backup) {
         tracing::warn!(%error, "the rollback will need the volume of the backups");
     }
-    Ok(taken)
+    Ok(backup)
 }
 
 /// The name of this sequence's backup: chosen once, and unused.
 fn backup_name(ctx: &Context) -> Result<String, StepError> {
     let folder = &ctx.installation().backup_dir;
-    let known: Vec<String> = ctx.read_journal(ctx.step(), &NAME)?;
+    let recorded_names: Vec<String> = ctx.read_journal(ctx.step(), &NAME)?;
     // One that was completed by an attempt whose proof did not reach the ledger stays as it is;
     // this attempt takes its own.
-    if let Some(name) = known.last().filter(|name| !folder.join(name).entry_exists()) {
+    if let Some(name) = recorded_names.last().filter(|name| !folder.join(name).entry_exists()) {
         return Ok(name.clone());
     }
+
     let base = backup::backup_name(&ctx.plan().cluster, ctx.wall_ms(), ctx.token());
     let mut name = base.clone();
     let mut number = 2_u32;
@@ -237,25 +251,25 @@ pub(in crate::steps) fn open_backup(
     host: &HostSteps,
     ctx: &Context,
 ) -> Result<Option<Backup>, StepError> {
-    let Some(proven) = backup_proof(ctx)? else { return Ok(None) };
+    let Some(proof) = backup_proof(ctx)? else { return Ok(None) };
     ensure_volume_responsive(ctx)?;
     let disk: &dyn Disk = &*host.disk;
     let store = BackupStore { disk, folder: &ctx.installation().backup_dir };
-    let backup = store.open(&proven.name).map_err(|e| backup_error(ctx, &e))?;
-    Ok((backup.digest == proven.digest).then_some(backup))
+    let backup = store.open(&proof.name).map_err(|e| backup_error(ctx, &e))?;
+    Ok((backup.digest == proof.digest).then_some(backup))
 }
 
-/// The same for comparing only: the manifest, without the files. The backup volume may be gone by now, and a host whose
-/// software is intact has to start without it.
+/// The same for comparing only: the manifest, without the files. The backup volume may be gone by
+/// now, and a host whose software is intact has to start without it.
 pub(in crate::steps) fn open_manifest(
     host: &HostSteps,
     ctx: &Context,
 ) -> Result<Option<Backup>, StepError> {
-    let Some(proven) = backup_proof(ctx)? else { return Ok(None) };
+    let Some(proof) = backup_proof(ctx)? else { return Ok(None) };
     let folder = manifests_dir(ctx);
     let store = BackupStore { disk: &*host.disk, folder: &folder };
-    match store.open(&proven.name) {
-        Ok(kept) if kept.digest == proven.digest => Ok(Some(kept)),
+    match store.open(&proof.name) {
+        Ok(copy) if copy.digest == proof.digest => Ok(Some(copy)),
         Ok(_) | Err(_) => open_backup(host, ctx),
     }
 }
@@ -265,55 +279,63 @@ fn manifests_dir(ctx: &Context) -> PathBuf {
     ctx.work_dir().join("manifests")
 }
 
-/// Stores a copy of a backup's manifest next to the ledger. It need not be durable: the ledger has its digest, and
-/// without it the backup's own is read.
-fn store_manifest_copy(ctx: &Context, taken: &CompletedBackup) -> io::Result<()> {
-    let from = taken.path.join(MANIFEST);
-    let file = RealDisk.open_read(&from)?;
+/// Stores a copy of a backup's manifest next to the ledger. It need not be durable: the ledger has
+/// its digest, and without it the backup's own is read.
+fn store_manifest_copy(ctx: &Context, backup: &CompletedBackup) -> io::Result<()> {
+    let source = backup.path.join(MANIFEST);
+    let file = RealDisk.open_read(&source)?;
     let bytes = file.metadata()?.len();
     if bytes > KEPT_MAX {
         return Err(io::Error::other(format!("its manifest has {bytes} bytes")));
     }
-    let to = manifests_dir(ctx).join(taken.path.file_name().unwrap_or_default());
-    create_dirs_durably(&RealDisk, &to, 0o700)?;
-    let to = to.join(MANIFEST);
-    drop(RealDisk.remove_file(&to));
-    let mut copy = RealDisk.create_file(&to, 0o600)?;
+
+    let target_dir = manifests_dir(ctx).join(backup.path.file_name().unwrap_or_default());
+    create_dirs_durably(&RealDisk, &target_dir, 0o700)?;
+    let target = target_dir.join(MANIFEST);
+    drop(RealDisk.remove_file(&target));
+    let mut copy = RealDisk.create_file(&target, 0o600)?;
     io::copy(&mut file.take(KEPT_MAX), &mut copy)?;
     Ok(())
 }
 
-/// Runs blocking work that is abandoned when the returned future is dropped. Its `Weak` then has no owner, which tells
-/// it to stop. A thread that writes to a hung volume cannot be killed, not even with this process.
+/// Runs blocking work that is abandoned when the returned future is dropped. Its `Weak` then has no
+/// owner, which tells it to stop. A thread that writes to a hung volume cannot be killed, not even
+/// with this process.
 pub(in crate::steps) async fn run_cancellable<T: Send + 'static>(
     work: impl FnOnce(Weak<()>) -> Result<T, StepError> + Send + 'static,
 ) -> Result<T, StepError> {
-    let wanted = Arc::new(());
-    let still = Arc::downgrade(&wanted);
+    let keepalive = Arc::new(());
+    let weak_keepalive = Arc::downgrade(&keepalive);
     let span = tracing::Span::current();
-    let done = tokio::task::spawn_blocking(move || span.in_scope(|| work(still))).await;
-    drop(wanted);
-    done.unwrap_or_else(|e| {
+    let result = tokio::task::spawn_blocking(move || span.in_scope(|| work(weak_keepalive))).await;
+    drop(keepalive);
+    result.unwrap_or_else(|e| {
         Err(StepError::new(Code::Internal, format!("copying the backup broke off: {e}")))
     })
 }
 
 /// A control that reports progress, and the counter for its expected total in bytes.
 fn progress_control(ctx: &Context) -> (IoControl, Arc<AtomicU64>) {
-    let expected = Arc::new(AtomicU64::new(0));
-    let (told, total) = (ctx.clone(), Arc::clone(&expected));
-    let control = cancellable_control(ctx).with_progress(move |done| {
+    let expected_bytes = Arc::new(AtomicU64::new(0));
+    let reporter = ctx.clone();
+    let total = Arc::clone(&expected_bytes);
+    let control = cancellable_control(ctx).with_progress(move |bytes_done| {
         // What has changed since it was copied is copied and read back.
-        told.report_progress(done, total.load(Ordering::Relaxed).max(done), "bytes");
+        reporter.report_progress(
+            bytes_done,
+            total.load(Ordering::Relaxed).max(bytes_done),
+            "bytes",
+        );
     });
-    (control, expected)
+    (control, expected_bytes)
 }
 
 // Metadata that have changed since the backup (S6).
 //
-// If the undo fails, somebody may start the old version by hand before an operator retries. The first start of the new
-// one then rewrites metadata that no backup has. So they get a second backup first. The undo still compares with the
-// first one: later changes may be in a format that the old version cannot read (S12).
+// If the undo fails, somebody may start the old version by hand before an operator retries. The
+// first start of the new one then rewrites metadata that no backup has. So they get a second backup
+// first. The undo still compares with the first one: later changes may be in a format that the old
+// version cannot read (S12).
 
 /// The key under which the step `upgrade` records such a backup.
 const SECOND_BACKUP: Key<BackupProof> = Key::new("backed-up-again");
@@ -321,8 +343,9 @@ const SECOND_BACKUP: Key<BackupProof> = Key::new("backed-up-again");
 /// The key under which the step `guard` records the name of a backup that it reported as missing.
 const REPORTED_MISSING: Key<Vec<String>> = Key::new("told-missing");
 
-/// Fails if the backup that this sequence verified is gone. Passes if there is none yet. Its volume may be lost for
-/// good: a retry after the report continues without it, and [`Self::back_up_again`] backs up what is there now.
+/// Fails if the backup that this sequence verified is gone. Passes if there is none yet. Its volume
+/// may be lost for good: a retry after the report continues without it, and [`Self::back_up_again`]
+/// backs up what is there now.
 pub(in crate::steps) fn ensure_backup_exists(
     host: &HostSteps,
     ctx: &Context,
@@ -332,24 +355,25 @@ pub(in crate::steps) fn ensure_backup_exists(
     ensure_volume_responsive(ctx)?;
     let folder = &ctx.installation().backup_dir;
     let store = BackupStore { disk: &*host.disk, folder };
-    let is_there = store.has_manifest(&name, &digest, &cancellable_control(ctx));
-    if is_there.map_err(|e| file_error(ctx, Code::BackupIncomplete, &e))? {
+    let has_manifest = store.has_manifest(&name, &digest, &cancellable_control(ctx));
+    if has_manifest.map_err(|e| file_error(ctx, Code::BackupIncomplete, &e))? {
         return Ok(());
     }
+
     if unacknowledged(ctx, &REPORTED_MISSING, vec![name.clone()])?.is_empty() {
         return Ok(());
     }
     let text = format!(
-        "the backup `{name}` of this host is not in `{}` any more: mount its volume, or put it back there, and \
-             retry. If it is lost for good, retry without it: then the metadata are backed up as they are now, and \
-             the upgrade continues",
+        "the backup `{name}` of this host is not in `{}` any more: mount its volume, or put it \
+         back there, and retry. If it is lost for good, retry without it: then the metadata are \
+         backed up as they are now, and the upgrade continues",
         folder.display()
     );
     Err(StepError::new(Code::BackupIncomplete, text))
 }
 
-/// Backs up what has changed, and returns a summary. If somebody has put the executable back, the interlock is engaged
-/// again.
+/// Backs up what has changed, and returns a summary. If somebody has put the executable back, the
+/// interlock is engaged again.
 pub(in crate::steps) async fn back_up_again(
     host: &HostSteps,
     ctx: &Context,
@@ -365,8 +389,9 @@ pub(in crate::steps) async fn back_up_again(
     if parts.is_empty() {
         return Ok(String::new());
     }
-    let seen = back_up_parts(host, ctx, parts, &SECOND_BACKUP).await?;
-    Ok(format!("the backup lacked what has changed since, or was gone; {}", seen.0))
+
+    let summary = back_up_parts(host, ctx, parts, &SECOND_BACKUP).await?;
+    Ok(format!("the backup lacked what has changed since, or was gone; {}", summary.0))
 }
 
 /// Returns all metadata if any of them are not as in the last backup.
@@ -387,16 +412,17 @@ pub(in crate::steps) fn changed_metadata(
     Ok(parts)
 }
 
-/// Whether a backup lacks what nodes have written since, or is gone. That can only be after a failed undo: otherwise
-/// nothing has run, and the comparison is skipped.
-fn is_outdated(host: &HostSteps, ctx: &Context, proven: &BackupProof) -> Result<bool, StepError> {
+/// Whether a backup lacks what nodes have written since, or is gone. That can only be after a
+/// failed undo: otherwise nothing has run, and the comparison is skipped.
+fn is_outdated(host: &HostSteps, ctx: &Context, proof: &BackupProof) -> Result<bool, StepError> {
     if !ctx.is_backup_suspect() {
         return Ok(false);
     }
     ensure_volume_responsive(ctx)?;
     let store = BackupStore { disk: &*host.disk, folder: &ctx.installation().backup_dir };
-    let backup = store.open(&proven.name).ok().filter(|it| it.digest == proven.digest);
+    let backup = store.open(&proof.name).ok().filter(|it| it.digest == proof.digest);
     let Some(backup) = backup else { return Ok(true) };
+
     match compare_with_backup(
         host,
         ctx,

@@ -1,6 +1,7 @@
 //! Keeps the site's edits of shipped files, and replaces none that the plan has not named.
 //!
-//! A file may be edited days after the plan. So the host compares again before its stop, and before it replaces anything.
+//! A file may be edited days after the plan. So the host compares again before its stop, and before
+//! it replaces anything.
 
 use std::{collections::BTreeMap, path::PathBuf};
 
@@ -61,10 +62,11 @@ fn scan(
         Err(error @ Error::Files(_)) => return Err(package_error(ctx, &error)),
         Err(Error::Missing { .. } | Error::Invalid(_) | Error::Differs { .. }) => BTreeMap::new(),
     };
-    let listed = planned.into_iter().flat_map(|it| it.files.clone());
-    files.extend(listed.filter(|(_, kind)| *kind != EditKind::Superseded));
+    let planned_files = planned.into_iter().flat_map(|it| it.files.clone());
+    files.extend(planned_files.filter(|(_, kind)| *kind != EditKind::Superseded));
 
-    // The old package may have arrived since. It then only saves edits: the plan has said that they are not checked.
+    // The old package may have arrived since. It then only saves edits: the plan has said that they
+    // are not checked.
     if base.is_none()
         && let Ok(edits) = scan.run(ctx.host_plan().from.as_ref(), &ctx.plan().target)
     {
@@ -73,19 +75,20 @@ fn scan(
     Ok(files)
 }
 
-/// Fails if an edit would be lost that the plan does not name. Returns the files that are to be kept.
+/// Fails if an edit would be lost that the plan does not name. Returns the files that are to be
+/// kept.
 pub(in crate::steps) fn ensure_edits_named(
     ctx: &Context,
     site_paths: &[PathBuf],
 ) -> Result<Vec<PathBuf>, StepError> {
     // On a host without an undo, the operator knows that the software is not the package's.
     let edits = scan(ctx, site_paths, ctx.plan().lacks_undo(&ctx.input().host))?;
-    let (kept, replaced): (Vec<_>, Vec<_>) =
+    let (kept_files, replaced_files): (Vec<_>, Vec<_>) =
         edits.into_iter().partition(|(_, kind)| kind.is_kept(choice(ctx)));
-    let unnamed = replaced.iter().filter(|(path, kind)| !may_replace(ctx, path, *kind));
+    let unnamed = replaced_files.iter().filter(|(path, kind)| !may_replace(ctx, path, *kind));
     let unnamed = Vec::from_iter(unnamed.map(|(path, _)| path));
     if unnamed.is_empty() {
-        return Ok(kept.iter().filter_map(|(path, _)| decode_path(path)).collect());
+        return Ok(kept_files.iter().filter_map(|(path, _)| decode_path(path)).collect());
     }
 
     let rollout = &ctx.input().rollout;
@@ -94,7 +97,8 @@ pub(in crate::steps) fn ensure_edits_named(
     let files = list_files(&unnamed);
     let commands = request.replace_commands(rollout);
     let message = format!(
-        "the package would replace edits that the plan does not name: {files}. Undo them and retry, or read a new plan: {commands}"
+        "the package would replace edits that the plan does not name: {files}. Undo them and \
+         retry, or read a new plan: {commands}"
     );
     // With a newer code, older clients would find the hash of this event wrong.
     Err(StepError::new(Code::UpgradeFailed, message))
@@ -102,7 +106,8 @@ pub(in crate::steps) fn ensure_edits_named(
 
 /// Fails if lines were added to `dolphindb.dos` since the plan.
 pub(in crate::steps) fn ensure_init_script_unedited(ctx: &Context) -> Result<(), StepError> {
-    let (plan, input) = (ctx.plan(), ctx.input());
+    let plan = ctx.plan();
+    let input = ctx.input();
     let base =
         planned_edits(ctx).and_then(|it| it.base.clone()).filter(|_| !plan.lacks_undo(&input.host));
     let problem = base.and_then(|base| {
@@ -117,20 +122,21 @@ pub(in crate::steps) fn ensure_init_script_unedited(ctx: &Context) -> Result<(),
     }
 }
 
-/// Writes down what is to be kept. Call it only while no file is replaced. A conflict that nobody was asked about is kept.
+/// Writes down what is to be kept. Call it only while no file is replaced. A conflict that nobody
+/// was asked about is kept.
 pub(in crate::steps) fn record_kept_files(ctx: &Context) -> Result<(), StepError> {
-    let mut kept = BTreeMap::new();
+    let mut kept_files = BTreeMap::new();
     for (path, kind) in scan(ctx, &captured_site_paths(ctx)?, true)? {
         let file = installed_path(ctx, &path);
         if (kind.is_kept(choice(ctx)) || !may_replace(ctx, &path, kind)) && file.is_regular_file() {
             let checksum =
                 Checksum::of_file(&file).map_err(|e| file_error(ctx, Code::UpgradeFailed, &e))?;
-            kept.insert(path, checksum);
+            kept_files.insert(path, checksum);
         }
     }
 
-    if kept != recorded_files(ctx)? {
-        ctx.append_journal(&KEPT, &kept)?;
+    if kept_files != recorded_files(ctx)? {
+        ctx.append_journal(&KEPT, &kept_files)?;
     }
     Ok(())
 }
@@ -164,17 +170,18 @@ pub(in crate::steps) fn describe_edits(
     host: &HostSteps,
     ctx: &Context,
 ) -> Result<String, StepError> {
-    let kept = recorded_files(ctx)?;
+    let kept_files = recorded_files(ctx)?;
     let mut summaries = Vec::new();
-    if !kept.is_empty() {
+    if !kept_files.is_empty() {
         summaries.push(format!(
             "edits that are kept: {files}",
-            files = list_files(&Vec::from_iter(kept.keys()))
+            files = list_files(&Vec::from_iter(kept_files.keys()))
         ));
     }
 
     let planned = planned_edits(ctx).into_iter().flat_map(|it| &it.files);
-    let replaced = planned.filter(|(path, kind)| kind.needs_choice() && !kept.contains_key(*path));
+    let replaced =
+        planned.filter(|(path, kind)| kind.needs_choice() && !kept_files.contains_key(*path));
     let replaced = Vec::from_iter(replaced.map(|(path, _)| path));
     if !replaced.is_empty() {
         summaries.push(format!("edits that are replaced: {files}", files = list_files(&replaced)));

@@ -1,4 +1,5 @@
-//! The failed nodes of a host that is being repaired. They may be down, hang, or be in a crash loop.
+//! The failed nodes of a host that is being repaired. They may be down, hang, or be in a crash
+//! loop.
 
 use std::time::Duration;
 
@@ -12,8 +13,8 @@ use crate::{
     steps::support::{common::is_worker_role, host::HostSteps},
 };
 
-/// The failed nodes that were not up before the stop. Journalled for each attempt, and captured for an undo that is
-/// repeated after a reboot.
+/// The failed nodes that were not up before the stop. Journalled for each attempt, and captured for
+/// an undo that is repeated after a reboot.
 const DOWN_BEFORE: Key<Vec<NodeAlias>> = Key::new("down-before");
 const HUNG_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -49,8 +50,8 @@ pub(in crate::steps) async fn down_failed_nodes(
     Ok(down)
 }
 
-/// The same, but a missed probe is not enough: it waits while a process does not answer. That may be replaying its redo
-/// log; one of a crash loop ends by itself.
+/// The same, but a missed probe is not enough: it waits while a process does not answer. That may
+/// be replaying its redo log; one of a crash loop ends by itself.
 pub(in crate::steps) async fn confirm_down_nodes(
     host: &HostSteps,
     ctx: &Context,
@@ -81,13 +82,16 @@ async fn wait_for_answer(
         if report.answered {
             return Ok(report.ready != Observed::Known(false));
         }
+
         ctx.with_deadline(tokio::time::sleep(HUNG_POLL_INTERVAL)).await?;
         if failed_nodes(host, ctx).await?.iter().all(|it| it.process != node.process) {
             return Ok(false);
         }
-        let name = &ctx.input().host;
+
+        let host_name = &ctx.input().host;
         let text = format!(
-            "`{alias}` runs as process {pid}, and does not answer; if its log shows no progress, end it: `kill -9 {pid}` on {name}"
+            "`{alias}` runs as process {pid}, and does not answer; if its log shows no progress, \
+             end it: `kill -9 {pid}` on {host_name}"
         );
         let error = StepError::new(Code::NodeHung, text);
         if ctx.now() >= deadline {
@@ -107,18 +111,22 @@ pub(in crate::steps) async fn record_down_nodes(
     {
         return Ok(());
     }
-    let (mut down, nodes) = (confirm_down_nodes(host, ctx).await?, &ctx.host_plan().nodes);
+
+    let mut down = confirm_down_nodes(host, ctx).await?;
+    let nodes = &ctx.host_plan().nodes;
     if nodes.iter().any(|node| is_worker_role(node.role) && !down.contains(&node.alias)) {
         // The DolphinDB agent must start those again.
         down.retain(|alias| {
             nodes.iter().all(|node| node.alias != *alias || node.role != NodeRole::DdbAgent)
         });
     }
+
     ctx.capture(&DOWN_BEFORE, &down)?;
     ctx.append_journal(&DOWN_BEFORE, &down)
 }
 
-/// The nodes that an undo does not start: the version that it puts back has failed on them. Empty in any other call.
+/// The nodes that an undo does not start: the version that it puts back has failed on them. Empty
+/// in any other call.
 pub(in crate::steps) fn skipped_by_undo(ctx: &Context) -> Result<Vec<NodeAlias>, StepError> {
     if !ctx.is_undo() {
         return Ok(Vec::new());

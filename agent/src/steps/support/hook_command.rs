@@ -20,7 +20,7 @@ use crate::{
 
 pub(in crate::steps) struct HookCommand<'a> {
     pub(in crate::steps) name: &'a str,
-    pub(in crate::steps) words: &'a [String],
+    pub(in crate::steps) argv: &'a [String],
     pub(in crate::steps) host: &'a HostId,
     pub(in crate::steps) installation: &'a Installation,
     pub(in crate::steps) subject: &'a HookSubject,
@@ -44,23 +44,26 @@ const fn role_name(role: NodeRole) -> &'static str {
 
 impl HookCommand<'_> {
     pub(in crate::steps) fn program(&self, owner: Owner) -> Result<Program, StepError> {
-        let Self { name, words, installation, subject, .. } = *self;
+        let Self { name, argv: words, installation, subject, .. } = *self;
         if let Some(why) = why_not_runnable(words, &installation.work_dir, &installation.path) {
             return Err(StepError::new(Code::HookFailed, format!("the hook `{name}` {why}")));
         }
-        let lines = subject.nodes.iter().map(|it| {
-            [role_name(it.role), it.alias.as_str(), &it.address, &it.port.to_string()].join(" ")
+
+        let node_lines = subject.nodes.iter().map(|node| {
+            [role_name(node.role), node.alias.as_str(), &node.address, &node.port.to_string()]
+                .join(" ")
         });
         let (rollout, target) = subject
             .rollout
             .as_ref()
             .map(|(id, target)| (id.to_string(), target.to_string()))
             .unwrap_or_default();
+
         Ok(site_program(installation, owner, words, &installation.work_dir)
             .with_env("GRAYFIN_HOOK", name)
             .with_env("GRAYFIN_HOST", self.host.as_str())
             .with_env("GRAYFIN_CLUSTER", installation.cluster.as_str())
-            .with_env("GRAYFIN_NODES", &Vec::from_iter(lines).join("\n"))
+            .with_env("GRAYFIN_NODES", &Vec::from_iter(node_lines).join("\n"))
             .with_env("GRAYFIN_ROLLOUT", &rollout)
             .with_env("GRAYFIN_TARGET", &target)
             .with_env("GRAYFIN_OUTCOME", self.outcome))
@@ -71,27 +74,30 @@ impl HookCommand<'_> {
         &self,
         helper: &Helper,
         program: &Program,
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<HookSuccess, StepError> {
-        let (name, began) = (self.name, Instant::now());
-        let ended = helper.run(program, "", limit).await.map_err(|e| {
+        let name = self.name;
+        let started_at = Instant::now();
+        let outcome = helper.run(program, "", timeout).await.map_err(|e| {
             let error = process_error(&e, &format!("run the hook `{name}`"));
             StepError { code: Code::HookFailed, ..error }
         })?;
-        let took = format_duration(millis(began.elapsed()));
-        let said = ended.output_tail();
-        if !ended.succeeded() {
+
+        let elapsed = format_duration(millis(started_at.elapsed()));
+        let output = outcome.output_tail();
+        if !outcome.succeeded() {
             let text = format!(
-                "the hook `{name}` (`{}`) ended with {} after {took}; it said: {said}",
+                "the hook `{name}` (`{}`) ended with {} after {elapsed}; it said: {output}",
                 program.display(),
-                ended.status
+                outcome.status
             );
             return Err(StepError::new(Code::HookFailed, text));
         }
-        let warnings = ended.output.lines().filter_map(|line| line.strip_prefix("warning:"));
+
+        let warnings = outcome.output.lines().filter_map(|line| line.strip_prefix("warning:"));
         let warnings = Vec::from_iter(warnings.map(str::trim)).join("; ");
         Ok(HookSuccess {
-            summary: format!("`{name}` ended well after {took}; it said: {said}"),
+            summary: format!("`{name}` ended well after {elapsed}; it said: {output}"),
             warning: (!warnings.is_empty()).then(|| truncate_foreign(&warnings).into_owned()),
         })
     }

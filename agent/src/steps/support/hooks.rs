@@ -1,9 +1,11 @@
-//! The site's own hooks around the upgrade of this host: `before_stop` takes it out of service (load balancer, feed
-//! handler), `after_drain` follows the wait for queries, `after_join` puts it back.
+//! The site's own hooks around the upgrade of this host: `before_stop` takes it out of service
+//! (load balancer, feed handler), `after_drain` follows the wait for queries, `after_join` puts it
+//! back.
 //!
-//! They run like the site's scripts, as the same account. `before_stop` runs until it has succeeded once, before
-//! anything is stopped. Once it has begun, `after_join` follows whenever the host is up again, on the new version or,
-//! after an undo, on the old one. Either may run again after a restart of the host agent or with a retry.
+//! They run like the site's scripts, as the same account. `before_stop` runs until it has succeeded
+//! once, before anything is stopped. Once it has begun, `after_join` follows whenever the host is
+//! up again, on the new version or, after an undo, on the old one. Either may run again after a
+//! restart of the host agent or with a retry.
 
 use std::time::Duration;
 
@@ -33,15 +35,16 @@ const MARGIN: Duration = Duration::from_secs(20);
 /// The journal record of the `before_stop` hook; the last one counts.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 struct HookRecord {
-    /// The hook succeeded. Otherwise it was only about to begin, or `after_join` may have run since.
+    /// The hook succeeded. Otherwise it was only about to begin, or `after_join` may have run
+    /// since.
     ended: bool,
 }
 
 /// Tells whether nothing of `before_stop` is left to do.
 pub(in crate::steps) fn is_out_of_service(ctx: &Context) -> Result<bool, StepError> {
-    let ran: Vec<HookRecord> = ctx.read_journal(Step::Quiesce, &HOOK)?;
-    let none = ctx.installation().hooks.configured().next().is_none();
-    Ok(none || ran.last().is_some_and(|ran| ran.ended))
+    let records: Vec<HookRecord> = ctx.read_journal(Step::Quiesce, &HOOK)?;
+    let has_no_hooks = ctx.installation().hooks.configured().next().is_none();
+    Ok(has_no_hooks || records.last().is_some_and(|record| record.ended))
 }
 
 /// Takes the host out of service. If that fails, no node is stopped.
@@ -52,24 +55,26 @@ pub(in crate::steps) async fn take_out_of_service(
     if is_out_of_service(ctx)? {
         return Ok(String::new());
     }
+
     let hooks = &ctx.installation().hooks;
     // A forbidden or missing hook must be detected now, not when the host is down.
     let subject = subject(ctx);
-    for (name, words) in hooks.configured() {
-        command(ctx, name, words, &subject).program(script_account(ctx, words)?)?;
+    for (name, arguments) in hooks.configured() {
+        command(ctx, name, arguments, &subject).program(script_account(ctx, arguments)?)?;
     }
     if let Some(problem) = host.traffic.admission_problem(site(ctx)) {
         return Err(StepError::new(problem.code, problem.detail));
     }
+
     ctx.append_journal(&HOOK, &HookRecord { ended: false })?;
     if !hooks.admit.is_empty() {
         let owner = script_account(ctx, &hooks.admit)?;
         ctx.with_deadline(host.traffic.take_out(site(ctx), ctx.input().token, owner, subject))
             .await??;
     }
-    let said = run_hook(host, ctx, "before_stop", &hooks.before_stop, "").await?;
+    let summary = run_hook(host, ctx, "before_stop", &hooks.before_stop, "").await?;
     ctx.append_journal(&HOOK, &HookRecord { ended: true })?;
-    Ok(said)
+    Ok(summary)
 }
 
 /// Runs `after_drain`, unless an interrupted attempt has got past it.
@@ -77,18 +82,19 @@ pub(in crate::steps) async fn close_connections(
     host: &HostSteps,
     ctx: &Context,
 ) -> Result<String, StepError> {
-    let words = &ctx.installation().hooks.after_drain;
-    if words.is_empty()
+    let arguments = &ctx.installation().hooks.after_drain;
+    if arguments.is_empty()
         || ctx.captured(&DOWN)?.is_some() && !is_before_first_stop(host, ctx).await?
     {
         return Ok(String::new());
     }
     // Such a query may end before the stop, without its client.
     let cut_off = describe_cut_off(host, ctx).await?;
-    Ok(join_summaries([run_hook(host, ctx, "after_drain", words, "").await?, cut_off]).0)
+    Ok(join_summaries([run_hook(host, ctx, "after_drain", arguments, "").await?, cut_off]).0)
 }
 
-/// A failed host serves nobody if it was out of the load balancer before this lock, or if no node runs that could.
+/// A failed host serves nobody if it was out of the load balancer before this lock, or if no node
+/// runs that could.
 async fn is_serving(host: &HostSteps, ctx: &Context) -> Result<bool, StepError> {
     if !ctx.plan().failed_hosts.contains(&ctx.input().host) {
         return Ok(true);
@@ -109,20 +115,26 @@ pub(in crate::steps) async fn put_into_service(
 pub(in crate::steps) async fn return_to_service(
     host: &HostSteps,
     ctx: &Context,
-    seen: StepSummary,
+    summary: StepSummary,
 ) -> Result<StepSummary, StepError> {
-    let ran: Vec<HookRecord> = ctx.read_journal(Step::Quiesce, &HOOK)?;
-    let Some(last) = ran.last() else { return Ok(seen) };
+    let records: Vec<HookRecord> = ctx.read_journal(Step::Quiesce, &HOOK)?;
+    let Some(last) = records.last() else { return Ok(summary) };
     let crate::config::Hooks { after_join, admit, .. } = &ctx.installation().hooks;
     if last.ended && !(after_join.is_empty() && admit.is_empty()) {
-        // The hook may fail, or the host agent may crash. A retry then takes the host out of service again.
+        // The hook may fail, or the host agent may crash. A retry then takes the host out of
+        // service again.
         ctx.append_journal(&HOOK, &HookRecord { ended: false })?;
     }
-    let said = run_hook(host, ctx, "after_join", after_join, "undone").await?;
+
+    let hook_summary = run_hook(host, ctx, "after_join", after_join, "undone").await?;
     if !admit.is_empty() {
         ctx.with_deadline(host.traffic.undo(site(ctx), ctx.input().token)).await??;
     }
-    Ok(if said.is_empty() { seen } else { format!("{}; {said}", seen.0).into() })
+    Ok(if hook_summary.is_empty() {
+        summary
+    } else {
+        format!("{}; {hook_summary}", summary.0).into()
+    })
 }
 
 /// Runs a hook to completion; does nothing for an empty command.
@@ -130,19 +142,20 @@ async fn run_hook(
     host: &HostSteps,
     ctx: &Context,
     name: &str,
-    words: &[String],
+    arguments: &[String],
     outcome: &str,
 ) -> Result<String, StepError> {
-    if words.is_empty() {
+    if arguments.is_empty() {
         return Ok(String::new());
     }
+
     let subject = subject(ctx);
-    let command = HookCommand { outcome, ..command(ctx, name, words, &subject) };
+    let command = HookCommand { outcome, ..command(ctx, name, arguments, &subject) };
     let serving = if is_serving(host, ctx).await? { "yes" } else { "no" };
     let program =
-        command.program(script_account(ctx, words)?)?.with_env("GRAYFIN_SERVING", serving);
-    let limit = ctx.installation().hooks.limit.min(ctx.remaining().saturating_sub(MARGIN));
-    ctx.with_deadline(command.run(&host.helper(ctx), &program, limit.max(Duration::from_secs(1))))
+        command.program(script_account(ctx, arguments)?)?.with_env("GRAYFIN_SERVING", serving);
+    let timeout = ctx.installation().hooks.limit.min(ctx.remaining().saturating_sub(MARGIN));
+    ctx.with_deadline(command.run(&host.helper(ctx), &program, timeout.max(Duration::from_secs(1))))
         .await?
         .map(|success| success.summary)
 }
@@ -155,7 +168,7 @@ fn command<'a>(
 ) -> HookCommand<'a> {
     HookCommand {
         name,
-        words,
+        argv: words,
         host: &ctx.input().host,
         installation: ctx.installation(),
         subject,

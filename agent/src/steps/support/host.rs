@@ -56,15 +56,17 @@ pub(in crate::steps) trait HostStep {
     }
 }
 
-/// How long it may stay unclear which process is which node. A process that was just forked looks like its parent, for
-/// milliseconds, or for longer if the machine has no free memory.
+/// How long it may stay unclear which process is which node. A process that was just forked looks
+/// like its parent, for milliseconds, or for longer if the machine has no free memory.
 const UNCLEAR_MAX: Duration = Duration::from_secs(2);
 
-/// The same once nodes were stopped: giving up could keep the host down. A duplicate process of a node, started by a
-/// site's watchdog, exits on its own; so does a script that is run with the server's executable.
+/// The same once nodes were stopped: giving up could keep the host down. A duplicate process of a
+/// node, started by a site's watchdog, exits on its own; so does a script that is run with the
+/// server's executable.
 const UNCLEAR_DOWN_MAX: Duration = Duration::from_secs(60);
 
-/// The real `Executor`. It holds what all steps need: the node clients, the disk and the process launcher.
+/// The real `Executor`. It holds what all steps need: the node clients, the disk and the process
+/// launcher.
 #[derive(Clone)]
 pub struct HostSteps {
     nodes: BTreeMap<ClusterId, Arc<dyn NodeControl>>,
@@ -76,8 +78,8 @@ pub struct HostSteps {
     pub(in crate::steps) traffic: Arc<TrafficHooks>,
 }
 
-/// A staged package that the precheck has just verified. The step's own verification reuses this: reading a gigabyte
-/// again takes a second, under the lock.
+/// A staged package that the precheck has just verified. The step's own verification reuses this:
+/// reading a gigabyte again takes a second, under the lock.
 #[derive(Debug)]
 pub(in crate::steps) struct VerifiedStage {
     pub(in crate::steps) place: PathBuf,
@@ -119,8 +121,10 @@ impl HostSteps {
 
     /// A copy whose disk rejects changes once this call is over.
     pub(in crate::steps) fn for_call(&self, ctx: &Context) -> Self {
-        let (work, installation) = (ctx.io_tracker().clone(), Arc::clone(ctx.installation()));
-        let disk = Arc::new(TrackedDisk { disk: Arc::clone(&self.disk), work, installation });
+        let io_tracker = ctx.io_tracker().clone();
+        let installation = Arc::clone(ctx.installation());
+        let disk =
+            Arc::new(TrackedDisk { disk: Arc::clone(&self.disk), work: io_tracker, installation });
         Self { disk, ..self.clone() }
     }
 
@@ -140,27 +144,30 @@ impl HostSteps {
         &self,
         ctx: &Context,
     ) -> Result<Option<StagedPackage>, StepError> {
-        let place = stage_dir(ctx);
-        let staged =
-            StagedPackage::open(&*self.disk, &place).map_err(|e| package_error(ctx, &e))?;
-        let wanted = &super::common::staging_digest(ctx);
-        Ok(staged.filter(|staged| staged.sha256.eq_ignore_ascii_case(wanted)))
+        let dir = stage_dir(ctx);
+        let staged = StagedPackage::open(&*self.disk, &dir).map_err(|e| package_error(ctx, &e))?;
+        let expected_digest = &super::common::staging_digest(ctx);
+        Ok(staged.filter(|staged| staged.sha256.eq_ignore_ascii_case(expected_digest)))
     }
 
-    /// The nodes of this host whose role matches `wanted`. A process that was just forked matches no node, or looks
-    /// like its parent, so only a lasting ambiguity is an error.
+    /// The nodes of this host whose role matches `is_selected`. A process that was just forked
+    /// matches no node, or looks like its parent, so only a lasting ambiguity is an error.
     pub(in crate::steps) async fn local_nodes(
         &self,
         ctx: &Context,
-        wanted: impl Fn(NodeRole) -> bool,
+        is_selected: impl Fn(NodeRole) -> bool,
     ) -> Result<Vec<LocalNode>, StepError> {
         let was_stopped = ctx.captured(&DOWN)?.is_some();
         let deadline = ctx.now() + if was_stopped { UNCLEAR_DOWN_MAX } else { UNCLEAR_MAX };
         let mut poller = Poller::default();
+
         loop {
             match ctx.with_deadline(self.nodes(ctx).local_nodes(ctx)).await? {
-                Ok(all) => {
-                    return Ok(all.into_iter().filter(|node| wanted(node.spec.role)).collect());
+                Ok(nodes) => {
+                    return Ok(nodes
+                        .into_iter()
+                        .filter(|node| is_selected(node.spec.role))
+                        .collect());
                 }
                 Err(e) if ctx.now() >= deadline => return Err(e),
                 Err(e) if matches!(e.code, Code::FactUnknown | Code::NodeUnclaimed) => {
@@ -173,18 +180,18 @@ impl HostSteps {
 
     /// A poller that wakes when a node of this host writes to its log.
     pub(in crate::steps) async fn log_poller(&self, ctx: &Context) -> Result<Poller, StepError> {
-        let here = self.local_nodes(ctx, |_| true).await?;
-        Ok(Poller::with_log_wakeup(here.iter().filter_map(|node| node.log.as_deref())))
+        let nodes = self.local_nodes(ctx, |_| true).await?;
+        Ok(Poller::with_log_wakeup(nodes.iter().filter_map(|node| node.log.as_deref())))
     }
 
     /// The matching nodes of this host that have a process.
     pub(in crate::steps) async fn running_nodes(
         &self,
         ctx: &Context,
-        wanted: impl Fn(NodeRole) -> bool,
+        is_selected: impl Fn(NodeRole) -> bool,
     ) -> Result<Vec<LocalNode>, StepError> {
-        let mut here = self.local_nodes(ctx, wanted).await?;
-        here.retain(|node| node.process.is_some());
-        Ok(here)
+        let mut nodes = self.local_nodes(ctx, is_selected).await?;
+        nodes.retain(|node| node.process.is_some());
+        Ok(nodes)
     }
 }

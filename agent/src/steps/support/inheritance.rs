@@ -1,6 +1,8 @@
-//! What a lock has captured of the nodes, kept for the next lock: by then a node may be down, and show none of it (S14).
+//! What a lock has captured of the nodes, kept for the next lock: by then a node may be down, and
+//! show none of it (S14).
 //!
-//! It is stored outside the ledger, in files that only the host agent's account reads: an environment may hold secrets.
+//! It is stored outside the ledger, in files that only the host agent's account reads: an
+//! environment may hold secrets.
 
 use std::{collections::BTreeSet, fs, io, path::PathBuf};
 
@@ -16,7 +18,8 @@ use crate::{
 /// Below the state directory.
 pub(crate) const DIR: &str = "nodes";
 
-/// A host that was left down counts until it has joined, also after an operator has acknowledged it.
+/// A host that was left down counts until it has joined, also after an operator has acknowledged
+/// it.
 pub(in crate::steps) fn is_failed_host(ctx: &Context) -> bool {
     ctx.plan().failed_hosts.contains(&ctx.input().host)
         || path(ctx, &UNFINISHED_JOIN).entry_exists()
@@ -82,7 +85,8 @@ pub(in crate::steps) fn load<T: DeserializeOwned + Default>(
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(T::default()),
         Err(error) => {
             let text = format!(
-                "`{}` records how the nodes last ran, and is unreadable ({error}). To start them without it, check that their volumes are mounted, remove the file, and retry",
+                "`{}` records how the nodes last ran, and is unreadable ({error}). To start them \
+                 without it, check that their volumes are mounted, remove the file, and retry",
                 path.display()
             );
             Err(StepError::new(Code::FactUnknown, text))

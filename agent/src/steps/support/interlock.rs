@@ -1,11 +1,13 @@
 //! The interlock: while nothing may run, the executable is not where anybody would start it.
 //!
-//! It is moved into a directory `.grayfin-held` in the installation, with a README. That keeps a reboot, systemd, cron
-//! and a colleague from starting an old or half-copied tree, without a daemon of ours having to run. It is one atomic
-//! rename, so it is on or off after any crash, and the disk shows which.
+//! It is moved into a directory `.grayfin-held` in the installation, with a README. That keeps a
+//! reboot, systemd, cron and a colleague from starting an old or half-copied tree, without a daemon
+//! of ours having to run. It is one atomic rename, so it is on or off after any crash, and the disk
+//! shows which.
 //!
-//! An in-place restore runs under it too. Its marker file is in the same directory: while that exists, nothing is
-//! started or changed, and the interlock stays on, until that restore has been repeated.
+//! An in-place restore runs under it too. Its marker file is in the same directory: while that
+//! exists, nothing is started or changed, and the interlock stays on, until that restore has been
+//! repeated.
 
 mod restore;
 pub use self::restore::{RestoreContext, restore_in_place};
@@ -37,7 +39,8 @@ use crate::{
 const NOTE_NAME: &str = "README";
 
 const NOTE: &str = "\
-The executable of this installation is kept in this directory while Grayfin replaces the software, so
+The executable of this installation is kept in this directory while Grayfin replaces the software, \
+                    so
 that nothing can start an old or half-copied version. Grayfin puts it back automatically.
 
 Do not move it back while a rollout holds this host: `grayfin lock show` and `grayfin explain` say
@@ -92,8 +95,8 @@ impl Interlock {
 
     /// Checks where the executable is.
     pub(in crate::steps) fn state(&self) -> InterlockState {
-        let there = |path: &Path| path.entry_exists();
-        match (there(&self.open), there(&self.held)) {
+        let exists = |path: &Path| path.entry_exists();
+        match (exists(&self.open), exists(&self.held)) {
             (true, false) => InterlockState::Off,
             (false, true) => InterlockState::On,
             (true, true) => InterlockState::Both,
@@ -103,7 +106,7 @@ impl Interlock {
 
     /// Turns it on. Idempotent.
     pub(in crate::steps) fn turn_on(&self, disk: &dyn Disk) -> Result<(), StepError> {
-        let failed = |e: FilesError| {
+        let to_step_error = |e: FilesError| {
             let code = if e.is_no_space() { Code::DiskTooSmall } else { Code::BackupIncomplete };
             StepError::new(code, format!("turn the interlock on: {}", error_chain(&e)))
         };
@@ -111,19 +114,20 @@ impl Interlock {
             InterlockState::Off if mutant_active("interlock-on") => return Ok(()),
             // An earlier run may have crashed before the rename was durable.
             InterlockState::On => {
-                return sync_rename(disk, &self.open, &self.held).map_err(failed);
+                return sync_rename(disk, &self.open, &self.held).map_err(to_step_error);
             }
             InterlockState::Off => {}
             InterlockState::Both => return Err(self.duplicate_executable_error()),
             InterlockState::Neither => return Err(self.missing_executable_error()),
         }
-        self.hold_executable(disk).map_err(failed)
+        self.hold_executable(disk).map_err(to_step_error)
     }
 
     /// Moves the executable into the interlock's directory.
     fn hold_executable(&self, disk: &dyn Disk) -> Result<(), FilesError> {
         create_dir_durably(disk, self.held_dir(), 0o755)?;
-        // The README is for whoever finds the directory after a power loss. The interlock works without it.
+        // The README is for whoever finds the directory after a power loss. The interlock works
+        // without it.
         let note = self.held_dir().join(NOTE_NAME);
         if !note.entry_exists() {
             drop(write_durably(disk, &note, NOTE.as_bytes(), 0o644));
@@ -138,19 +142,23 @@ impl Interlock {
     }
 
     fn release(&self, disk: &dyn Disk) -> Result<(), StepError> {
-        let failed = |e: FilesError| {
+        let to_step_error = |e: FilesError| {
             StepError::new(Code::UndoFailed, format!("turn the interlock off: {}", error_chain(&e)))
         };
         match self.state() {
-            InterlockState::Off => sync_rename(disk, &self.held, &self.open).map_err(failed)?,
-            InterlockState::On => rename_durably(disk, &self.held, &self.open).map_err(failed)?,
+            InterlockState::Off => {
+                sync_rename(disk, &self.held, &self.open).map_err(to_step_error)?;
+            }
+            InterlockState::On => {
+                rename_durably(disk, &self.held, &self.open).map_err(to_step_error)?;
+            }
             InterlockState::Both => return Err(self.duplicate_executable_error()),
             InterlockState::Neither => return Err(self.missing_executable_error()),
         }
         // Durably: if the directory reappeared after a crash, it would be misleading.
         remove_tree(disk, self.held_dir())
             .and_then(|()| sync_rename(disk, self.held_dir(), self.held_dir()))
-            .map_err(failed)
+            .map_err(to_step_error)
     }
 
     /// Reads the marker of an interrupted restore.
@@ -158,7 +166,8 @@ impl Interlock {
         Ok(self.read_marker()?.map(|(restore, _)| restore))
     }
 
-    /// The same, and whether our user owns it. The directory is DolphinDB's, whose account could write one too.
+    /// The same, and whether our user owns it. The directory is DolphinDB's, whose account could
+    /// write one too.
     fn read_marker(&self) -> Result<Option<(RestoreMarker, bool)>, StepError> {
         let path = self.marker_path();
         let read = || -> io::Result<_> {
@@ -167,7 +176,7 @@ impl Interlock {
             Ok((serde_json::from_reader(file.take(RESTORE_MAX))?, is_ours))
         };
         match read() {
-            Ok(found) => Ok(Some(found)),
+            Ok(marker) => Ok(Some(marker)),
             Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(e) => {
                 let text = format!("the note of a restore in place, `{}`: {e}", path.display());
@@ -176,8 +185,8 @@ impl Interlock {
         }
     }
 
-    /// Fails after an interrupted in-place restore, with the command that completes it. An operator types that as root,
-    /// so it contains only names that we can have written.
+    /// Fails after an interrupted in-place restore, with the command that completes it. An operator
+    /// types that as root, so it contains only names that we can have written.
     pub(in crate::steps) fn ensure_no_partial_restore(&self) -> Result<(), StepError> {
         let Some((restore, is_ours)) = self.read_marker()? else { return Ok(()) };
         let text = if is_ours
@@ -192,9 +201,9 @@ impl Interlock {
             )
         } else {
             format!(
-                "`{}` says that a restore in place was interrupted, but perhaps Grayfin did not write it. If you \
-                 restored a backup here, do it again with the same parts (`grayfin-agent backup list`). If nobody did, \
-                 remove this file",
+                "`{}` says that a restore in place was interrupted, but perhaps Grayfin did not \
+                 write it. If you restored a backup here, do it again with the same parts \
+                 (`grayfin-agent backup list`). If nobody did, remove this file",
                 self.marker_path().display()
             )
         };
@@ -202,8 +211,8 @@ impl Interlock {
     }
 
     /// Turns it on for a restore, after the marker is durable.
-    fn begin_restore(&self, disk: &dyn Disk, what: &RestoreMarker) -> Result<(), StepError> {
-        let failed = |e: FilesError| {
+    fn begin_restore(&self, disk: &dyn Disk, marker: &RestoreMarker) -> Result<(), StepError> {
+        let to_step_error = |e: FilesError| {
             StepError::new(
                 Code::RestoreRefused,
                 format!("turn the interlock on: {}", error_chain(&e)),
@@ -212,18 +221,19 @@ impl Interlock {
         if self.state() == InterlockState::Both {
             return Err(self.duplicate_executable_error());
         }
-        let bytes = serde_json::to_vec(what).unwrap_or_default();
-        create_dir_durably(disk, self.held_dir(), 0o755).map_err(failed)?;
-        write_durably(disk, &self.marker_path(), &bytes, 0o600).map_err(failed)?;
+
+        let bytes = serde_json::to_vec(marker).unwrap_or_default();
+        create_dir_durably(disk, self.held_dir(), 0o755).map_err(to_step_error)?;
+        write_durably(disk, &self.marker_path(), &bytes, 0o600).map_err(to_step_error)?;
         if self.state() == InterlockState::Off {
-            return self.hold_executable(disk).map_err(failed);
+            return self.hold_executable(disk).map_err(to_step_error);
         }
-        sync_rename(disk, &self.open, &self.held).map_err(failed)
+        sync_rename(disk, &self.open, &self.held).map_err(to_step_error)
     }
 
     /// Returns the interlock to its earlier state, once everything is restored.
-    fn end_restore(&self, disk: &dyn Disk, what: &RestoreMarker) -> Result<(), StepError> {
-        if !what.held_before {
+    fn end_restore(&self, disk: &dyn Disk, marker: &RestoreMarker) -> Result<(), StepError> {
+        if !marker.held_before {
             return self.release(disk);
         }
         remove_tree(disk, &self.marker_path())
@@ -245,7 +255,8 @@ impl Interlock {
         StepError::new(
             Code::ProcessAppeared,
             format!(
-                "the executable is held in `{held}`, but somebody put one at `{open}`: move that one away"
+                "the executable is held in `{held}`, but somebody put one at `{open}`: move that \
+                 one away"
             ),
         )
     }
@@ -254,15 +265,17 @@ impl Interlock {
     pub(in crate::steps) fn missing_executable_error(&self) -> StepError {
         let (open, held) = (self.open.display(), self.held.display());
         let text = format!(
-            "there is no executable at `{open}`, nor in `{held}`: put it back at `{open}` and retry. If step `start` \
-             or `join` failed, it must be the new one, from the package: the old one may not be able to read the \
-             metadata any more. Otherwise it is the old one, from the backup of this host"
+            "there is no executable at `{open}`, nor in `{held}`: put it back at `{open}` and \
+             retry. If step `start` or `join` failed, it must be the new one, from the package: \
+             the old one may not be able to read the metadata any more. Otherwise it is the old \
+             one, from the backup of this host"
         );
         StepError::new(Code::UpgradeFailed, text)
     }
 }
 
-/// Whether a backup or a part can have this name: no shell takes it for more than one word, or for an option.
+/// Whether a backup or a part can have this name: no shell takes it for more than one word, or for
+/// an option.
 fn is_shell_safe(name: &str) -> bool {
     let is_plain =
         |letter: char| letter.is_ascii_alphanumeric() || ['-', '_', '.'].contains(&letter);
@@ -272,12 +285,12 @@ fn is_shell_safe(name: &str) -> bool {
 /// Fails if any process of the installation runs (S6), or if a restore in place was interrupted.
 pub(in crate::steps) fn ensure_nothing_runs(ctx: &Context) -> Result<(), StepError> {
     installation_interlock(ctx).ensure_no_partial_restore()?;
-    let members = installation_processes(ctx)?;
-    if check_rule("nothing-runs", members.is_empty()) {
+    let processes = installation_processes(ctx)?;
+    if check_rule("nothing-runs", processes.is_empty()) {
         return Ok(());
     }
-    let shown: Vec<String> = members.iter().map(InstallationProcess::describe).collect();
-    let text = format!("{} run while none may: end them", shown.join(", "));
+    let descriptions: Vec<String> = processes.iter().map(InstallationProcess::describe).collect();
+    let text = format!("{} run while none may: end them", descriptions.join(", "));
     Err(StepError::new(Code::ProcessAppeared, text))
 }
 

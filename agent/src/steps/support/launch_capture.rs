@@ -1,5 +1,5 @@
-//! Captures how each node is launched: from its process or, if it is down on a failed host, from the lock that last
-//! stopped it. On other hosts that record may be months old, and is not used.
+//! Captures how each node is launched: from its process or, if it is down on a failed host, from
+//! the lock that last stopped it. On other hosts that record may be months old, and is not used.
 
 use grayfin_types::{Code, host::NodeSpec};
 use serde::{Deserialize, Serialize};
@@ -38,12 +38,14 @@ pub(in crate::steps) async fn capture_launch_specs(
     if ctx.captured(&LAUNCH_SPECS)?.is_some() {
         return Ok(());
     }
+
     let boot = boot_id().map_err(|e| {
         StepError::new(Code::FactUnknown, format!("read the machine's boot id: {e}"))
     })?;
-    let (mut launches, mut unknown) = (Vec::new(), Vec::new());
-    for (at, node) in host.local_nodes(ctx, |_| true).await?.into_iter().enumerate() {
-        let configured = ctx.installation().units.unit_for(&node.spec).map(str::to_owned);
+    let mut launches = Vec::new();
+    let mut unrecorded_nodes = Vec::new();
+    for (index, node) in host.local_nodes(ctx, |_| true).await?.into_iter().enumerate() {
+        let configured_unit = ctx.installation().units.unit_for(&node.spec).map(str::to_owned);
         let launch = match inspect_launch(ctx, &node, &boot).await {
             // The process of a crash loop may end while it is read, and show an empty environment.
             _ if has_failed(ctx, &node.spec.alias)
@@ -57,21 +59,28 @@ pub(in crate::steps) async fn capture_launch_specs(
             if launch.is_some() { launch } else { inherit_launch(ctx, &node.spec).await? };
         match launch {
             Some(launch) => launches.push(launch),
-            None => unknown.push((at, node.spec, configured.unwrap_or_default())),
+            None => unrecorded_nodes.push((index, node.spec, configured_unit.unwrap_or_default())),
         }
     }
+
     let mut specs: Vec<LaunchSpec> = launches.iter().map(|it| it.spec.clone()).collect();
-    for (at, spec, unit) in unknown {
+    for (index, spec, unit) in unrecorded_nodes {
         let owner = choose_account(ctx.installation(), &specs)?;
-        specs.insert(at, LaunchSpec { unit, ..LaunchSpec::for_stopped_node(&spec, owner, &boot) });
+        specs.insert(
+            index,
+            LaunchSpec { unit, ..LaunchSpec::for_stopped_node(&spec, owner, &boot) },
+        );
     }
-    // Checked before anything is stopped: a script that may not be run could not start the node again.
+
+    // Checked before anything is stopped: a script that may not be run could not start the node
+    // again.
     for spec in specs.iter().filter(|it| it.unit.is_empty() && is_control_role(it.spec.role)) {
         let command = start_command(ctx.installation(), spec.spec.role);
         reject_guessed_root(&spec.owner, ctx.installation(), &specs)?;
         check_root_command(&spec.owner, ctx.installation(), command)?;
         check_no_su(&spec.owner, ctx.installation(), command)?;
     }
+
     launches.iter().try_for_each(|launch| save_environment(host, ctx, launch))?;
     if inheritance::is_failed_host(ctx) {
         // A record that was passed over for a wrong `user` serves again once that is corrected.
@@ -88,15 +97,15 @@ async fn inspect_launch(
     node: &LocalNode,
     boot: &str,
 ) -> Result<Option<Launch>, StepError> {
-    let failed = |error| inspect_error(&error);
+    let to_step_error = |error| inspect_error(&error);
     let Some(process) = &node.process else { return Ok(None) };
     let unit = match ctx.installation().units.unit_for(&node.spec) {
         Some(unit) => Some(unit.to_owned()),
         None if is_worker_role(node.spec.role) => None,
-        None => installation_systemctl(ctx).find_unit(process).await.map_err(failed)?,
+        None => installation_systemctl(ctx).find_unit(process).await.map_err(to_step_error)?,
     };
     let spec = LaunchSpec::from_process(&node.spec, process, &unit.unwrap_or_default(), boot)
-        .map_err(failed)?;
+        .map_err(to_step_error)?;
     Ok(Some(Launch { environment: spec.environment(), spec }))
 }
 
@@ -124,22 +133,29 @@ async fn inherit_launch(ctx: &Context, node: &NodeSpec) -> Result<Option<Launch>
     if !inheritance::is_failed_host(ctx) {
         return Ok(None);
     }
-    let failed = |error| inspect_error(&error);
-    let user =
-        ctx.installation().user.as_deref().map(Owner::from_name).transpose().map_err(failed)?;
-    let Some(mut launch) = inheritance::load(ctx, &LAST_LAUNCHES)?.into_iter().find(|it| {
-        it.spec.spec.alias == node.alias
-            && user.as_ref().is_none_or(|user| user.uid == it.spec.owner.uid)
+
+    let to_step_error = |error| inspect_error(&error);
+    let user = ctx
+        .installation()
+        .user
+        .as_deref()
+        .map(Owner::from_name)
+        .transpose()
+        .map_err(to_step_error)?;
+    let Some(mut launch) = inheritance::load(ctx, &LAST_LAUNCHES)?.into_iter().find(|record| {
+        record.spec.spec.alias == node.alias
+            && user.as_ref().is_none_or(|user| user.uid == record.spec.owner.uid)
     }) else {
         return Ok(None);
     };
+
     launch.spec.spec = node.clone();
     let unit = &mut launch.spec.unit;
     if let Some(configured) = ctx.installation().units.unit_for(node) {
         configured.clone_into(unit);
     } else if !unit.is_empty() {
         let state = ctx.with_deadline(installation_systemctl(ctx).show(unit)).await?;
-        if state.map_err(failed)?.load == "not-found" {
+        if state.map_err(to_step_error)?.load == "not-found" {
             unit.clear();
         }
     }

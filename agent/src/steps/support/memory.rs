@@ -1,7 +1,8 @@
 //! What the host's nodes hold only in memory, judged before their stop (S13).
 //!
-//! The coordinator's list may be half a minute old, and a host may wait for its permit for much longer. So the host
-//! agent makes its own: once when the host is out of service, to wait for batch jobs, and again with the first permit.
+//! The coordinator's list may be half a minute old, and a host may wait for its permit for much
+//! longer. So the host agent makes its own: once when the host is out of service, to wait for batch
+//! jobs, and again with the first permit.
 
 use std::time::Duration;
 
@@ -41,13 +42,14 @@ const FIRST_EXPECTED: Key<Vec<MemoryObject>> = Key::new("first-expected");
 /// Objects named in a message; the rest are left out.
 const SHOWN_MAX: usize = 5;
 
-/// What the nodes of this host hold only in memory. It has gaps only if an operator accepts that, and is `None` if then
-/// nothing at all can be read.
+/// What the nodes of this host hold only in memory. It has gaps only if an operator accepts that,
+/// and is `None` if then nothing at all can be read.
 pub(in crate::steps) async fn memory_objects(
     host: &HostSteps,
     ctx: &Context,
 ) -> Result<Option<MemoryInventory>, StepError> {
-    let (until, mut poller) = (ctx.now() + TELLS_MEMORY, Poller::default());
+    let deadline = ctx.now() + TELLS_MEMORY;
+    let mut poller = Poller::default();
     loop {
         let mut result = ctx.with_deadline(host.nodes(ctx).memory_objects(ctx)).await?;
         if let (Ok(inventory), Some(consent)) = (&mut result, &ctx.plan().expected_back) {
@@ -61,13 +63,14 @@ pub(in crate::steps) async fn memory_objects(
                 }
                 Some(_) | None => return Ok(Some(inventory)),
             },
-            Err(unknown) if unknown.code == Code::FactUnknown => (unknown.message, None),
+            Err(error) if error.code == Code::FactUnknown => (error.message, None),
             Err(error) => return Err(error),
         };
+
         if ctx.is_vouched(VouchedFact::Memory) || is_memory_overridden(ctx) {
             return Ok(partial);
         }
-        if ctx.now() >= until {
+        if ctx.now() >= deadline {
             return Err(StepError::new(
                 Code::FactUnknown,
                 with_remedy(ctx, VouchedFact::Memory, &why),
@@ -106,7 +109,8 @@ pub(in crate::steps) fn job_wait_limit(ctx: &Context) -> Duration {
     Duration::from_millis(ctx.plan().job_wait_ms()).min(ctx.remaining() / 4 + extra)
 }
 
-/// Waits for the batch jobs that are running now. Later ones do not hold the stop: a stream of short jobs never ends.
+/// Waits for the batch jobs that are running now. Later ones do not hold the stop: a stream of
+/// short jobs never ends.
 pub(in crate::steps) async fn wait_for_jobs(
     host: &HostSteps,
     ctx: &Context,
@@ -114,33 +118,41 @@ pub(in crate::steps) async fn wait_for_jobs(
     if !is_before_first_stop(host, ctx).await? || is_memory_overridden(ctx) {
         return Ok(String::new());
     }
-    let (began, limit) = (ctx.now(), job_wait_limit(ctx));
-    let awaited = jobs_at_risk(ctx, &known_objects(host, ctx).await?)?;
-    let mut running = awaited.clone();
+
+    let started_at = ctx.now();
+    let limit = job_wait_limit(ctx);
+    let awaited_jobs = jobs_at_risk(ctx, &known_objects(host, ctx).await?)?;
+    let mut running = awaited_jobs.clone();
     while let Some(job) = running.first() {
-        if ctx.now().duration_since(began) >= limit {
-            let (waited, jobs) = (format_duration(millis(limit)), describe(&running));
-            let (rollout, accept) = (&ctx.input().rollout, accept_commands(ctx, &running));
+        if ctx.now().duration_since(started_at) >= limit {
+            let waited = format_duration(millis(limit));
+            let jobs = describe(&running);
+            let rollout = &ctx.input().rollout;
+            let commands = accept_commands(ctx, &running);
             let text = format!(
-                "these batch jobs still run after {waited}, so nothing was stopped: {jobs}. When they have ended: \
-                 `grayfin rollout retry {rollout}`. To accept the loss: {accept}"
+                "these batch jobs still run after {waited}, so nothing was stopped: {jobs}. When \
+                 they have ended: `grayfin rollout retry {rollout}`. To accept the loss: \
+                 {commands}"
             );
             return Err(StepError::new(Code::MemoryLoss, text));
         }
+
         let name = job_label(job, &job.name);
         ctx.report_node(&job.node, &format!("is still running the batch job {name}"));
         ctx.with_deadline(tokio::time::sleep(JOB_POLL_INTERVAL)).await?;
-        let now = jobs_at_risk(ctx, &known_objects(host, ctx).await?)?;
-        running.retain(|job| now.contains(job));
+        let current_jobs = jobs_at_risk(ctx, &known_objects(host, ctx).await?)?;
+        running.retain(|job| current_jobs.contains(job));
     }
-    if awaited.is_empty() {
+
+    if awaited_jobs.is_empty() {
         return Ok(String::new());
     }
-    let waited = format_duration(millis(ctx.now().duration_since(began)));
-    Ok(format!("waited {waited} for these batch jobs: {}", describe(&awaited)))
+    let waited = format_duration(millis(ctx.now().duration_since(started_at)));
+    Ok(format!("waited {waited} for these batch jobs: {}", describe(&awaited_jobs)))
 }
 
-/// Makes the last list before the first stop, and records it for `join`. Does nothing before a later stop.
+/// Makes the last list before the first stop, and records it for `join`. Does nothing before a
+/// later stop.
 pub(in crate::steps) async fn judge_before_stop(
     host: &HostSteps,
     ctx: &Context,
@@ -174,7 +186,8 @@ pub(in crate::steps) async fn judge_before_stop(
     Ok(())
 }
 
-/// Tells the coordinator which objects of the plan and of `expected` are absent, so that it does not wait for them.
+/// Tells the coordinator which objects of the plan and of `expected` are absent, so that it does
+/// not wait for them.
 pub(in crate::steps) fn record_missing(
     ctx: &Context,
     expected: &[MemoryObject],
@@ -195,20 +208,20 @@ pub(in crate::steps) fn record_missing(
 /// Names what the stop has destroyed although nobody accepted it by name.
 pub(in crate::steps) fn describe_losses(ctx: &Context) -> Result<String, StepError> {
     let (jobs, others) = split_at_risk(ctx, &recorded_list(ctx)?.unwrap_or_default());
-    let mut seen = Vec::new();
+    let mut summaries = Vec::new();
     if !jobs.is_empty() {
         let jobs = describe_all(&jobs).join(", ");
-        seen.push(format!(
+        summaries.push(format!(
             "these batch jobs were running just before the stop, which ends them: {jobs}"
         ));
     }
     if !others.is_empty() {
-        seen.push(format!(
+        summaries.push(format!(
             "lost with the stop, as `--override memory-loss` allows: {}",
             describe(&others)
         ));
     }
-    Ok(join_summaries(seen).0)
+    Ok(join_summaries(summaries).0)
 }
 
 /// What must be there again after the start. Batch jobs were awaited or named.
@@ -227,7 +240,8 @@ fn recorded_list(ctx: &Context) -> Result<Option<Vec<MemoryObject>>, StepError> 
     Ok(ctx.read_journal(Step::Quiesce, &MEMORY)?.pop())
 }
 
-/// Whether data or compute nodes run, and this attempt has signalled none. After an undo they are new processes.
+/// Whether data or compute nodes run, and this attempt has signalled none. After an undo they are
+/// new processes.
 pub(in crate::steps) async fn is_before_first_stop(
     host: &HostSteps,
     ctx: &Context,
@@ -261,10 +275,12 @@ fn jobs_at_risk(ctx: &Context, objects: &[MemoryObject]) -> Result<Vec<MemoryObj
     if others.is_empty() {
         return Ok(jobs);
     }
-    let (names, accept) = (describe(&others), accept_commands(ctx, &others));
+    let names = describe(&others);
+    let commands = accept_commands(ctx, &others);
     let text = format!(
-        "a restart would lose what is only in memory, so nothing was stopped: {names}. Have startup.dos create it, \
-         or remove it, then `grayfin rollout retry {}`. To accept the loss: {accept}",
+        "a restart would lose what is only in memory, so nothing was stopped: {names}. Have \
+         startup.dos create it, or remove it, then `grayfin rollout retry {}`. To accept the \
+         loss: {commands}",
         ctx.input().rollout
     );
     Err(StepError::new(Code::MemoryLoss, text))
@@ -290,7 +306,7 @@ fn describe(objects: &[MemoryObject]) -> String {
 }
 
 fn format_names(names: &[String]) -> String {
-    let shown: Vec<&str> = names.iter().take(SHOWN_MAX).map(String::as_str).collect();
-    let more = if names.len() > SHOWN_MAX { ", …" } else { "" };
-    format!("{}{more}", shown.join(", "))
+    let first_names: Vec<&str> = names.iter().take(SHOWN_MAX).map(String::as_str).collect();
+    let ellipsis = if names.len() > SHOWN_MAX { ", …" } else { "" };
+    format!("{}{ellipsis}", first_names.join(", "))
 }

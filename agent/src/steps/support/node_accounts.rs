@@ -1,7 +1,7 @@
 //! Checks that the nodes run under the accounts that they had before their stop (S14).
 //!
-//! A watchdog of the site can start a node before Grayfin does. As root, that node leaves files that the right account
-//! cannot use.
+//! A watchdog of the site can start a node before Grayfin does. As root, that node leaves files
+//! that the right account cannot use.
 
 use std::{collections::BTreeSet, path::PathBuf};
 
@@ -32,19 +32,22 @@ pub(in crate::steps) async fn ensure_same_accounts(
     host: &HostSteps,
     ctx: &Context,
 ) -> Result<(), StepError> {
-    let (launches, nodes) = (launch_specs(ctx)?, host.local_nodes(ctx, |_| true).await?);
+    let launches = launch_specs(ctx)?;
+    let nodes = host.local_nodes(ctx, |_| true).await?;
     let foreign: Vec<ForeignProcess<'_>> =
         nodes.iter().filter_map(|node| find_foreign(&launches, node)).collect();
     let Some(first) = foreign.first() else { return Ok(()) };
+
     let findings = Vec::from_iter(foreign.iter().map(describe_foreign)).join("; ");
     let pids = Vec::from_iter(foreign.iter().map(|it| it.process.pid.to_string())).join(" ");
-    let (uid, owner, paths) = (first.uid, &first.launch.owner, written_paths(ctx, &nodes).await?);
-    let (kill, chown) = (
-        format!("kill {pids}"),
-        format!("chown -R --from={uid} {}:{} {paths}", owner.uid, owner.gid),
-    );
+    let uid = first.uid;
+    let owner = &first.launch.owner;
+    let paths = written_paths(ctx, &nodes).await?;
+    let kill = format!("kill {pids}");
+    let chown = format!("chown -R --from={uid} {}:{} {paths}", owner.uid, owner.gid);
     let message = format!(
-        "{findings}. Switch off what started it, such as a watchdog or cron job. Then run `{kill}`, wait for the exit, run `{chown}`, and retry"
+        "{findings}. Switch off what started it, such as a watchdog or cron job. Then run \
+         `{kill}`, wait for the exit, run `{chown}`, and retry"
     );
     Err(StepError::new(Code::WrongAccount, message))
 }
@@ -55,13 +58,15 @@ fn find_foreign<'a>(launches: &'a [LaunchSpec], node: &'a LocalNode) -> Option<F
         launches.iter().find(|it| it.spec.alias == node.spec.alias && it.identity.is_some())?;
     let process = node.process.as_ref()?;
     let status = process::status(process.pid).ok().filter(|_| !process::has_exited(process))?;
+
     // Whoever started it last time, a data node gets the account of its DolphinDB agent.
     let is_from_agent = is_worker_role(launch.spec.role)
         && launch.unit.is_empty()
         && launches
             .iter()
             .any(|it| it.spec.role == NodeRole::DdbAgent && it.owner.uid == status.ruid);
-    let (uid, parent) = (status.ruid, u32::try_from(status.ppid).unwrap_or(0));
+    let uid = status.ruid;
+    let parent = u32::try_from(status.ppid).unwrap_or(0);
     (uid != launch.owner.uid && !is_from_agent).then_some(ForeignProcess {
         launch,
         process,
@@ -71,11 +76,13 @@ fn find_foreign<'a>(launches: &'a [LaunchSpec], node: &'a LocalNode) -> Option<F
 }
 
 fn describe_foreign(foreign: &ForeignProcess<'_>) -> String {
-    let (alias, pid) = (&foreign.launch.spec.alias, foreign.process.pid);
+    let alias = &foreign.launch.spec.alias;
+    let pid = foreign.process.pid;
     let (account, expected) = (user_label(foreign.uid), user_label(foreign.launch.owner.uid));
     let parent = describe(foreign.parent);
     let finding = format!(
-        "`{alias}` runs as `{account}`, not as `{expected}`: process {pid}, whose parent is {parent}"
+        "`{alias}` runs as `{account}`, not as `{expected}`: process {pid}, whose parent is \
+         {parent}"
     );
     // After `nohup … &` the parent is init, but the process stays in the service that started it.
     match process::service_of(pid) {
@@ -93,6 +100,7 @@ async fn written_paths(ctx: &Context, nodes: &[LocalNode]) -> Result<String, Ste
     paths.extend(nodes.iter().filter_map(|node| node.log.clone()));
     // The software keeps its owner.
     paths.retain(|path| !ctx.installation().server_dir.starts_with(path));
+
     let paths = ctx
         .run_blocking(move |_| {
             Ok(Vec::from_iter(paths.into_iter().filter(|path| path.stat().is_ok())))
@@ -100,6 +108,7 @@ async fn written_paths(ctx: &Context, nodes: &[LocalNode]) -> Result<String, Ste
         .await?;
     let is_outermost =
         |path: &&PathBuf| !paths.iter().any(|other| other != *path && path.starts_with(other));
-    let words = paths.iter().filter(is_outermost).map(|path| shell_quote(&path.to_string_lossy()));
-    Ok(Vec::from_iter(words).join(" "))
+    let arguments =
+        paths.iter().filter(is_outermost).map(|path| shell_quote(&path.to_string_lossy()));
+    Ok(Vec::from_iter(arguments).join(" "))
 }

@@ -1,9 +1,9 @@
-//! Checks that a restarted node is the one that was stopped: the same name, address, home, data and Raft groups. One
-//! that came up on another directory responds like any other, but is new and empty. Scheduled jobs are compared with a
-//! node's other objects ([`crate::steps::join`]).
+//! Checks that a restarted node is the one that was stopped: the same name, address, home, data and
+//! Raft groups. One that came up on another directory responds like any other, but is new and
+//! empty. Scheduled jobs are compared with a node's other objects ([`crate::steps::join`]).
 //!
-//! A disk may be lost for good, or data be moved to another one on purpose. Nothing here can tell that from an
-//! unmounted volume, so an operator confirms it with an empty file ([`has_ack_file`]).
+//! A disk may be lost for good, or data be moved to another one on purpose. Nothing here can tell
+//! that from an unmounted volume, so an operator confirms it with an empty file ([`has_ack_file`]).
 
 use std::{
     collections::BTreeMap,
@@ -41,12 +41,12 @@ const LAST_IDENTITIES: Key<LastIdentities> = Key::new("identities");
 /// Changes that were reported to an operator, and may be intentional.
 const REPORTED_CHANGES: Key<Vec<String>> = Key::new("told-groups");
 
-/// Partitions are dropped at any time, and the cluster's checks cover each chunk that is left. A node has lost its
-/// chunks if it has fewer than its earlier count divided by this.
+/// Partitions are dropped at any time, and the cluster's checks cover each chunk that is left. A
+/// node has lost its chunks if it has fewer than its earlier count divided by this.
 const KEPT: u64 = 2;
 
-/// The wait for a leader that reports the Raft groups, or for an unmounted volume, is at most the step's remaining time
-/// divided by this.
+/// The wait for a leader that reports the Raft groups, or for an unmounted volume, is at most the
+/// step's remaining time divided by this.
 const SHARE: u32 = 4;
 
 /// Alias, address, home and volumes: they must be the same after a restart.
@@ -66,11 +66,11 @@ struct NodeIdentity {
 struct Volume {
     /// The volume's directory, encoded as text: paths need not be UTF-8.
     path: String,
-    /// The inode of the chunk directory. Dropping all databases leaves that directory; on an unmounted volume a node
-    /// creates a new one.
+    /// The inode of the chunk directory. Dropping all databases leaves that directory; on an
+    /// unmounted volume a node creates a new one.
     inode: Option<u64>,
-    /// The creation time of that directory, if known: new file systems assign the same inode numbers, and numbers are
-    /// reused.
+    /// The creation time of that directory, if known: new file systems assign the same inode
+    /// numbers, and numbers are reused.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     made_ms: Option<u64>,
     /// The chunk directory is not empty.
@@ -80,7 +80,8 @@ struct Volume {
 impl Volume {
     /// Whether this inode and creation time are those of the recorded chunk directory.
     fn is_same_dir(&self, (inode, made_ms): (Option<u64>, Option<u64>)) -> bool {
-        let differs = self.made_ms.zip(made_ms).is_some_and(|(then, now)| then != now);
+        let differs =
+            self.made_ms.zip(made_ms).is_some_and(|(recorded, current)| recorded != current);
         self.inode == inode && !differs
     }
 }
@@ -107,8 +108,8 @@ struct LastIdentities {
     verified: bool,
 }
 
-/// The identities that an earlier lock has recorded, of nodes that cannot show their own: those that are down, and
-/// those of a failed host that were started without the comparison.
+/// The identities that an earlier lock has recorded, of nodes that cannot show their own: those
+/// that are down, and those of a failed host that were started without the comparison.
 async fn inherit_identities(
     host: &HostSteps,
     ctx: &Context,
@@ -118,40 +119,46 @@ async fn inherit_identities(
     if !is_failed && nodes.iter().all(|node| node.process.is_some()) {
         return Ok(Vec::new());
     }
+
     let last = inheritance::load(ctx, &LAST_IDENTITIES)?;
-    let down = down_failed_nodes(host, ctx).await?;
+    let down_nodes = down_failed_nodes(host, ctx).await?;
     let inherits_all = is_failed && !last.verified;
+
     let inherit = |identity: NodeIdentity| {
         let node = nodes.iter().find(|node| node.spec.alias == identity.alias)?;
         // The plan has its address.
         let site = format!("{}:{}", node.spec.address, node.spec.port);
-        (inherits_all || node.process.is_none() || down.contains(&identity.alias))
+        (inherits_all || node.process.is_none() || down_nodes.contains(&identity.alias))
             .then_some(NodeIdentity { site, ..identity })
     };
     Ok(last.nodes.into_iter().filter_map(inherit).collect())
 }
 
-/// Fails if a node that is down would not start on the data that it had. Call before anything is stopped.
+/// Fails if a node that is down would not start on the data that it had. Call before anything is
+/// stopped.
 pub(in crate::steps) async fn ensure_inherited_data(
     host: &HostSteps,
     ctx: &Context,
 ) -> Result<(), StepError> {
-    let (before, token) = (inherit_identities(host, ctx).await?, ctx.token());
+    let before = inherit_identities(host, ctx).await?;
+    let token = ctx.token();
     if before.is_empty() {
         return Ok(());
     }
-    let now = read_identities(host, ctx).await?;
+
+    let current = read_identities(host, ctx).await?;
     let problem = ctx.run_blocking(move |_| {
-        let changes = volume_changes(&before, &now, token);
+        let changes = volume_changes(&before, &current, token);
         if changes.is_empty() {
             return Ok(None);
         }
+
         let is_configured = |chunks: &PathBuf| {
-            let mut volumes = now.iter().flat_map(|node| &node.volumes);
+            let mut volumes = current.iter().flat_map(|node| &node.volumes);
             volumes.any(|volume| decode_path(&volume.path).as_deref() == chunks.parent())
         };
         Ok(Some(match find_missing_dir(&before, &[], token).filter(is_configured) {
-            Some(gone) => describe_missing_dir(&gone, token),
+            Some(missing_dir) => describe_missing_dir(&missing_dir, token),
             None => describe_changes(&changes, Some(token)),
         }))
     });
@@ -159,30 +166,30 @@ pub(in crate::steps) async fn ensure_inherited_data(
 }
 
 /// Compares only volumes: the home of a node that is down may be a guess.
-fn volume_changes(before: &[NodeIdentity], now: &[NodeIdentity], token: Token) -> Vec<String> {
-    identity_changes(before, &with_volumes_of(before, now), token)
+fn volume_changes(before: &[NodeIdentity], current: &[NodeIdentity], token: Token) -> Vec<String> {
+    identity_changes(before, &with_volumes_of(before, current), token)
 }
 
-fn with_volumes_of(identities: &[NodeIdentity], now: &[NodeIdentity]) -> Vec<NodeIdentity> {
+fn with_volumes_of(identities: &[NodeIdentity], latest: &[NodeIdentity]) -> Vec<NodeIdentity> {
     let update = |identity: &NodeIdentity| {
-        let current = now.iter().find(|it| it.alias == identity.alias).unwrap_or(identity);
+        let current = latest.iter().find(|it| it.alias == identity.alias).unwrap_or(identity);
         NodeIdentity { volumes: current.volumes.clone(), ..identity.clone() }
     };
     identities.iter().map(update).collect()
 }
 
-/// The identities that the nodes must have after their start. If the inherited volumes are there, or their change is
-/// accepted, the current ones take their place.
+/// The identities that the nodes must have after their start. If the inherited volumes are there,
+/// or their change is accepted, the current ones take their place.
 fn merge_identities(
     mut inherited: Vec<NodeIdentity>,
-    mut now: Vec<NodeIdentity>,
+    mut current: Vec<NodeIdentity>,
     token: Token,
 ) -> Vec<NodeIdentity> {
-    if volume_changes(&inherited, &now, token).is_empty() {
-        inherited = with_volumes_of(&inherited, &now);
+    if volume_changes(&inherited, &current, token).is_empty() {
+        inherited = with_volumes_of(&inherited, &current);
     }
-    now.retain(|node| inherited.iter().all(|it| it.alias != node.alias));
-    [now, inherited].concat()
+    current.retain(|node| inherited.iter().all(|it| it.alias != node.alias));
+    [current, inherited].concat()
 }
 
 /// Records the nodes' identities, once per lock.
@@ -192,11 +199,13 @@ pub(in crate::steps) async fn capture_identities(
 ) -> Result<(), StepError> {
     if ctx.captured(&IDENTITIES)?.is_none() {
         let inherited = inherit_identities(host, ctx).await?;
-        let now = read_identities(host, ctx).await?;
-        let nodes =
-            ctx.run_blocking(move |ctx| Ok(merge_identities(inherited, now, ctx.token()))).await?;
+        let current = read_identities(host, ctx).await?;
+        let nodes = ctx
+            .run_blocking(move |ctx| Ok(merge_identities(inherited, current, ctx.token())))
+            .await?;
         let last = LastIdentities { nodes: nodes.clone(), verified: false };
         inheritance::save(host, ctx, &LAST_IDENTITIES, &last)?;
+
         let live = ctx.with_deadline(host.nodes(ctx).live_settings(ctx)).await?;
         let groups = live.ok().map(|live| live.groups);
         let chunks = ctx.with_deadline(host.nodes(ctx).chunk_counts(ctx)).await?;
@@ -225,22 +234,25 @@ pub(in crate::steps) fn homes_and_volumes(ctx: &Context) -> Result<Vec<PathBuf>,
         .collect())
 }
 
-/// Waits for what the nodes had on disk when they were stopped. After a reboot a volume may be mounted late, or
-/// not at all, and a node that starts without it begins with nothing.
+/// Waits for what the nodes had on disk when they were stopped. After a reboot a volume may be
+/// mounted late, or not at all, and a node that starts without it begins with nothing.
 pub(in crate::steps) async fn wait_for_volumes(ctx: &Context) -> Result<(), StepError> {
     let before = ctx.captured(&IDENTITIES)?.unwrap_or_default().nodes;
     // A backup has proven that these were there.
     let mut parts = if is_backed_up(ctx)? { backup_sources(ctx)? } else { Vec::new() };
     parts.retain(|part| part.required && part.is_metadata());
-    let (looked_for, token) = (Arc::new((before, parts)), ctx.token());
-    let until = ctx.now() + ctx.remaining() / SHARE;
+    let expected = Arc::new((before, parts));
+    let token = ctx.token();
+
+    let deadline = ctx.now() + ctx.remaining() / SHARE;
     let mut poller = Poller::default();
     loop {
-        let all = Arc::clone(&looked_for);
-        let looked = ctx.run_blocking(move |_| Ok(find_missing_dir(&all.0, &all.1, token)));
-        let Some(gone) = looked.await? else { return Ok(()) };
-        if ctx.now() >= until {
-            let text = describe_missing_dir(&gone, token);
+        let expected = Arc::clone(&expected);
+        let search =
+            ctx.run_blocking(move |_| Ok(find_missing_dir(&expected.0, &expected.1, token)));
+        let Some(missing_dir) = search.await? else { return Ok(()) };
+        if ctx.now() >= deadline {
+            let text = describe_missing_dir(&missing_dir, token);
             return Err(StepError::new(Code::StartObstructed, text));
         }
         poller.pause(ctx).await?;
@@ -256,26 +268,29 @@ pub(in crate::steps) async fn ensure_same_nodes(
     let before = ctx.captured(&IDENTITIES)?.unwrap_or_default();
     let token = ctx.token();
     let nodes = read_identities(host, ctx).await?;
-    let mut differ = identity_changes(&before.nodes, &nodes, token);
-    differ.extend(moved_metadata(&backup_sources(ctx)?, &select_parts(host, ctx).await?, token));
-    let ack_token = (!differ.is_empty()).then_some(token);
-    let mut meant =
+    let mut changes = identity_changes(&before.nodes, &nodes, token);
+    changes.extend(moved_metadata(&backup_sources(ctx)?, &select_parts(host, ctx).await?, token));
+    let ack_token = (!changes.is_empty()).then_some(token);
+
+    let mut losses =
         chunk_losses(&before.chunks, &ctx.with_deadline(host.nodes(ctx).chunk_counts(ctx)).await?);
     // Other nodes have re-replicated its chunks meanwhile, if recovery was allowed.
-    if !meant.is_empty()
+    if !losses.is_empty()
         && ctx.plan().policy.recovery == RecoveryPolicy::Allow
         && ctx.with_deadline(host.nodes(ctx).is_recovery_enabled(ctx)).await?
     {
-        meant.clear();
+        losses.clear();
     }
     if let Some(groups) = &before.groups {
-        let own: Vec<&NodeAlias> = before.nodes.iter().map(|node| &node.alias).collect();
-        meant.extend(lost_memberships(&own, groups, &wait_for_groups(host, ctx).await?));
+        let local_aliases: Vec<&NodeAlias> = before.nodes.iter().map(|node| &node.alias).collect();
+        losses.extend(lost_memberships(&local_aliases, groups, &wait_for_groups(host, ctx).await?));
     }
-    differ.extend(unacknowledged(ctx, &REPORTED_CHANGES, meant)?);
-    if !check_rule("same-node-again", differ.is_empty()) {
-        return Err(StepError::new(Code::JoinFailed, describe_changes(&differ, ack_token)));
+
+    changes.extend(unacknowledged(ctx, &REPORTED_CHANGES, losses)?);
+    if !check_rule("same-node-again", changes.is_empty()) {
+        return Err(StepError::new(Code::JoinFailed, describe_changes(&changes, ack_token)));
     }
+
     // No reason to fail a host that is up: the record from before the stop stays.
     if let Err(error) =
         inheritance::save(host, ctx, &LAST_IDENTITIES, &LastIdentities { nodes, verified: true })
@@ -287,49 +302,56 @@ pub(in crate::steps) async fn ensure_same_nodes(
 
 /// With a token, it also says how to accept a changed directory.
 fn describe_changes(changes: &[String], ack_token: Option<Token>) -> String {
-    let or_meant = ack_token.map(ack_file_name).map_or_else(String::new, |mark| {
-        format!(". If a directory is meant to be another one, put an empty file `{mark}` into it, and retry")
+    let ack_hint = ack_token.map(ack_file_name).map_or_else(String::new, |ack_file| {
+        format!(
+            ". If a directory is meant to be another one, put an empty file `{ack_file}` into it, \
+             and retry"
+        )
     });
     format!(
-        "{}. Grayfin has not touched its old state: find out what has changed, put that right, and retry{or_meant}",
+        "{}. Grayfin has not touched its old state: find out what has changed, put that right, \
+         and retry{ack_hint}",
         changes.join("; ")
     )
 }
 
-fn describe_missing_dir(gone: &Path, token: Token) -> String {
+fn describe_missing_dir(missing_dir: &Path, token: Token) -> String {
     format!(
-        "`{}` is not there any more, or empty, and a node of this host had its data in it: nothing is \
-         started without them. Is its volume mounted? Mount it and retry. If it is lost for good, {}",
-        gone.display(),
-        data_loss_remedy(gone, token)
+        "`{}` is not there any more, or empty, and a node of this host had its data in it: \
+         nothing is started without them. Is its volume mounted? Mount it and retry. If it is \
+         lost for good, {}",
+        missing_dir.display(),
+        data_loss_remedy(missing_dir, token)
     )
 }
 
-/// Returns the findings unless an operator has acknowledged them. Groups and data are changed by people, perhaps just
-/// now: an ordered retry after the report accepts them. `about` is the key
+/// Returns the findings unless an operator has acknowledged them. Groups and data are changed by
+/// people, perhaps just now: an ordered retry after the report accepts them. `about` is the key
 /// in the step's journal.
 pub(in crate::steps) fn unacknowledged(
     ctx: &Context,
     about: &Key<Vec<String>>,
-    found: Vec<String>,
+    findings: Vec<String>,
 ) -> Result<Vec<String>, StepError> {
-    let meant = about.with_suffix("-meant");
+    let ack_key = about.with_suffix("-meant");
     let is_last = |key: &Key<Vec<String>>| {
-        let all = ctx.read_journal(ctx.step(), key);
-        all.map(|all| all.last() == Some(&found))
+        let entries = ctx.read_journal(ctx.step(), key);
+        entries.map(|entries| entries.last() == Some(&findings))
     };
-    if found.is_empty() || is_last(&meant)? {
+
+    if findings.is_empty() || is_last(&ack_key)? {
         return Ok(Vec::new());
     }
-    let told = is_last(about)?;
-    if told && ctx.is_ordered() {
-        ctx.append_journal(&meant, &found)?;
+
+    let is_reported = is_last(about)?;
+    if is_reported && ctx.is_ordered() {
+        ctx.append_journal(&ack_key, &findings)?;
         return Ok(Vec::new());
     }
-    if !told {
-        ctx.append_journal(about, &found)?;
+    if !is_reported {
+        ctx.append_journal(about, &findings)?;
     }
-    Ok(found)
+    Ok(findings)
 }
 
 async fn read_identities(host: &HostSteps, ctx: &Context) -> Result<Vec<NodeIdentity>, StepError> {
@@ -339,12 +361,12 @@ async fn read_identities(host: &HostSteps, ctx: &Context) -> Result<Vec<NodeIden
 
 /// The groups were known before, so they must be known again.
 async fn wait_for_groups(host: &HostSteps, ctx: &Context) -> Result<Vec<RaftGroup>, StepError> {
-    let until = ctx.now() + ctx.remaining() / SHARE;
+    let deadline = ctx.now() + ctx.remaining() / SHARE;
     let mut poller = Poller::default();
     loop {
         match ctx.with_deadline(host.nodes(ctx).live_settings(ctx)).await? {
             Ok(live) => return Ok(live.groups),
-            Err(why) if ctx.now() >= until => {
+            Err(why) if ctx.now() >= deadline => {
                 let text = format!("in which Raft groups the nodes are now is unknown: {why}");
                 return Err(StepError::new(Code::JoinFailed, text));
             }
@@ -356,18 +378,19 @@ async fn wait_for_groups(host: &HostSteps, ctx: &Context) -> Result<Vec<RaftGrou
 }
 
 fn read_identity(source: &NodeSource) -> NodeIdentity {
-    let mut all = volumes(source);
-    all.retain(|_| source.spec.role == NodeRole::DataNode);
-    let volumes = all.into_iter().map(|volume| {
+    let mut paths = volumes(source);
+    paths.retain(|_| source.spec.role == NodeRole::DataNode);
+    let volumes = paths.into_iter().map(|volume| {
         let chunks = volume.join(CHUNKS);
         let (inode, made_ms) = dir_identity(&chunks);
         Volume {
             path: encode_path(&canonical_path(&volume)),
             inode,
             made_ms,
-            has_chunks: chunks.list_dir().is_ok_and(|mut all| all.next().is_some()),
+            has_chunks: chunks.list_dir().is_ok_and(|mut entries| entries.next().is_some()),
         }
     });
+
     NodeIdentity {
         alias: source.spec.alias.clone(),
         site: format!("{}:{}", source.spec.address, source.spec.port),
@@ -378,39 +401,42 @@ fn read_identity(source: &NodeSource) -> NodeIdentity {
 
 /// A directory's inode and creation time.
 fn dir_identity(folder: &Path) -> (Option<u64>, Option<u64>) {
-    let Ok(found) = folder.stat() else { return (None, None) };
-    let made = found.created().ok().and_then(|made| made.duration_since(UNIX_EPOCH).ok());
-    (Some(found.ino()), made.map(millis))
+    let Ok(metadata) = folder.stat() else { return (None, None) };
+    let created =
+        metadata.created().ok().and_then(|created| created.duration_since(UNIX_EPOCH).ok());
+    (Some(metadata.ino()), created.map(millis))
 }
 
-/// The name of the empty file with which an operator confirms that a directory has changed on purpose. It is valid for
-/// one lock.
+/// The name of the empty file with which an operator confirms that a directory has changed on
+/// purpose. It is valid for one lock.
 fn ack_file_name(token: Token) -> String {
     format!(".grayfin-meant-{token}")
 }
 
 /// Whether an operator has put that file into a directory, or into an ancestor.
 fn has_ack_file(path: &Path, token: Token) -> bool {
-    let mark = ack_file_name(token);
-    path.ancestors().any(|folder| folder.join(&mark).entry_exists())
+    let ack_file = ack_file_name(token);
+    path.ancestors().any(|folder| folder.join(&ack_file).entry_exists())
 }
 
 /// The remedy if the data that [`find_missing_dir`] reports are lost for good.
-fn data_loss_remedy(gone: &Path, token: Token) -> String {
-    if gone.ends_with(CHUNKS) {
-        let mark = ack_file_name(token);
+fn data_loss_remedy(missing_dir: &Path, token: Token) -> String {
+    if missing_dir.ends_with(CHUNKS) {
+        let ack_file = ack_file_name(token);
         return format!(
-            "mount another one there, put an empty file `{mark}` beside `{CHUNKS}`, and retry: the data node then \
-             starts without these data, and what has no replica on another host is lost"
+            "mount another one there, put an empty file `{ack_file}` beside `{CHUNKS}`, and \
+             retry: the data node then starts without these data, and what has no replica on \
+             another host is lost"
         );
     }
-    let text = "mount another one there. Only if no node has run here since the backup, restore what that has of it \
-        (`grayfin help backups.md`), and retry";
+    let text = "mount another one there. Only if no node has run here since the backup, restore \
+                what that has of it (`grayfin help backups.md`), and retry";
     text.to_owned()
 }
 
-/// Finds a data directory whose volume has gone since it was recorded. It is no loss if somebody has dropped the last
-/// database, or moved a controller's damaged metadata away, as the manual advises: it gets them from the leader.
+/// Finds a data directory whose volume has gone since it was recorded. It is no loss if somebody
+/// has dropped the last database, or moved a controller's damaged metadata away, as the manual
+/// advises: it gets them from the leader.
 fn find_missing_dir(
     nodes: &[NodeIdentity],
     parts: &[BackupSource],
@@ -418,15 +444,19 @@ fn find_missing_dir(
 ) -> Option<PathBuf> {
     let is_empty =
         |folder: &Path| folder.list_dir().map_or(true, |mut entries| entries.next().is_none());
-    let lost = |volume: &Volume| {
+    let lost_chunk_dir = |volume: &Volume| {
         let chunks = decode_path(&volume.path)?.join(CHUNKS);
-        let is_still = volume.is_same_dir(dir_identity(&chunks));
-        let is_lost = !is_still && is_empty(&chunks) && !has_ack_file(&chunks, token);
+        let is_same = volume.is_same_dir(dir_identity(&chunks));
+        let is_lost = !is_same && is_empty(&chunks) && !has_ack_file(&chunks, token);
         is_lost.then_some(chunks)
     };
+
     let volumes = nodes.iter().flat_map(|node| &node.volumes).filter(|volume| volume.has_chunks);
     let is_gone = |path: &PathBuf| path.parent().is_some_and(is_empty);
-    volumes.filter_map(lost).chain(parts.iter().map(BackupSource::path).filter(is_gone)).next()
+    volumes
+        .filter_map(lost_chunk_dir)
+        .chain(parts.iter().map(BackupSource::path).filter(is_gone))
+        .next()
 }
 
 fn canonical_path(path: &Path) -> PathBuf {
@@ -434,83 +464,112 @@ fn canonical_path(path: &Path) -> PathBuf {
 }
 
 /// Describes how nodes differ from their recorded identities.
-fn identity_changes(before: &[NodeIdentity], now: &[NodeIdentity], token: Token) -> Vec<String> {
-    let shown = |path: &str| decode_path(path).unwrap_or_default().display().to_string();
-    let meant = |path: &str| decode_path(path).is_some_and(|path| has_ack_file(&path, token));
-    let mut all = Vec::new();
+fn identity_changes(
+    before: &[NodeIdentity],
+    current: &[NodeIdentity],
+    token: Token,
+) -> Vec<String> {
+    let display = |path: &str| decode_path(path).unwrap_or_default().display().to_string();
+    let is_acknowledged =
+        |path: &str| decode_path(path).is_some_and(|path| has_ack_file(&path, token));
+
+    let mut changes = Vec::new();
     for old in before {
         let alias = &old.alias;
-        let Some(new) = now.iter().find(|new| new.alias == *alias) else {
-            all.push(format!("`{alias}` is not there any more"));
+        let Some(new) = current.iter().find(|new| new.alias == *alias) else {
+            changes.push(format!("`{alias}` is not there any more"));
             continue;
         };
+
         if new.site != old.site {
-            all.push(format!("`{alias}` is at {} now, not at {}", new.site, old.site));
+            changes.push(format!("`{alias}` is at {} now, not at {}", new.site, old.site));
         }
-        if new.home != old.home && !meant(&new.home) {
-            let (new, old) = (shown(&new.home), shown(&old.home));
-            all.push(format!("`{alias}` has its home in `{new}` now, not in `{old}`"));
+        if new.home != old.home && !is_acknowledged(&new.home) {
+            let (new, old) = (display(&new.home), display(&old.home));
+            changes.push(format!("`{alias}` has its home in `{new}` now, not in `{old}`"));
         }
-        let still = |old: &Volume| {
-            let is_it =
-                |now: &Volume| now.path == old.path && old.is_same_dir((now.inode, now.made_ms));
-            new.volumes.iter().any(is_it)
+
+        let is_present = |old: &Volume| {
+            let is_same = |volume: &Volume| {
+                volume.path == old.path && old.is_same_dir((volume.inode, volume.made_ms))
+            };
+            new.volumes.iter().any(is_same)
         };
-        let lost = old.volumes.iter().enumerate().filter(|(at, volume)| {
+        let lost_volumes = old.volumes.iter().enumerate().filter(|(index, volume)| {
             // With its home, a node may have moved its volumes too.
-            let has_moved = || new.volumes.get(*at).is_some_and(|now| meant(&now.path));
-            volume.has_chunks && !still(volume) && !meant(&volume.path) && !has_moved()
+            let has_moved = || {
+                new.volumes.get(*index).is_some_and(|successor| is_acknowledged(&successor.path))
+            };
+            volume.has_chunks
+                && !is_present(volume)
+                && !is_acknowledged(&volume.path)
+                && !has_moved()
         });
-        all.extend(lost.map(|(_, volume)| {
-            let volume = shown(&volume.path);
+        changes.extend(lost_volumes.map(|(_, volume)| {
+            let volume = display(&volume.path);
             format!(
-                "`{alias}` does not have its chunks in `{volume}` any more: is that volume mounted?"
+                "`{alias}` does not have its chunks in `{volume}` any more: is that volume \
+                 mounted?"
             )
         }));
     }
-    all
+    changes
 }
 
 /// Describes the metadata that are stored elsewhere now.
-fn moved_metadata(before: &[BackupSource], now: &[BackupSource], token: Token) -> Vec<String> {
-    let same_part = |old: &BackupSource| now.iter().find(|new| new.id == old.id);
-    let needed = before.iter().filter(|part| part.required && part.is_metadata());
-    let pairs = needed.filter_map(|old| Some((old, same_part(old)?)));
+fn moved_metadata(before: &[BackupSource], current: &[BackupSource], token: Token) -> Vec<String> {
+    let same_part = |old: &BackupSource| current.iter().find(|new| new.id == old.id);
+    let required_parts = before.iter().filter(|part| part.required && part.is_metadata());
+    let pairs = required_parts.filter_map(|old| Some((old, same_part(old)?)));
     pairs
         .filter(|(old, new)| {
             canonical_path(&old.path()) != canonical_path(&new.path())
                 && !has_ack_file(&new.path(), token)
         })
         .map(|(old, new)| {
-            let (node, what) = (&old.node, &old.what);
-            let (then, now) = (old.path(), new.path());
+            let node = &old.node;
+            let description = &old.what;
+            let (old_path, new_path) = (old.path(), new.path());
             format!(
-                "`{node}` has its {what} in `{}` now, not in `{}`",
-                now.display(),
-                then.display()
+                "`{node}` has its {description} in `{}` now, not in `{}`",
+                new_path.display(),
+                old_path.display()
             )
         })
         .collect()
 }
 
 /// Describes the data nodes that have lost their chunks.
-fn chunk_losses(before: &BTreeMap<NodeAlias, u64>, now: &BTreeMap<NodeAlias, u64>) -> Vec<String> {
-    let both = before.iter().filter_map(|(alias, had)| Some((alias, had, now.get(alias)?)));
-    let lost = both.filter(|(_, had, has)| **has < had.div_ceil(KEPT));
-    lost.map(|(alias, had, has)| format!("`{alias}` has {has} chunks now, and had {had}")).collect()
+fn chunk_losses(
+    before: &BTreeMap<NodeAlias, u64>,
+    current: &BTreeMap<NodeAlias, u64>,
+) -> Vec<String> {
+    let counts = before.iter().filter_map(|(alias, old)| Some((alias, old, current.get(alias)?)));
+    let losses = counts.filter(|(_, old, new)| **new < old.div_ceil(KEPT));
+    losses
+        .map(|(alias, old, new)| format!("`{alias}` has {new} chunks now, and had {old}"))
+        .collect()
 }
 
 /// Describes the Raft groups that local nodes are no longer in.
-fn lost_memberships(own: &[&NodeAlias], before: &[RaftGroup], now: &[RaftGroup]) -> Vec<String> {
-    let mut all = Vec::new();
+fn lost_memberships(
+    local_aliases: &[&NodeAlias],
+    before: &[RaftGroup],
+    current: &[RaftGroup],
+) -> Vec<String> {
+    let mut losses = Vec::new();
     for old in before {
-        let new = now.iter().find(|new| new.kind == old.kind && new.id == old.id);
-        let is_in = |alias: &NodeAlias| new.is_some_and(|group| group.members.contains(alias));
-        let gone = old.members.iter().filter(|alias| own.contains(alias) && !is_in(alias));
+        let new = current.iter().find(|new| new.kind == old.kind && new.id == old.id);
+        let is_member = |alias: &NodeAlias| new.is_some_and(|group| group.members.contains(alias));
+        let former_members =
+            old.members.iter().filter(|alias| local_aliases.contains(alias) && !is_member(alias));
         let (kind, id) = (&old.kind, &old.id);
-        all.extend(gone.map(|it| format!("`{it}` is not in the {kind} Raft group {id} any more")));
+        losses.extend(
+            former_members
+                .map(|it| format!("`{it}` is not in the {kind} Raft group {id} any more")),
+        );
     }
-    all
+    losses
 }
 
 #[cfg(test)]

@@ -24,8 +24,8 @@ use crate::{
 /// The check that an operator overrides to accept that nodes are down.
 const NODES_GATE: &str = "nodes-up";
 
-/// A failed check is retried for this long. DolphinDB takes 8 s by default to notice that a node is back; the host
-/// itself may be down for longer than that.
+/// A failed check is retried for this long. DolphinDB takes 8 s by default to notice that a node is
+/// back; the host itself may be down for longer than that.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The delay between retries: each denied permit is an event in the log.
@@ -42,9 +42,10 @@ pub(in crate::steps) async fn check_host(host: &HostSteps, ctx: &Context) -> Res
     ensure_no_drift(host, ctx).await
 }
 
-/// Requests a permit to take `nodes` down, and checks from here as if this whole host were down. A node may be
-/// unresponsive for a moment, or a chunk between two versions, so a refusal is retried, with a new permit, before it
-/// counts. So is one that came while the chunks were still being scanned.
+/// Requests a permit to take `nodes` down, and checks from here as if this whole host were down. A
+/// node may be unresponsive for a moment, or a chunk between two versions, so a refusal is retried,
+/// with a new permit, before it counts. So is one that came while the chunks were still being
+/// scanned.
 pub(in crate::steps) async fn acquire_permit(
     host: &HostSteps,
     ctx: &Context,
@@ -57,6 +58,7 @@ pub(in crate::steps) async fn acquire_permit(
             Err(error) if error.code == Code::MemoryLoss => return Err(error),
             Err(error) => error,
         };
+
         if ctx.with_deadline(host.nodes(ctx).await_chunk_scan(ctx)).await? {
             deadline = ctx.now() + RETRY_TIMEOUT;
         } else if ctx.now() >= deadline {
@@ -76,6 +78,7 @@ async fn try_acquire_permit(
     if ctx.step() != Step::Guard && mutant_active("guard-before-each-stop") {
         return Ok((permit, StepSummary::default()));
     }
+
     // The cluster's check comes last: nothing slow may lie between it and the signal (S4).
     judge_before_stop(host, ctx).await?;
     let probe_started_at = ctx.now();
@@ -83,45 +86,47 @@ async fn try_acquire_permit(
     Ok((renew_if_stale(ctx, nodes, permit, probe_started_at).await?, summary))
 }
 
-/// A node that has exited since the rollout was planned may be unable to start again. No other node is stopped, unless
-/// an operator accepted that it is down.
+/// A node that has exited since the rollout was planned may be unable to start again. No other node
+/// is stopped, unless an operator accepted that it is down.
 pub(in crate::steps) async fn ensure_all_running(
     host: &HostSteps,
     ctx: &Context,
 ) -> Result<(), StepError> {
     let plan = ctx.plan();
     let accepts_any = plan.down.is_none() && plan.is_overridden(NODES_GATE);
-    let accepted = plan.down.as_deref().unwrap_or_default();
+    let accepted_down = plan.down.as_deref().unwrap_or_default();
     let local_nodes = host.local_nodes(ctx, |_| true).await?;
     let exited = local_nodes
         .into_iter()
-        .find(|it| it.process.is_none() && !accepts_any && !accepted.contains(&it.spec.alias));
+        .find(|it| it.process.is_none() && !accepts_any && !accepted_down.contains(&it.spec.alias));
     let Some(node) = exited else { return Ok(()) };
-    let (alias, excerpt) = (&node.spec.alias, log_excerpt(host, ctx, &node.spec).await);
+
+    let alias = &node.spec.alias;
+    let excerpt = log_excerpt(host, ctx, &node.spec).await;
     let message = if ctx.nodes_left_down().is_some_and(|down| down.contains(alias)) {
         format!(
-            "`{alias}` was still down since the attempt before, and other nodes of this host run. So the old \
-                 version is started first: retry when all of them run. If one cannot start any more, end all \
-                 nodes of this host and retry: then the upgrade continues{said}",
-            said = excerpt
+            "`{alias}` was still down since the attempt before, and other nodes of this host run. \
+             So the old version is started first: retry when all of them run. If one cannot start \
+             any more, end all nodes of this host and retry: then the upgrade continues{excerpt}"
         )
     } else {
         format!(
-            "`{alias}` has ended, and nobody was to stop it: start it before anything else is stopped{said}",
-            said = excerpt
+            "`{alias}` has ended, and nobody was to stop it: start it before anything else is \
+             stopped{excerpt}"
         )
     };
     Err(StepError::new(Code::NodeDown, message))
 }
 
-/// S14: what is stopped must be able to restart. Checked before the first node goes down, because much may have changed
-/// since the rollout began.
+/// S14: what is stopped must be able to restart. Checked before the first node goes down, because
+/// much may have changed since the rollout began.
 pub(in crate::steps) async fn ensure_restartable(
     host: &HostSteps,
     ctx: &Context,
 ) -> Result<(), StepError> {
     ensure_not_newer(host, ctx).await?;
     ensure_same_software(ctx).await?;
+
     let deadline = ctx.now() + RETRY_TIMEOUT;
     let blockers = loop {
         let blockers = ctx.with_deadline(host.nodes(ctx).restart_blockers(ctx)).await?;
@@ -131,13 +136,14 @@ pub(in crate::steps) async fn ensure_restartable(
         }
         ctx.with_deadline(tokio::time::sleep(RETRY_DELAY)).await?;
     };
+
     let first = blockers.first().filter(|_| !mutant_active("next-start-proven"));
     let Some(first) = first else { return Ok(()) };
-    let more = match blockers.len() {
+    let suffix = match blockers.len() {
         1 => String::new(),
         count => format!(" ({} more)", count - 1),
     };
-    Err(StepError::new(first.code, format!("`{}`: {}{more}", first.subject, first.detail)))
+    Err(StepError::new(first.code, format!("`{}`: {}{suffix}", first.subject, first.detail)))
 }
 
 /// Every node of this host: each down action is judged as if all of them were gone.
@@ -145,8 +151,9 @@ pub(in crate::steps) fn all_nodes(ctx: &Context) -> Vec<NodeAlias> {
     ctx.host_plan().nodes.iter().map(|node| node.alias.clone()).collect()
 }
 
-/// Renews a permit that has aged during the probe that started at `probe_started_at`: otherwise slow controllers would keep a host
-/// from ever going down. The probe has the same maximum age as any other fact.
+/// Renews a permit that has aged during the probe that started at `probe_started_at`: otherwise
+/// slow controllers would keep a host from ever going down. The probe has the same maximum age as
+/// any other fact.
 async fn renew_if_stale(
     ctx: &Context,
     nodes: &[NodeAlias],
@@ -156,12 +163,14 @@ async fn renew_if_stale(
     if permit.age() <= PERMIT_FRESH_MAX / 2 {
         return Ok(permit);
     }
+
     let permit = ctx.request_permit(nodes).await?;
-    let (age_ms, max_age_ms) =
-        (millis(probe_started_at.elapsed()), ctx.plan().policy.fact_age_max_ms);
+    let age_ms = millis(probe_started_at.elapsed());
+    let max_age_ms = ctx.plan().policy.fact_age_max_ms;
     if age_ms <= max_age_ms {
         return Ok(permit);
     }
+
     let message = format!(
         "probing the cluster took {}, more than {}: see why its controllers answer so slowly",
         format_duration(age_ms),

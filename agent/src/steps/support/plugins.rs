@@ -22,39 +22,46 @@ pub(in crate::steps) async fn ensure_unused(
     if unloadable.is_empty() || ctx.plan().is_overridden("plugins") {
         return Ok(());
     }
-    let used = used_dirs(host, ctx).await?;
+
+    let dirs_in_use = used_dirs(host, ctx).await?;
     // Nodes report the name in the description, which several directories may share.
     let is_reported = |dir: &str| {
-        ctx.host_plan().memory.iter().any(|it| {
-            it.kind == "plugin"
-                && is_plugin_dir(dir, &it.name)
-                && !used.iter().any(|other| is_plugin_dir(other, &it.name))
+        ctx.host_plan().memory.iter().any(|object| {
+            object.kind == "plugin"
+                && is_plugin_dir(dir, &object.name)
+                && !dirs_in_use.iter().any(|other| is_plugin_dir(other, &object.name))
         })
     };
     let is_used =
-        |dir: &str| used.iter().any(|it| it.eq_ignore_ascii_case(dir)) || is_reported(dir);
+        |dir: &str| dirs_in_use.iter().any(|it| it.eq_ignore_ascii_case(dir)) || is_reported(dir);
+
     let Some((name, why)) = unloadable.iter().find(|(dir, _)| is_used(dir)) else { return Ok(()) };
     let text = format!(
-        "the plugin `{name}` is in use, and would not load: {why}. Abort, and add an archive of it that fits this system"
+        "the plugin `{name}` is in use, and would not load: {why}. Abort, and add an archive of \
+         it that fits this system"
     );
     Err(StepError::new(Code::PluginMismatch, text))
 }
 
 /// The directories of the plugins that the nodes preload, or have mapped.
 async fn used_dirs(host: &HostSteps, ctx: &Context) -> Result<BTreeSet<String>, StepError> {
-    let live = ctx
+    let live_settings = ctx
         .with_deadline(host.nodes(ctx).live_settings(ctx))
         .await?
         .map(|it| it.pairs)
         .unwrap_or_default();
     let nodes = host.local_nodes(ctx, |_| true).await?;
+
     ctx.run_blocking(move |ctx| {
         let mut dirs = BTreeSet::new();
         for node in nodes {
             let pid = node.process.map(|it| it.pid).unwrap_or_default();
-            let own = config_file(ctx.installation(), node.spec.role, pid)
+            let file_settings = config_file(ctx.installation(), node.spec.role, pid)
                 .map(|file| read_settings(&file).unwrap_or_default());
-            dirs.extend(preloaded_plugins(own.as_ref().unwrap_or(&live), node.spec.alias.as_str()));
+            dirs.extend(preloaded_plugins(
+                file_settings.as_ref().unwrap_or(&live_settings),
+                node.spec.alias.as_str(),
+            ));
             dirs.extend(mapped_plugins(pid));
         }
         Ok(dirs)

@@ -37,24 +37,27 @@ pub(in crate::steps) async fn wait_for_queries(
 ) -> Result<String, StepError> {
     let nodes = nodes_to_wait_for(host, ctx).await?;
     let started = ctx.now();
-    let first = ctx.with_deadline(host.nodes(ctx).running_queries(&nodes)).await?;
+    let initial = ctx.with_deadline(host.nodes(ctx).running_queries(&nodes)).await?;
     let limit = job_wait_limit(ctx);
-    let long = outlasting(host, ctx, &nodes, first.queries, SHORT_QUERY.min(limit)).await?;
+    let long_queries =
+        outlasting(host, ctx, &nodes, initial.queries, SHORT_QUERY.min(limit)).await?;
+
     let mut summaries = Vec::new();
-    if let Some(query) = long.first().filter(|_| limit > SHORT_QUERY) {
+    if let Some(query) = long_queries.first().filter(|_| limit > SHORT_QUERY) {
         let user = quoted(&truncate_foreign(&query.user));
         let time = format_duration(millis(limit));
         ctx.report_node(
             &query.node,
             &format!("is still running a query of {user}, which gets up to {time}"),
         );
-        let users = describe(&long);
-        outlasting(host, ctx, &nodes, long, limit.saturating_sub(SHORT_QUERY)).await?;
+        let users = describe(&long_queries);
+        outlasting(host, ctx, &nodes, long_queries, limit.saturating_sub(SHORT_QUERY)).await?;
         let waited = format_duration(millis(ctx.now().duration_since(started)));
         summaries.push(format!("waited {waited} for the queries of {users}"));
     }
-    if !first.unread.is_empty() {
-        let nodes = format_aliases(&first.unread);
+
+    if !initial.unread.is_empty() {
+        let nodes = format_aliases(&initial.unread);
         summaries.push(format!("the queries on {nodes} are not judged: their list cannot be read"));
     }
     Ok(join_summaries(summaries).0)
@@ -67,11 +70,11 @@ pub(in crate::steps) async fn describe_cut_off(
 ) -> Result<String, StepError> {
     let nodes = nodes_to_wait_for(host, ctx).await?;
     let running = ctx.with_deadline(host.nodes(ctx).running_queries(&nodes)).await?;
-    let long = outlasting(host, ctx, &nodes, running.queries, SHORT_QUERY).await?;
-    if long.is_empty() {
+    let long_queries = outlasting(host, ctx, &nodes, running.queries, SHORT_QUERY).await?;
+    if long_queries.is_empty() {
         return Ok(String::new());
     }
-    let users = describe(&long);
+    let users = describe(&long_queries);
     Ok(format!("the stop has cut off the queries of {users}"))
 }
 
@@ -99,11 +102,14 @@ async fn outlasting(
     while !queries.is_empty() && ctx.now() < deadline {
         ctx.with_deadline(tokio::time::sleep_until(deadline.min(ctx.now() + backoff))).await?;
         backoff = POLL_MAX.min(backoff * 2);
+
         let running = ctx.with_deadline(host.nodes(ctx).running_queries(nodes)).await?;
         if queries.iter().all(|query| !running.unread.contains(&query.node)) {
             last_complete = ctx.now();
         }
-        // A busy node may miss a list. That proves no query long: the call that lists them is one too.
+
+        // A busy node may miss a list. That proves no query long: the call that lists them is one
+        // too.
         let is_excused =
             limit > SHORT_QUERY && ctx.now().duration_since(last_complete) < UNREAD_MAX;
         queries.retain(|query| {
@@ -119,6 +125,7 @@ fn describe(queries: &BTreeSet<RunningQuery>) -> String {
     for query in queries {
         *counts.entry((&query.user, &query.node)).or_default() += 1;
     }
+
     let names: Vec<String> = counts
         .into_iter()
         .map(|((user, node), count)| {

@@ -68,33 +68,33 @@ pub(in crate::steps) const DOWN: Key<bool> = Key::new("down");
 
 // Nodes that were signalled and may still be shutting down (S4).
 //
-// A signalled node keeps responding until it has flushed its data, for minutes on a loaded host. An undo during that
-// time would report it as up, and the node would exit a moment later. So the signalled processes are persisted, by
-// identity and not by name, and an undo waits for them.
+// A signalled node keeps responding until it has flushed its data, for minutes on a loaded host. An
+// undo during that time would report it as up, and the node would exit a moment later. So the
+// signalled processes are persisted, by identity and not by name, and an undo waits for them.
 
 const SIGNALLED: Key<bool> = Key::new("told-to-end");
 
 /// The process was not signalled after all.
 const NOT_SIGNALLED: Key<bool> = Key::new("spared");
 
-/// Captured values belong to one lock. A process of a later boot is distinguished well enough by its start time; at
-/// worst it is waited for in vain.
-pub(in crate::steps) fn process_key(what: &Key<bool>, process: &ProcessIdentity) -> Key<bool> {
-    what.with_suffix(&format!("/{}/{}", process.pid, process.start_ticks))
+/// Captured values belong to one lock. A process of a later boot is distinguished well enough by
+/// its start time; at worst it is waited for in vain.
+pub(in crate::steps) fn process_key(base: &Key<bool>, process: &ProcessIdentity) -> Key<bool> {
+    base.with_suffix(&format!("/{}/{}", process.pid, process.start_ticks))
 }
 
-/// Returns the keys that mark a process as signalled, and as not signalled after all. The first captured value wins, so
-/// new keys are derived each time that the signal was not sent.
+/// Returns the keys that mark a process as signalled, and as not signalled after all. The first
+/// captured value wins, so new keys are derived each time that the signal was not sent.
 pub(in crate::steps) fn signal_keys(
     ctx: &Context,
     process: &ProcessIdentity,
 ) -> Result<(Key<bool>, Key<bool>), StepError> {
-    let (mut told, mut spared) =
-        (process_key(&SIGNALLED, process), process_key(&NOT_SIGNALLED, process));
-    while ctx.captured(&spared)?.is_some() {
-        (told, spared) = (told.with_suffix("+"), spared.with_suffix("+"));
+    let mut signalled = process_key(&SIGNALLED, process);
+    let mut not_signalled = process_key(&NOT_SIGNALLED, process);
+    while ctx.captured(&not_signalled)?.is_some() {
+        (signalled, not_signalled) = (signalled.with_suffix("+"), not_signalled.with_suffix("+"));
     }
-    Ok((told, spared))
+    Ok((signalled, not_signalled))
 }
 
 /// Whether this lock has signalled a process, or was about to.

@@ -1,4 +1,5 @@
-//! Prepares a failed host for being left down. Neither `after_join` nor the cleanup runs: the repair does both.
+//! Prepares a failed host for being left down. Neither `after_join` nor the cleanup runs: the
+//! repair does both.
 
 use grayfin_types::{Code, DdbVersion};
 
@@ -27,12 +28,15 @@ pub(in crate::steps) async fn release_host(
 ) -> Result<(), StepError> {
     ctx.run_blocking(ensure_startable).await?;
     legacy::save_captures(host, ctx)?;
+
     let mut unfinished = inheritance::unfinished_join(ctx)?;
     unfinished.units.extend(ctx.captured(&DEPENDENT_UNITS)?.unwrap_or_default());
     unfinished.memory = expected_objects(ctx)?.into_iter().filter(|it| it.provided_for).collect();
     inheritance::save(host, ctx, &inheritance::UNFINISHED_JOIN, &unfinished)?;
-    let this = host.clone();
-    if let Some(version) = &ctx.run_blocking(move |ctx| Ok(identify_executable(&this, ctx))).await?
+
+    let steps = host.clone();
+    if let Some(version) =
+        &ctx.run_blocking(move |ctx| Ok(identify_executable(&steps, ctx))).await?
     {
         ctx.with_deadline(host.nodes(ctx).assume_version(version)).await?;
     }
@@ -47,7 +51,8 @@ fn ensure_startable(ctx: &Context) -> Result<(), StepError> {
         InterlockState::On => {
             ensure_undo_exists(ctx)?;
             let text = format!(
-                "its executable is still held, which a plain `grayfin rollout abort {}` must undo first",
+                "its executable is still held, which a plain `grayfin rollout abort {}` must undo \
+                 first",
                 ctx.input().rollout
             );
             Err(StepError::new(Code::LeaveDownRefused, text))
@@ -57,7 +62,8 @@ fn ensure_startable(ctx: &Context) -> Result<(), StepError> {
     }
 }
 
-/// The version of an executable that may never have answered; `None` if somebody has put another one there.
+/// The version of an executable that may never have answered; `None` if somebody has put another
+/// one there.
 fn identify_executable(host: &HostSteps, ctx: &Context) -> Option<DdbVersion> {
     if is_staged_executable(host, ctx) == Some(true) {
         return Some(ctx.plan().target.clone());
@@ -70,7 +76,8 @@ fn identify_executable(host: &HostSteps, ctx: &Context) -> Option<DdbVersion> {
 }
 
 fn is_staged_executable(host: &HostSteps, ctx: &Context) -> Option<bool> {
-    let (staged, installation) = (host.open_staged(ctx).ok()??, ctx.installation());
+    let staged = host.open_staged(ctx).ok()??;
+    let installation = ctx.installation();
     let mut entry = staged.entries.iter().find(|it| it.path == format!("server/{BINARY}"))?.clone();
     entry.path.clone_from(&installation.executable);
     let result = staged

@@ -40,7 +40,8 @@ struct RunningSoftware {
 fn last_record(
     ctx: &Context,
 ) -> Result<(Option<RunningSoftware>, Key<RunningSoftware>), StepError> {
-    let (mut last, mut key) = (None, RECORD);
+    let mut last = None;
+    let mut key = RECORD;
     while let Some(record) = ctx.captured(&key)? {
         (last, key) = (Some(record), key.with_suffix("+"));
     }
@@ -48,8 +49,8 @@ fn last_record(
 }
 
 fn digest(ctx: &Context, path: &Path) -> Result<String, StepError> {
-    let hashed = blake3_file(&RealDisk, path, &IoControl::default());
-    hashed.map(|(digest, _)| digest).map_err(|e| file_error(ctx, Code::FactUnknown, &e))
+    let result = blake3_file(&RealDisk, path, &IoControl::default());
+    result.map(|(digest, _)| digest).map_err(|e| file_error(ctx, Code::FactUnknown, &e))
 }
 
 /// Whether every node runs, and none is stopping.
@@ -68,15 +69,19 @@ pub(in crate::steps) async fn ensure_same_software(ctx: &Context) -> Result<(), 
         return Ok(());
     }
     ctx.run_blocking(|ctx| {
-        let (installed, processes) = (InstalledFiles::list(ctx.installation()), installation_processes(ctx)?);
+        let installed = InstalledFiles::list(ctx.installation());
+        let processes = installation_processes(ctx)?;
         let replaced: BTreeSet<String> =
             processes.iter().flat_map(|it| installed.replaced_under(&it.identity)).collect();
         if replaced.is_empty() {
             return Ok(());
         }
-        let (files, name) = (quoted(&join_names(replaced)), undo_loss_name(&ctx.input().host));
+
+        let files = quoted(&join_names(replaced));
+        let name = undo_loss_name(&ctx.input().host);
         let message = format!(
-            "files were replaced under its running nodes: {files}; so it has no undo. Abort, and plan again; an upgrade needs `--accept-loss {name}`"
+            "files were replaced under its running nodes: {files}; so it has no undo. Abort, and \
+             plan again; an upgrade needs `--accept-loss {name}`"
         );
         Err(StepError::new(Code::ExecutableReplaced, message))
     })
@@ -92,19 +97,22 @@ pub(in crate::steps) async fn capture_software(
     if last.is_some() && !is_up(host, ctx).await? {
         return Ok(());
     }
+
     ctx.run_blocking(move |ctx| {
-        let (installed, processes) =
-            (InstalledFiles::list(ctx.installation()), installation_processes(ctx)?);
-        let loaded: BTreeSet<_> =
+        let installed = InstalledFiles::list(ctx.installation());
+        let processes = installation_processes(ctx)?;
+        let loaded_files: BTreeSet<_> =
             processes.iter().flat_map(|it| installed.compare(&it.identity)).collect();
+
         let mut record = RunningSoftware::default();
-        for (name, is_same) in loaded {
+        for (name, is_same) in loaded_files {
             if let Some((path, id)) = installed.get(&name).filter(|_| is_same) {
                 record.files.insert(name, (*id, digest(ctx, path)?));
             } else {
                 record.replaced.insert(name);
             }
         }
+
         if last.as_ref() != Some(&record) {
             ctx.capture(&key, &record)?;
         }
@@ -113,7 +121,8 @@ pub(in crate::steps) async fn capture_software(
     .await
 }
 
-/// Fails if the software that ran was gone from the disk before the stop. Then no backup has it either.
+/// Fails if the software that ran was gone from the disk before the stop. Then no backup has it
+/// either.
 pub(in crate::steps) fn ensure_undo_exists(ctx: &Context) -> Result<(), StepError> {
     if last_record(ctx)?.0.is_none_or(|record| record.replaced.is_empty()) {
         return Ok(());
@@ -128,11 +137,12 @@ pub(in crate::steps) fn ensure_unchanged(ctx: &Context) -> Result<(), StepError>
     let installed = InstalledFiles::list(ctx.installation());
     for (name, (id, expected)) in last_record(ctx)?.0.unwrap_or_default().files {
         // A missing file starts nothing, and the start says why.
-        if let Some((path, _)) = installed.get(&name).filter(|(_, now)| *now != id)
+        if let Some((path, _)) = installed.get(&name).filter(|(_, current_id)| *current_id != id)
             && digest(ctx, path)? != expected
         {
             let message = format!(
-                "`{path}` is not the file that ran, so nothing is started: put that back for an undo, or retry",
+                "`{path}` is not the file that ran, so nothing is started: put that back for an \
+                 undo, or retry",
                 path = path.display()
             );
             return Err(StepError::new(Code::ExecutableReplaced, message));
@@ -141,7 +151,8 @@ pub(in crate::steps) fn ensure_unchanged(ctx: &Context) -> Result<(), StepError>
     Ok(())
 }
 
-/// Call before an undo lets nodes start. It has nothing to start if an operator has brought all of them up.
+/// Call before an undo lets nodes start. It has nothing to start if an operator has brought all of
+/// them up.
 pub(in crate::steps) async fn ensure_safe_undo(
     host: &HostSteps,
     ctx: &Context,
@@ -149,10 +160,10 @@ pub(in crate::steps) async fn ensure_safe_undo(
     if ctx.run_blocking(ensure_unchanged).await.is_ok() || is_up(host, ctx).await? {
         return Ok(());
     }
-    let this = host.clone();
+    let steps = host.clone();
     ctx.run_blocking(move |ctx| {
         // No watchdog and no reboot may start it either.
-        installation_interlock(ctx).turn_on(&*this.disk)?;
+        installation_interlock(ctx).turn_on(&*steps.disk)?;
         ensure_unchanged(ctx)
     })
     .await
@@ -173,12 +184,13 @@ pub(in crate::steps) async fn ensure_not_newer(
     host: &HostSteps,
     ctx: &Context,
 ) -> Result<(), StepError> {
-    let (target, installed) =
-        (&ctx.plan().target, ctx.with_deadline(host.nodes(ctx).installed_version()).await?);
+    let target = &ctx.plan().target;
+    let installed = ctx.with_deadline(host.nodes(ctx).installed_version()).await?;
     match (installed, &ctx.host_plan().from) {
         (Some(version), Some(from)) if version.numbers() > from.numbers().max(target.numbers()) => {
             let message = format!(
-                "{version} has run here, and {target} is older: bring all nodes up with {version}, abort, and plan again"
+                "{version} has run here, and {target} is older: bring all nodes up with \
+                 {version}, abort, and plan again"
             );
             Err(StepError::new(Code::Downgrade, message))
         }

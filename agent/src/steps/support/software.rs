@@ -29,18 +29,19 @@ pub(in crate::steps) fn compare_with_backup(
     host: &HostSteps,
     ctx: &Context,
     backup: &Backup,
-    wanted: &dyn Fn(&BackupSource) -> bool,
+    is_selected: &dyn Fn(&BackupSource) -> bool,
     code: Code,
 ) -> Result<(), StepError> {
-    let lock = installation_interlock(ctx);
-    let moved = if lock.state() == InterlockState::On {
-        vec![("executable".to_owned(), lock.held)]
+    let interlock = installation_interlock(ctx);
+    let moved_parts = if interlock.state() == InterlockState::On {
+        vec![("executable".to_owned(), interlock.held)]
     } else {
         Vec::new()
     };
     let differences = backup
-        .compare_sources(&*host.disk, &cancellable_control(ctx), wanted, &moved)
+        .compare_sources(&*host.disk, &cancellable_control(ctx), is_selected, &moved_parts)
         .map_err(|e| backup_error(ctx, &e))?;
+
     let Some(first) = differences.first() else { return Ok(()) };
     let text = format!(
         "{} things differ from the backup `{}`, the first is {first}",
@@ -53,7 +54,8 @@ pub(in crate::steps) fn compare_with_backup(
 /// The name prefix of old trees.
 pub(in crate::steps) const OLD_PREFIX: &str = ".grayfin-old-";
 
-/// Plans the operations without changing anything, so that obstacles are found before anything is stopped.
+/// Plans the operations without changing anything, so that obstacles are found before anything is
+/// stopped.
 pub(in crate::steps) fn dry_run_native(
     host: &HostSteps,
     ctx: &Context,
@@ -62,15 +64,19 @@ pub(in crate::steps) fn dry_run_native(
 ) -> Result<String, StepError> {
     // Each attempt rehashes all files, whatever went wrong in the previous one.
     host.hashed.clear();
-    let change = plan_operations(host, ctx, staged, site_paths)?;
-    let is_kept = |dir: &&String| change.notes.kept.iter().any(|it| Path::new(it).starts_with(dir));
-    if let Some(dir) = staged.plugin_dirs.iter().find(is_kept) {
+    let diff = plan_operations(host, ctx, staged, site_paths)?;
+
+    let is_obstructed =
+        |dir: &&String| diff.notes.kept.iter().any(|it| Path::new(it).starts_with(dir));
+    if let Some(dir) = staged.plugin_dirs.iter().find(is_obstructed) {
         let text = format!(
-            "a link or mount is in the way of the plugin in `{dir}`: make it a plain directory, or remove its archive with `grayfin package remove` and start again"
+            "a link or mount is in the way of the plugin in `{dir}`: make it a plain directory, \
+             or remove its archive with `grayfin package remove` and start again"
         );
         return Err(StepError::new(Code::PluginMismatch, text));
     }
-    let mut text = format!("{} operations; {}", change.operations.len(), change.notes.summary());
+
+    let mut text = format!("{} operations; {}", diff.operations.len(), diff.notes.summary());
     if !staged.plugin_dirs.is_empty() {
         text.push_str(&format!("; from plugin archives: {}", staged.plugin_dirs.join(", ")));
     }
@@ -101,10 +107,12 @@ pub(in crate::steps) fn plan_operations(
 ) -> Result<UpgradeDiff, StepError> {
     let installation = ctx.installation();
     let paths = upgrade_paths(ctx);
-    let lock = installation_interlock(ctx);
-    let executable = if lock.state() == InterlockState::On { &lock.held } else { &lock.open };
+    let interlock = installation_interlock(ctx);
+    let executable =
+        if interlock.state() == InterlockState::On { &interlock.held } else { &interlock.open };
     let old_names = old_package_names(host, ctx)?;
-    let comparing = DiffInput {
+
+    let input = DiffInput {
         disk: &*host.disk,
         control: &cancellable_control(ctx),
         hashed: &host.hashed,
@@ -117,7 +125,7 @@ pub(in crate::steps) fn plan_operations(
         site_paths,
         mounts: &nested_mounts(&installation.server_dir),
     };
-    comparing.diff().map_err(|e| match &e {
+    input.diff().map_err(|e| match &e {
         DiffError::Files(e) => file_error(ctx, Code::UpgradeFailed, e),
         DiffError::InTheWay { .. } => StepError::new(Code::UpgradeFailed, e.to_string()),
     })
@@ -143,23 +151,26 @@ fn old_package_names(
 /// Finds anything that would prevent running the script, before any node is stopped.
 pub(in crate::steps) fn dry_run_script(ctx: &Context) -> Result<String, StepError> {
     let installation = ctx.installation();
-    let refused = |text: String| Err(StepError::new(Code::ScriptFailed, text));
+    let refuse = |text: String| Err(StepError::new(Code::ScriptFailed, text));
+
     if installation.executable != BINARY {
-        return refused(format!(
-            "the executable is called `{}`, but the upgrade script replaces `{BINARY}`: use native mode",
+        return refuse(format!(
+            "the executable is called `{}`, but the upgrade script replaces `{BINARY}`: use \
+             native mode",
             installation.executable
         ));
     }
     if script_dir(ctx).parent() != Some(&installation.server_dir) {
-        return refused(format!(
+        return refuse(format!(
             "{} is not in a directory directly below {}: it would replace something else",
             display_path(&installation.upgrade_script),
             display_path(&installation.server_dir)
         ));
     }
     if !installation.upgrade_script.is_regular_file() {
-        return refused(format!("{} is not there", display_path(&installation.upgrade_script)));
+        return refuse(format!("{} is not there", display_path(&installation.upgrade_script)));
     }
+
     Ok("the site's script will replace the software".to_owned())
 }
 

@@ -34,8 +34,9 @@ const STILL: Duration = Duration::from_secs(10);
 /// How many trailing lines of a start command's output are quoted.
 const COMMAND_LINES: usize = 3;
 
-/// Records when a node was last started under this lock, and by which command, if the host agent ran one. Not in the
-/// ledger: a full disk must not keep a node down, and no command survives a power loss.
+/// Records when a node was last started under this lock, and by which command, if the host agent
+/// ran one. Not in the ledger: a full disk must not keep a node down, and no command survives a
+/// power loss.
 fn start_record_file(ctx: &Context, alias: &NodeAlias) -> PathBuf {
     ctx.work_dir().join(format!("start-{alias}.json"))
 }
@@ -51,19 +52,22 @@ pub(in crate::steps) fn record_start(
     }
 }
 
-/// The command that last started a node under this lock, even if the host agent has restarted since.
+/// The command that last started a node under this lock, even if the host agent has restarted
+/// since.
 pub(in crate::steps) fn last_command(ctx: &Context, alias: &NodeAlias) -> Option<ProcessSession> {
     let bytes = std::fs::read(start_record_file(ctx, alias)).ok()?;
     serde_json::from_slice(&bytes).ok()?
 }
 
-/// Whether a node without a process has logged an error since it was started, which means that it ran and exited.
+/// Whether a node without a process has logged an error since it was started, which means that it
+/// ran and exited.
 pub(in crate::steps) fn has_failed(ctx: &Context, node: &LocalNode) -> bool {
-    let started = logs::mtime_ms(&start_record_file(ctx, &node.spec.alias));
+    let started_ms = logs::mtime_ms(&start_record_file(ctx, &node.spec.alias));
     let log = node.log.as_ref();
-    started.zip(log).is_some_and(|(started, log)| {
+    started_ms.zip(log).is_some_and(|(started_ms, log)| {
         // If the clock was set back since, an error from the node's previous run may look new.
-        logs::mtime_ms(log).is_some_and(|at| at >= started) && logs::has_failed_since(log, started)
+        logs::mtime_ms(log).is_some_and(|mtime| mtime >= started_ms)
+            && logs::has_failed_since(log, started_ms)
     })
 }
 
@@ -83,30 +87,32 @@ pub(in crate::steps) fn output_file(ctx: &Context, alias: &NodeAlias) -> PathBuf
     ctx.work_dir().join(format!("start-{alias}.log"))
 }
 
-/// The suffix of every message about a node that exited or does not start: the last error in its log since it was
-/// started here, or else the output of its start command. Empty if there is neither.
+/// The suffix of every message about a node that exited or does not start: the last error in its
+/// log since it was started here, or else the output of its start command. Empty if there is
+/// neither.
 pub(in crate::steps) async fn log_excerpt(
     host: &HostSteps,
     ctx: &Context,
     spec: &NodeSpec,
 ) -> String {
     let alias = &spec.alias;
-    let started = logs::mtime_ms(&start_record_file(ctx, alias));
-    let here = host.nodes(ctx).local_nodes(ctx).await.unwrap_or_default();
-    let log = here.into_iter().find(|node| node.spec.alias == *alias).and_then(|it| it.log);
-    let error = log.and_then(|log| logs::last_error(&log, started));
-    if let Some(said) = error.or_else(|| last_nohup_line(ctx, spec, started?)) {
-        return format!("; {said}");
+    let started_ms = logs::mtime_ms(&start_record_file(ctx, alias));
+    let nodes = host.nodes(ctx).local_nodes(ctx).await.unwrap_or_default();
+    let log = nodes.into_iter().find(|node| node.spec.alias == *alias).and_then(|it| it.log);
+    let error = log.and_then(|log| logs::last_error(&log, started_ms));
+    if let Some(line) = error.or_else(|| last_nohup_line(ctx, spec, started_ms?)) {
+        return format!("; {line}");
     }
+
     let text = std::fs::read(output_file(ctx, alias)).unwrap_or_default();
     let text = files::decode_lines(&text);
-    let mut last: Vec<String> =
+    let mut last_lines: Vec<String> =
         text.lines().rev().take(COMMAND_LINES).map(logs::redact_secrets).collect();
-    last.reverse();
-    if last.is_empty() {
+    last_lines.reverse();
+    if last_lines.is_empty() {
         return String::new();
     }
-    format!("; its start command said: {}", quoted(&last.join(" | ")))
+    format!("; its start command said: {}", quoted(&last_lines.join(" | ")))
 }
 
 /// Lists the awaited nodes, each with what is missing and its log excerpt.
@@ -115,15 +121,16 @@ pub(in crate::steps) async fn describe_waiting(
     ctx: &Context,
     waiting: &[(LocalNode, String)],
 ) -> String {
-    let mut all = Vec::new();
+    let mut descriptions = Vec::new();
     for (node, missing) in waiting {
-        let said = log_excerpt(host, ctx, &node.spec).await;
-        all.push(format!("`{}`: {missing}{said}", node.spec.alias));
+        let excerpt = log_excerpt(host, ctx, &node.spec).await;
+        descriptions.push(format!("`{}`: {missing}{excerpt}", node.spec.alias));
     }
-    all.join("; ")
+    descriptions.join("; ")
 }
 
-/// The vendor's start scripts redirect what a node prints before it has a log to a file next to them.
+/// The vendor's start scripts redirect what a node prints before it has a log to a file next to
+/// them.
 fn last_nohup_line(ctx: &Context, spec: &NodeSpec, started_ms: i64) -> Option<LogLine> {
     let name = match spec.role {
         NodeRole::Controller => "controller.nohup",
@@ -131,22 +138,22 @@ fn last_nohup_line(ctx: &Context, spec: &NodeSpec, started_ms: i64) -> Option<Lo
         NodeRole::DataNode | NodeRole::ComputeNode => return None,
     };
     let file = ctx.installation().work_dir.join(name);
-    let is_new = logs::mtime_ms(&file).is_some_and(|at| at >= started_ms);
+    let is_new = logs::mtime_ms(&file).is_some_and(|mtime| mtime >= started_ms);
     is_new.then(|| logs::last_line(&file, None)).flatten()
 }
 
 /// Periodically reports on nodes that are still starting.
 #[derive(Debug)]
 pub(crate) struct StartProgress {
-    pub(in crate::steps) begun: Instant,
-    last: Instant,
+    pub(in crate::steps) started_at: Instant,
+    last_report: Instant,
     limit: Duration,
 }
 
 impl StartProgress {
     /// Starts the clock; `limit` is the timeout.
     pub(crate) fn new(ctx: &Context, limit: Duration) -> Self {
-        Self { begun: ctx.now(), last: ctx.now(), limit }
+        Self { started_at: ctx.now(), last_report: ctx.now(), limit }
     }
 
     /// If a report is due, reports for each node what is missing and the last line of its log.
@@ -155,20 +162,21 @@ impl StartProgress {
         ctx: &Context,
         nodes: impl IntoIterator<Item = (&'a LocalNode, &'a str)>,
     ) {
-        if ctx.now().duration_since(self.last) < STILL {
+        if ctx.now().duration_since(self.last_report) < STILL {
             return;
         }
-        self.last = ctx.now();
-        let passed = format_duration(millis(ctx.now().duration_since(self.begun)));
+        self.last_report = ctx.now();
+
+        let elapsed = format_duration(millis(ctx.now().duration_since(self.started_at)));
         let limit = format_duration(millis(self.limit));
         for (node, missing) in nodes {
             let alias = &node.spec.alias;
-            let started = logs::mtime_ms(&start_record_file(ctx, alias));
-            let line = node.log.as_ref().and_then(|log| logs::last_line(log, started));
-            let line = line.map(|said| format!("; {said}")).unwrap_or_default();
+            let started_ms = logs::mtime_ms(&start_record_file(ctx, alias));
+            let line = node.log.as_ref().and_then(|log| logs::last_line(log, started_ms));
+            let line = line.map(|line| format!("; {line}")).unwrap_or_default();
             ctx.report_node(
                 alias,
-                &format!("is still starting, {passed} of {limit}: {missing}{line}"),
+                &format!("is still starting, {elapsed} of {limit}: {missing}{line}"),
             );
         }
     }

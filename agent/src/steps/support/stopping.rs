@@ -45,21 +45,22 @@ pub(in crate::steps) async fn is_untouched(
     Ok(host.local_nodes(ctx, |_| true).await?.iter().all(|node| node.process.is_some()))
 }
 
-/// How often processes may reappear during the stop before it fails. A controller's own restart of a data node takes
-/// one round; three mean that something keeps restarting them.
+/// How often processes may reappear during the stop before it fails. A controller's own restart of
+/// a data node takes one round; three mean that something keeps restarting them.
 pub(in crate::steps) const ROUNDS_MAX: u32 = 4;
 
 /// How often a permit may expire before it is used.
 const TOO_OLD_MAX: u32 = 3;
 
-/// Engages the interlock before the backup does: some sites have a supervisor that restarts a node immediately. Running
-/// nodes must be listed again afterwards, because they are also identified by the path of their executable.
+/// Engages the interlock before the backup does: some sites have a supervisor that restarts a node
+/// immediately. Running nodes must be listed again afterwards, because they are also identified by
+/// the path of their executable.
 pub(in crate::steps) async fn hold_executable(
     host: &HostSteps,
     ctx: &Context,
 ) -> Result<(), StepError> {
-    let this = host.clone();
-    ctx.run_blocking(move |ctx| installation_interlock(ctx).turn_on(&*this.disk)).await
+    let steps = host.clone();
+    ctx.run_blocking(move |ctx| installation_interlock(ctx).turn_on(&*steps.disk)).await
 }
 
 /// Turns the interlock off, so that nodes can start.
@@ -68,8 +69,8 @@ pub(in crate::steps) async fn release_executable(
     ctx: &Context,
 ) -> Result<(), StepError> {
     wait_for_server_volume(ctx).await?;
-    let this = host.clone();
-    ctx.run_blocking(move |ctx| installation_interlock(ctx).turn_off(&*this.disk)).await
+    let steps = host.clone();
+    ctx.run_blocking(move |ctx| installation_interlock(ctx).turn_off(&*steps.disk)).await
 }
 
 /// The same in an undo, which must start no other software than ran before (S12).
@@ -90,7 +91,8 @@ pub(in crate::steps) async fn wait_for_server_volume(ctx: &Context) -> Result<()
     Ok(())
 }
 
-/// One down action: permit, guard, intent, and immediately the signal. Does nothing if `nodes` is empty.
+/// One down action: permit, guard, intent, and immediately the signal. Does nothing if `nodes` is
+/// empty.
 pub(in crate::steps) async fn stop_nodes(
     host: &HostSteps,
     ctx: &Context,
@@ -108,19 +110,19 @@ pub(in crate::steps) async fn stop_nodes(
     wait_for_exit(ctx, nodes).await
 }
 
-/// Gets a permit, runs the guard and records the intent; retries if the disk was so slow that the permit expired. The
-/// caller must act immediately.
+/// Gets a permit, runs the guard and records the intent; retries if the disk was so slow that the
+/// permit expired. The caller must act immediately.
 pub(in crate::steps) async fn record_stop_intent(
     host: &HostSteps,
     ctx: &Context,
     nodes: &[LocalNode],
 ) -> Result<(), StepError> {
-    let mut tries = 1;
+    let mut attempt = 1;
     loop {
-        let (permit, _seen) = acquire_permit(host, ctx, &aliases(nodes)).await?;
+        let (permit, _summary) = acquire_permit(host, ctx, &aliases(nodes)).await?;
         match persist_stop_intent(ctx, permit, nodes)? {
-            Err(_) if tries < TOO_OLD_MAX => tries += 1,
-            fresh => return fresh,
+            Err(_) if attempt < TOO_OLD_MAX => attempt += 1,
+            result => return result,
         }
     }
 }
@@ -130,28 +132,29 @@ pub(in crate::steps) async fn wait_for_exit(
     ctx: &Context,
     nodes: &[LocalNode],
 ) -> Result<String, StepError> {
-    let ended = wait_or_kill(ctx, &stop_targets(nodes)).await;
-    if ended.as_ref().is_err_and(|error| error.code == Code::StopFailed) {
+    let result = wait_or_kill(ctx, &stop_targets(nodes)).await;
+    if result.as_ref().is_err_and(|error| error.code == Code::StopFailed) {
         record_stop_timeout(ctx, nodes)?;
     }
-    let ended = ended?;
+    let summary = result?;
+
     fail_point(if ctx.step() == Step::Quiesce {
         "step.quiesce.stopped"
     } else {
         "step.stop.stopped"
     });
     nodes.iter().for_each(|node| ctx.report_node(&node.spec.alias, node_state::STOPPED));
-    Ok(ended)
+    Ok(summary)
 }
 
 /// Stops the units once their processes are gone; otherwise systemd might still restart them.
 pub(in crate::steps) async fn stop_units(
     ctx: &Context,
-    wanted: impl Fn(&str) -> bool,
+    is_selected: impl Fn(&str) -> bool,
 ) -> Result<(), StepError> {
-    for unit in captured_units(ctx)?.into_iter().filter(|unit| wanted(&unit.name)) {
-        let stopped = ctx.with_deadline(installation_systemctl(ctx).stop(&unit.name)).await?;
-        stopped.map_err(|e| process_error(&e, "tell systemd that a unit is down"))?;
+    for unit in captured_units(ctx)?.into_iter().filter(|unit| is_selected(&unit.name)) {
+        let result = ctx.with_deadline(installation_systemctl(ctx).stop(&unit.name)).await?;
+        result.map_err(|e| process_error(&e, "tell systemd that a unit is down"))?;
     }
     Ok(())
 }
@@ -173,11 +176,11 @@ fn aliases(nodes: &[LocalNode]) -> Vec<NodeAlias> {
 
 /// Nodes without a process are skipped.
 pub(in crate::steps) fn stop_targets(nodes: &[LocalNode]) -> Vec<StopTarget> {
-    let one = |node: &LocalNode| {
+    let to_target = |node: &LocalNode| {
         let identity = node.process.clone()?;
         Some(StopTarget { node: node.spec.alias.clone(), identity })
     };
-    nodes.iter().filter_map(one).collect()
+    nodes.iter().filter_map(to_target).collect()
 }
 
 /// Time reserved from the step's timeout for SIGKILL to take effect and for a re-probe.
@@ -198,93 +201,105 @@ pub(in crate::steps) struct StopTarget {
     pub(crate) identity: ProcessIdentity,
 }
 
-/// Sends SIGTERM to each process. The targets are persisted beforehand (`told`), so that an undo waits for them.
+/// Sends SIGTERM to each process. The targets are persisted beforehand, so that an undo
+/// waits for them.
 pub(in crate::steps) fn signal_all(processes: &[StopTarget]) -> Result<(), StepError> {
-    for one in processes {
-        process::send_signal(&one.identity, process::StopSignal::Terminate)
+    for target in processes {
+        process::send_signal(&target.identity, process::StopSignal::Terminate)
             .map_err(|e| process_error(&e, "end a process"))?;
     }
     Ok(())
 }
 
-/// Waits up to `stop_timeout_ms` for the signalled processes to exit. Then sends SIGKILL where the plan allows it, or
-/// fails with the names of those that remain.
+/// Waits up to `stop_timeout_ms` for the signalled processes to exit. Then sends SIGKILL where the
+/// plan allows it, or fails with the names of those that remain.
 pub(in crate::steps) async fn wait_or_kill(
     ctx: &Context,
     processes: &[StopTarget],
 ) -> Result<String, StepError> {
-    let begun = ctx.now();
-    let failed = |e: process::Error| process_error(&e, "end a process");
+    let started_at = ctx.now();
+    let signal_error = |e: process::Error| process_error(&e, "end a process");
     let policy = &ctx.plan().policy;
     // Nodes that are known not to exit, and that an operator allowed by name to be killed.
-    let deaf = |one: &StopTarget| ctx.host_plan().may_kill.contains(&one.node);
+    let may_kill = |target: &StopTarget| ctx.host_plan().may_kill.contains(&target.node);
     let limit = Duration::from_millis(policy.stop_timeout_ms);
-    let limit = if processes.iter().all(deaf) { limit / DEAF_SHARE } else { limit };
-    let patience = limit.min(ctx.remaining().saturating_sub(KILL_MARGIN).max(ctx.remaining() / 2));
-    let left = wait_for_targets(ctx, processes, patience).await?;
-    if left.is_empty() {
-        let took = format_duration(millis(ctx.now().duration_since(begun)));
-        return Ok(format!("{} ended after {took}", target_names(processes)));
+    let limit = if processes.iter().all(may_kill) { limit / DEAF_SHARE } else { limit };
+    let timeout = limit.min(ctx.remaining().saturating_sub(KILL_MARGIN).max(ctx.remaining() / 2));
+
+    let survivors = wait_for_targets(ctx, processes, timeout).await?;
+    if survivors.is_empty() {
+        let elapsed = format_duration(millis(ctx.now().duration_since(started_at)));
+        return Ok(format!("{} ended after {elapsed}", target_names(processes)));
     }
-    let outlived: Vec<StopTarget> =
-        left.iter().filter(|one| !policy.allow_kill && !deaf(one)).cloned().collect();
-    if !outlived.is_empty() {
+
+    let protected: Vec<StopTarget> = survivors
+        .iter()
+        .filter(|target| !policy.allow_kill && !may_kill(target))
+        .cloned()
+        .collect();
+    if !protected.is_empty() {
         let text = format!(
             "{} did not end within {} after SIGTERM; SIGKILL is not allowed by the policy \
              (`--allow-kill`): wait for it, or end it by hand, and retry",
-            target_names(&outlived),
-            format_duration(millis(patience))
+            target_names(&protected),
+            format_duration(millis(timeout))
         );
         return Err(StepError::new(Code::StopFailed, text));
     }
-    for one in &left {
-        process::send_signal(&one.identity, process::StopSignal::Kill).map_err(failed)?;
+
+    for target in &survivors {
+        process::send_signal(&target.identity, process::StopSignal::Kill).map_err(signal_error)?;
     }
-    let shown = target_names(&left);
-    let still = wait_for_targets(ctx, &left, KILL_MARGIN).await?;
-    if still.is_empty() {
-        return Ok(format!("{shown} ended with SIGKILL, as the plan allows"));
+    let names = target_names(&survivors);
+    let unkillable = wait_for_targets(ctx, &survivors, KILL_MARGIN).await?;
+    if unkillable.is_empty() {
+        return Ok(format!("{names} ended with SIGKILL, as the plan allows"));
     }
+
     let text = format!(
-        "{shown} do not even end with SIGKILL: they wait for a disk or a network volume that does not answer. See to \
-         that, or restart the machine, and retry"
+        "{names} do not even end with SIGKILL: they wait for a disk or a network volume that does \
+         not answer. See to that, or restart the machine, and retry"
     );
     Err(StepError::new(Code::StopFailed, text))
 }
 
-/// Waits for each process to exit, periodically reporting which still run. Returns those that remain.
+/// Waits for each process to exit, periodically reporting which still run. Returns those that
+/// remain.
 async fn wait_for_targets(
     ctx: &Context,
     processes: &[StopTarget],
     limit: Duration,
 ) -> Result<Vec<StopTarget>, StepError> {
-    let begun = ctx.now();
-    let deadline = begun + limit;
-    let mut left = processes.to_vec();
+    let started_at = ctx.now();
+    let deadline = started_at + limit;
+    let mut running = processes.to_vec();
     loop {
-        let until = deadline.min(ctx.now() + STILL);
-        let mut remain = Vec::new();
-        for one in left {
-            let waiting = tokio::time::timeout_at(until, process::wait_until_gone(&one.identity));
-            match ctx.with_deadline(waiting).await? {
-                Ok(gone) => gone.map_err(|e| process_error(&e, "wait for a process's end"))?,
-                Err(_) => remain.push(one),
+        let next_report = deadline.min(ctx.now() + STILL);
+        let mut still_running = Vec::new();
+        for target in running {
+            let exit =
+                tokio::time::timeout_at(next_report, process::wait_until_gone(&target.identity));
+            match ctx.with_deadline(exit).await? {
+                Ok(result) => result.map_err(|e| process_error(&e, "wait for a process's end"))?,
+                Err(_) => still_running.push(target),
             }
         }
-        left = remain;
-        if left.is_empty() || ctx.now() >= deadline {
-            return Ok(left);
+        running = still_running;
+        if running.is_empty() || ctx.now() >= deadline {
+            return Ok(running);
         }
-        let passed = format_duration(millis(ctx.now().duration_since(begun)));
-        for one in &left {
-            let text = format!("is still stopping: {passed} of {}", format_duration(millis(limit)));
-            ctx.report_node(&one.node, &text);
+
+        let elapsed = format_duration(millis(ctx.now().duration_since(started_at)));
+        for target in &running {
+            let text =
+                format!("is still stopping: {elapsed} of {}", format_duration(millis(limit)));
+            ctx.report_node(&target.node, &text);
         }
     }
 }
 
 fn target_names(processes: &[StopTarget]) -> String {
-    let names: Vec<&str> = processes.iter().map(|one| one.node.as_str()).collect();
+    let names: Vec<&str> = processes.iter().map(|target| target.node.as_str()).collect();
     names.join(", ")
 }
 
@@ -294,37 +309,40 @@ const TIMED_OUT: Key<bool> = Key::new("outlived-its-end");
 /// The nodes that a rollback waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::steps) enum UndoWait {
-    /// Only nodes whose stop has not already timed out. While other nodes of the host are still down, no time is spent
-    /// on one that ignores signals.
+    /// Only nodes whose stop has not already timed out. While other nodes of the host are still
+    /// down, no time is spent on one that ignores signals.
     Unwatched,
     /// Every signalled node.
     All,
 }
 
-/// Persists, in one entry, that these nodes are about to be signalled. The inner error means that the permit has
-/// expired: then they are not signalled.
+/// Persists, in one entry, that these nodes are about to be signalled. The inner error means that
+/// the permit has expired: then they are not signalled.
 pub(in crate::steps) fn persist_stop_intent(
     ctx: &Context,
     permit: StopPermit,
     nodes: &[LocalNode],
 ) -> Result<Result<(), StepError>, StepError> {
-    let mut untold = Vec::new();
+    let mut new_keys = Vec::new();
     for process in nodes.iter().filter_map(|node| node.process.as_ref()) {
-        let (told, spared) = signal_keys(ctx, process)?;
-        if ctx.captured(&told)?.is_none() {
-            untold.push((told, spared));
+        let (signalled, not_signalled) = signal_keys(ctx, process)?;
+        if ctx.captured(&signalled)?.is_none() {
+            new_keys.push((signalled, not_signalled));
         }
     }
-    let marks =
-        untold.iter().map(|(told, _)| told.name().to_owned()).chain([DOWN.name().to_owned()]);
+
+    let marks = new_keys
+        .iter()
+        .map(|(signalled, _)| signalled.name().to_owned())
+        .chain([DOWN.name().to_owned()]);
     match ctx.record_going_down(permit, marks.collect()) {
-        Err(too_old) if too_old.code == Code::NoPermit => {
-            for (_, spared) in &untold {
-                ctx.capture(spared, &true)?;
+        Err(error) if error.code == Code::NoPermit => {
+            for (_, not_signalled) in &new_keys {
+                ctx.capture(not_signalled, &true)?;
             }
-            Ok(Err(too_old))
+            Ok(Err(error))
         }
-        written => written.map(Ok),
+        result => result.map(Ok),
     }
 }
 
@@ -336,30 +354,33 @@ fn record_stop_timeout(ctx: &Context, nodes: &[LocalNode]) -> Result<(), StepErr
     Ok(())
 }
 
-/// Waits up to the stop timeout for signalled nodes to exit. Returns whether any did, and so must be restarted. A node
-/// that still runs then ignores signals, and counts as up.
+/// Waits up to the stop timeout for signalled nodes to exit. Returns whether any did, and so must
+/// be restarted. A node that still runs then ignores signals, and counts as up.
 pub(in crate::steps) async fn wait_for_signalled(
     host: &HostSteps,
     ctx: &Context,
-    wanted: impl Fn(NodeRole) -> bool,
-    whom: UndoWait,
+    is_selected: impl Fn(NodeRole) -> bool,
+    scope: UndoWait,
 ) -> Result<bool, StepError> {
-    let mut told = Vec::new();
-    for node in host.local_nodes(ctx, wanted).await? {
+    let mut targets = Vec::new();
+    for node in host.local_nodes(ctx, is_selected).await? {
         let Some(identity) = node.process else { continue };
-        let is = |key: &Key<bool>| ctx.captured(key).map(|found| found.is_some());
-        let is_told = is_signalled(ctx, &identity)?;
-        if is_told && (whom == UndoWait::All || !is(&process_key(&TIMED_OUT, &identity))?) {
+        let is_captured = |key: &Key<bool>| ctx.captured(key).map(|value| value.is_some());
+        let was_signalled = is_signalled(ctx, &identity)?;
+        if was_signalled
+            && (scope == UndoWait::All || !is_captured(&process_key(&TIMED_OUT, &identity))?)
+        {
             ctx.report_node(&node.spec.alias, "watched: it was told to end");
-            told.push(StopTarget { node: node.spec.alias.clone(), identity });
+            targets.push(StopTarget { node: node.spec.alias.clone(), identity });
         }
     }
-    if told.is_empty() {
+    if targets.is_empty() {
         return Ok(false);
     }
+
     let limit = Duration::from_millis(ctx.plan().policy.stop_timeout_ms);
-    let left = wait_for_targets(ctx, &told, limit.min(ctx.remaining() / 2)).await?;
-    Ok(left.len() < told.len())
+    let survivors = wait_for_targets(ctx, &targets, limit.min(ctx.remaining() / 2)).await?;
+    Ok(survivors.len() < targets.len())
 }
 
 #[cfg(test)]

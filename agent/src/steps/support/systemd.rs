@@ -1,4 +1,5 @@
-//! Handles systemd's side effects: it stops dependent units together with a node, and stops the nodes at a reboot.
+//! Handles systemd's side effects: it stops dependent units together with a node, and stops the
+//! nodes at a reboot.
 //!
 //! Neither is a reason to keep a host down. Failures here are reported, and the step continues.
 
@@ -21,17 +22,17 @@ use crate::{
 
 /// Lets units be started again, as they could be before.
 pub(in crate::steps) async fn unmask_units(ctx: &Context) -> Result<(), StepError> {
-    for before in captured_units(ctx)? {
-        let released = ctx.with_deadline(installation_systemctl(ctx).unmask(&before)).await?;
-        released.map_err(|e| process_error(&e, "release a systemd unit"))?;
+    for original in captured_units(ctx)? {
+        let result = ctx.with_deadline(installation_systemctl(ctx).unmask(&original)).await?;
+        result.map_err(|e| process_error(&e, "release a systemd unit"))?;
     }
     Ok(())
 }
 
 /// The nodes' units, deduplicated.
-pub(in crate::steps) fn node_units(how: &[LaunchSpec]) -> Vec<String> {
+pub(in crate::steps) fn node_units(specs: &[LaunchSpec]) -> Vec<String> {
     let mut units: Vec<String> =
-        how.iter().map(|one| one.unit.clone()).filter(|unit| !unit.is_empty()).collect();
+        specs.iter().map(|spec| spec.unit.clone()).filter(|unit| !unit.is_empty()).collect();
     units.sort();
     units.dedup();
     units
@@ -47,63 +48,69 @@ const FAILS_WITHIN: Duration = Duration::from_secs(2);
 
 /// Call before anything is stopped.
 pub(in crate::steps) async fn capture_dependent_units(ctx: &Context) -> Result<(), StepError> {
-    let own = node_units(&launch_specs(ctx)?);
-    if own.is_empty() || ctx.captured(&DEPENDENT_UNITS)?.is_some() {
+    let units = node_units(&launch_specs(ctx)?);
+    if units.is_empty() || ctx.captured(&DEPENDENT_UNITS)?.is_some() {
         return Ok(());
     }
-    let tied = ctx.with_deadline(installation_systemctl(ctx).active_dependents(&own)).await?;
-    let tied = tied.map_err(|e| process_error(&e, "ask which units stop with the nodes"))?;
-    if !tied.is_empty() {
-        ctx.capture(&DEPENDENT_UNITS, &tied)?;
+    let dependents =
+        ctx.with_deadline(installation_systemctl(ctx).active_dependents(&units)).await?;
+    let dependents =
+        dependents.map_err(|e| process_error(&e, "ask which units stop with the nodes"))?;
+    if !dependents.is_empty() {
+        ctx.capture(&DEPENDENT_UNITS, &dependents)?;
     }
     Ok(())
 }
 
 /// Restarts the dependent units, once the nodes are ready.
 pub(in crate::steps) async fn start_dependent_units(ctx: &Context) -> Result<String, StepError> {
-    let mut tied = ctx.captured(&DEPENDENT_UNITS)?.unwrap_or_default();
+    let mut dependents = ctx.captured(&DEPENDENT_UNITS)?.unwrap_or_default();
     if !ctx.is_undo() {
         let mut inherited = unfinished_join(ctx)?.units;
-        inherited.retain(|unit| !tied.contains(unit));
-        tied.extend(inherited);
+        inherited.retain(|unit| !dependents.contains(unit));
+        dependents.extend(inherited);
     }
-    if tied.is_empty() {
+    if dependents.is_empty() {
         return Ok(String::new());
     }
+
     let systemctl = installation_systemctl(ctx);
-    let starting = async {
-        for unit in &tied {
+    let start_all = async {
+        for unit in &dependents {
             if let Err(error) = systemctl.start_dependent(unit).await {
                 tracing::warn!(unit, error = error_chain(&error), "it does not start again");
             }
         }
         tokio::time::sleep(FAILS_WITHIN).await;
     };
-    ctx.with_deadline(tokio::time::timeout(ctx.remaining() / 2, starting)).await?.ok();
+    ctx.with_deadline(tokio::time::timeout(ctx.remaining() / 2, start_all)).await?.ok();
+
     let (mut up, mut down) = (Vec::new(), Vec::new());
-    for unit in tied {
-        let runs =
+    for unit in dependents {
+        let is_active =
             ctx.with_deadline(systemctl.show(&unit)).await?.is_ok_and(|it| it.active == "active");
-        if runs { &mut up } else { &mut down }.push(unit);
+        if is_active { &mut up } else { &mut down }.push(unit);
     }
     // Best effort: nothing depends on this entry.
     ctx.append_journal(&FAILED_UNITS, &down).ok();
-    let said = [("started again", up), ("did not start again", down)].into_iter();
-    let said = said.filter(|(_, units)| !units.is_empty());
-    Ok(said
-        .map(|(what, units)| format!("{what}: {}", units.join(", ")))
+
+    let groups = [("started again", up), ("did not start again", down)].into_iter();
+    let groups = groups.filter(|(_, units)| !units.is_empty());
+    Ok(groups
+        .map(|(label, units)| format!("{label}: {}", units.join(", ")))
         .collect::<Vec<_>>()
         .join("; "))
 }
 
-/// Moves each node that runs in the host agent's own service into a scope. A reboot then stops them in the order of
-/// steps `quiesce` and `stop`: the DolphinDB agent, its nodes, the controller.
+/// Moves each node that runs in the host agent's own service into a scope. A reboot then stops them
+/// in the order of steps `quiesce` and `stop`: the DolphinDB agent, its nodes, the controller.
 pub(in crate::steps) async fn move_into_scopes(host: &HostSteps, ctx: &Context) -> String {
     let stop_limit = Duration::from_millis(ctx.plan().policy.stop_timeout_ms);
     let Some(mut scopes) = Scopes::new(installation_systemctl(ctx), stop_limit) else {
         return String::new();
     };
-    let given = async {
+
+    let assign_all = async {
         let mut nodes = host.running_nodes(ctx, |_| true).await?;
         for roles in [
             &[NodeRole::Controller][..],
@@ -112,12 +119,13 @@ pub(in crate::steps) async fn move_into_scopes(host: &HostSteps, ctx: &Context) 
         ] {
             let wave = nodes.extract_if(.., |node| roles.contains(&node.spec.role));
             let wave: Vec<_> = wave.filter_map(|it| Some((it.spec, it.process?))).collect();
-            let given = ctx.with_deadline(scopes.assign(&wave)).await?;
-            given.map_err(|e| process_error(&e, "ask systemd for a scope"))?;
+            let result = ctx.with_deadline(scopes.assign(&wave)).await?;
+            result.map_err(|e| process_error(&e, "ask systemd for a scope"))?;
         }
         Ok::<(), StepError>(())
     };
-    given.await.err().map_or_else(String::new, |error| {
+
+    assign_all.await.err().map_or_else(String::new, |error| {
         tracing::warn!(%error, "nodes stay in the host agent's service");
         format!(
             "stop DolphinDB by hand before a reboot, which would not wait for it: {}",

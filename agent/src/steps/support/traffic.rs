@@ -1,7 +1,8 @@
 //! Runs the hooks `admit` and `withdraw`, and records whether this host gets the site's traffic.
 //!
-//! Coordinators decide when they run, also outside a lock. So the record is a file of its own, and no part of the ledger.
-//! It is written before each hook: after a crash it tells which one may not have ended.
+//! Coordinators decide when they run, also outside a lock. So the record is a file of its own, and
+//! no part of the ledger. It is written before each hook: after a crash it tells which one may not
+//! have ended.
 
 use std::{
     collections::BTreeMap,
@@ -64,7 +65,8 @@ struct Record {
     subject: HookSubject,
     /// The account of the site's scripts in the last lock.
     owner: Option<Owner>,
-    /// The lock before which the host was admitted. Only its undo admits the host without a coordinator.
+    /// The lock before which the host was admitted. Only its undo admits the host without a
+    /// coordinator.
     admitted_until: Option<Token>,
     #[serde(skip)]
     error: Option<String>,
@@ -75,8 +77,8 @@ struct Record {
 impl Record {
     /// A host without a file was never taken out. Nothing is known of one with a damaged file.
     fn load(file: &Path) -> Self {
-        let record = files::read_text(file, RECORD_BYTES_MAX).ok().and_then(|found| {
-            found.map_or_else(|| Some(Self::default()), |it| serde_json::from_str(&it.text).ok())
+        let record = files::read_text(file, RECORD_BYTES_MAX).ok().and_then(|contents| {
+            contents.map_or_else(|| Some(Self::default()), |it| serde_json::from_str(&it.text).ok())
         });
         record.unwrap_or_else(|| Self { state: TrafficState::Out, ..Self::default() })
     }
@@ -94,7 +96,8 @@ impl Slot {
         self.record.borrow().clone()
     }
 
-    /// Keeps a state that the disk does not take. The file then has an earlier one, from which the hook runs again.
+    /// Keeps a state that the disk does not take. The file then has an earlier one, from which the
+    /// hook runs again.
     fn store_or_remember(&self, site: HookSite<'_>, record: Record, state: TrafficState) {
         if let Err(error) = self.store(site, record.clone(), state) {
             tracing::warn!(cluster = %site.installation.cluster, "{}", error.message);
@@ -180,16 +183,20 @@ impl TrafficHooks {
         (site.has_hooks() && self.is_leader_too_old.load(Ordering::Relaxed)).then(|| Problem {
             code: Code::HookFailed,
             subject: TrafficHook::Admit.name().to_owned(),
-            detail: "an older coordinator may never request the hook `admit`, so this host could stay out of the load balancer: upgrade the coordinators first".to_owned(),
+            detail: "an older coordinator may never request the hook `admit`, so this host could \
+                     stay out of the load balancer: upgrade the coordinators first"
+                .to_owned(),
         })
     }
 
-    /// Whether the host got clients until this lock took it out. Without the hook `admit`, it may have.
+    /// Whether the host got clients until this lock took it out. Without the hook `admit`, it may
+    /// have.
     pub(in crate::steps) fn was_admitted(&self, site: HookSite<'_>, lock: Token) -> bool {
         !site.has_hooks() || self.slot(site).record().admitted_until == Some(lock)
     }
 
-    /// Called before `before_stop`. No `admit` runs after it, until the host is judged or its stop is undone.
+    /// Called before `before_stop`. No `admit` runs after it, until the host is judged or its stop
+    /// is undone.
     pub(in crate::steps) async fn take_out(
         &self,
         site: HookSite<'_>,
@@ -198,9 +205,10 @@ impl TrafficHooks {
         subject: HookSubject,
     ) -> Result<(), StepError> {
         let slot = self.slot(site);
-        let _busy = slot.busy.lock().await;
-        let swept = self.helper(site).sweep("an earlier helper").await;
-        swept.map_err(|e| process_error(&e, "end what earlier helpers left"))?;
+        let _guard = slot.busy.lock().await;
+        let result = self.helper(site).sweep("an earlier helper").await;
+        result.map_err(|e| process_error(&e, "end what earlier helpers left"))?;
+
         let record = slot.record();
         let admitted_until = match record.state {
             TrafficState::Admitted | TrafficState::Admitting => Some(lock),
@@ -224,7 +232,7 @@ impl TrafficHooks {
         lock: Token,
     ) -> Result<(), StepError> {
         let slot = self.slot(site);
-        let _busy = slot.busy.lock().await;
+        let _guard = slot.busy.lock().await;
         let record = slot.record();
         if record.state == TrafficState::Out && record.admitted_until == Some(lock) {
             slot.store(site, record, TrafficState::Admitting)?;
@@ -233,7 +241,8 @@ impl TrafficHooks {
         Ok(())
     }
 
-    /// The `admit` that is due. It needs no coordinator; `withdraw` does, since another host must serve.
+    /// The `admit` that is due. It needs no coordinator; `withdraw` does, since another host must
+    /// serve.
     pub fn pending_request(&self, site: HookSite<'_>) -> Option<TrafficRequest> {
         let Record { state, revision, subject, .. } = self.slot(site).record();
         (state == TrafficState::Admitting).then_some(TrafficRequest {
@@ -243,14 +252,17 @@ impl TrafficHooks {
         })
     }
 
-    /// Runs a hook, unless the record has changed since the request was made. The facts have the result.
+    /// Runs a hook, unless the record has changed since the request was made. The facts have the
+    /// result.
     pub async fn run(&self, site: HookSite<'_>, request: TrafficRequest) {
         let slot = self.slot(site);
-        let _busy = slot.busy.lock().await;
+        let _guard = slot.busy.lock().await;
         if slot.record().revision != request.revision {
             return;
         }
-        let (cluster, hook) = (&site.installation.cluster, request.hook.name());
+
+        let cluster = &site.installation.cluster;
+        let hook = request.hook.name();
         let error = match self.run_locked(site, &slot, request).await {
             Ok(summary) => {
                 tracing::info!(%cluster, hook, "{summary}");
@@ -258,6 +270,7 @@ impl TrafficHooks {
             }
             Err(error) => Some(error.message),
         };
+
         if let Some(error) = error.as_ref().filter(|_| slot.record().error.is_none()) {
             tracing::warn!(%cluster, hook, "{error}");
         }
@@ -271,8 +284,10 @@ impl TrafficHooks {
         slot: &Slot,
         request: TrafficRequest,
     ) -> Result<String, StepError> {
-        let (TrafficRequest { hook, mut subject, .. }, record) = (request, slot.record());
+        let TrafficRequest { hook, mut subject, .. } = request;
+        let record = slot.record();
         subject.rollout = subject.rollout.or_else(|| record.subject.rollout.clone());
+
         if record.state != hook.pending_state() {
             let record = Record { subject: subject.clone(), ..record };
             match hook {
@@ -282,14 +297,15 @@ impl TrafficHooks {
             }
             self.changes.send_replace(());
         }
+
         let HookSite { host, installation, .. } = site;
-        let words = match hook {
+        let argv = match hook {
             TrafficHook::Admit => &installation.hooks.admit,
             TrafficHook::Withdraw => &installation.hooks.withdraw,
         };
         let command = HookCommand {
             name: hook.name(),
-            words,
+            argv,
             host,
             installation,
             subject: &subject,
@@ -297,9 +313,10 @@ impl TrafficHooks {
         };
         let program = run_blocking(|| {
             let owner = account(installation, slot.record().owner)?;
-            check_root_command(&owner, installation, words)?;
+            check_root_command(&owner, installation, argv)?;
             command.program(owner)
         })?;
+
         let HookSuccess { summary, warning } =
             command.run(&self.helper(site), &program, installation.hooks.limit).await?;
         slot.store_or_remember(site, Record { warning, ..slot.record() }, hook.final_state());

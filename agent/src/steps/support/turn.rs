@@ -1,5 +1,5 @@
-//! The steps of a turn taken by another tool. They only probe: the host agent runs nothing of that tool, and starts no
-//! node after it.
+//! The steps of a turn taken by another tool. They only probe: the host agent runs nothing of that
+//! tool, and starts no node after it.
 
 use grayfin_types::{Code, NodeAlias, reason::Observed, step::Step};
 use serde_json::Value;
@@ -18,17 +18,18 @@ pub(in crate::steps) async fn execute_step(
     ctx: &Context,
 ) -> Result<StepSummary, StepError> {
     if step == Step::Guard {
-        for other in ctx.for_other_installations() {
-            let judged = ctx.with_deadline(host.nodes(&other).guard(&other, &[])).await?;
-            judged.map_err(|error| with_cluster_name(&other, &error))?;
+        for other_ctx in ctx.for_other_installations() {
+            let verdict = ctx.with_deadline(host.nodes(&other_ctx).guard(&other_ctx, &[])).await?;
+            verdict.map_err(|error| with_cluster_name(&other_ctx, &error))?;
         }
-        return acquire_permit(host, ctx, &all_nodes(ctx)).await.map(|(_permit, seen)| seen);
+        return acquire_permit(host, ctx, &all_nodes(ctx)).await.map(|(_permit, summary)| summary);
     }
+
     let mut poller = Poller::default();
     loop {
         // After a reboot, volumes and name resolution may become available late.
         let why = match ensure_all_up(host, ctx).await {
-            Ok(seen) => return Ok(seen),
+            Ok(summary) => return Ok(summary),
             Err(error) => error.message,
         };
         if poller.pause(ctx).await.is_err() {
@@ -41,12 +42,13 @@ pub(in crate::steps) async fn execute_step(
 
 async fn ensure_all_up(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
     ensure_up(host, ctx, all_nodes(ctx)).await?;
-    for other in ctx.for_other_installations() {
-        let up = async {
-            let here = host.local_nodes(&other, |_| true).await?;
-            ensure_up(host, &other, here.into_iter().map(|node| node.spec.alias).collect()).await
+    for other_ctx in ctx.for_other_installations() {
+        let check = async {
+            let nodes = host.local_nodes(&other_ctx, |_| true).await?;
+            ensure_up(host, &other_ctx, nodes.into_iter().map(|node| node.spec.alias).collect())
+                .await
         };
-        up.await.map_err(|error| with_cluster_name(&other, &error))?;
+        check.await.map_err(|error| with_cluster_name(&other_ctx, &error))?;
     }
     Ok("the nodes of this host are ready".into())
 }
@@ -54,18 +56,20 @@ async fn ensure_all_up(host: &HostSteps, ctx: &Context) -> Result<StepSummary, S
 async fn ensure_up(
     host: &HostSteps,
     ctx: &Context,
-    nodes: Vec<NodeAlias>,
+    aliases: Vec<NodeAlias>,
 ) -> Result<(), StepError> {
-    let here = host.local_nodes(ctx, |_| true).await?;
-    let accepted = ctx.plan().down.as_deref().unwrap_or_default();
-    for alias in nodes.iter().filter(|alias| !accepted.contains(alias)) {
-        let node = here.iter().find(|node| node.spec.alias == *alias && node.process.is_some());
+    let local_nodes = host.local_nodes(ctx, |_| true).await?;
+    let accepted_down = ctx.plan().down.as_deref().unwrap_or_default();
+
+    for alias in aliases.iter().filter(|alias| !accepted_down.contains(alias)) {
+        let node =
+            local_nodes.iter().find(|node| node.spec.alias == *alias && node.process.is_some());
         let why = match node {
             None => "does not run",
             Some(node) => {
-                let look =
+                let report =
                     ctx.with_deadline(host.nodes(ctx).probe_node(ctx, node, &Value::Null)).await?;
-                if look.ready == Observed::Known(true) {
+                if report.ready == Observed::Known(true) {
                     continue;
                 }
                 "is not ready"

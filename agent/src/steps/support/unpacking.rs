@@ -21,8 +21,8 @@ use crate::{
     },
 };
 
-/// Rate limit for unpacking while nodes are serving, in bytes per second. The slowest kind of disk that databases run
-/// on does twice that.
+/// Rate limit for unpacking while nodes are serving, in bytes per second. The slowest kind of disk
+/// that databases run on does twice that.
 const UNPACK_PACE: u64 = 64 << 20;
 
 /// Unpacks the package once more while the host is down.
@@ -31,43 +31,47 @@ pub(in crate::steps) async fn unpack_again(
     ctx: &Context,
 ) -> Result<(), StepError> {
     let package = ensure_package(host, ctx).await?;
-    let this = host.clone();
-    let unpacked = ctx.run_blocking(move |ctx| {
-        let bytes = inspect_package(&this, ctx, &package)?.unpacked_bytes;
+    let steps = host.clone();
+    let task = ctx.run_blocking(move |ctx| {
+        let bytes = inspect_package(&steps, ctx, &package)?.unpacked_bytes;
         let server = &ctx.installation().server_dir;
-        ensure_space(&this, ctx, &[space_requirement(server, "unpacked package", bytes)])?;
-        unpack_package(&this, ctx, &package, bytes).map(drop)
+        ensure_space(&steps, ctx, &[space_requirement(server, "unpacked package", bytes)])?;
+        unpack_package(&steps, ctx, &package, bytes).map(drop)
     });
-    unpacked.await
+    task.await
 }
 
-/// Finds the package and the plugin archives, or fetches them from the coordinator. Returns the package.
+/// Finds the package and the plugin archives, or fetches them from the coordinator. Returns the
+/// package.
 pub(in crate::steps) async fn ensure_package(
     host: &HostSteps,
     ctx: &Context,
 ) -> Result<PathBuf, StepError> {
-    let wanted = &ctx.plan().package;
-    let plain = Path::new(&wanted.file).file_name().is_some_and(|n| *n == *wanted.file);
-    if !plain
-        || wanted.file != packages::file_name(&ctx.plan().target, crate::packages::local_platform())
+    let package = &ctx.plan().package;
+    let is_plain_name = Path::new(&package.file).file_name().is_some_and(|n| *n == *package.file);
+    if !is_plain_name
+        || package.file
+            != packages::file_name(&ctx.plan().target, crate::packages::local_platform())
     {
         let text = format!(
             "the plan's package `{}` is not the one of {} for this machine",
-            wanted.file,
+            package.file,
             ctx.plan().target
         );
         return Err(StepError::new(Code::PackageMissing, text));
     }
+
     for (_, archive) in plugin_archives(ctx)? {
         ensure_file(host, ctx, archive).await?;
     }
-    ensure_file(host, ctx, wanted).await
+    ensure_file(host, ctx, package).await
 }
 
 /// The plan's plugin archives, if this host can install all of them.
 fn plugin_archives(ctx: &Context) -> Result<Vec<(PluginArchiveName, &Package)>, StepError> {
-    let (plan, platform) = (ctx.plan(), crate::packages::local_platform());
-    let mut all = Vec::new();
+    let plan = ctx.plan();
+    let platform = crate::packages::local_platform();
+    let mut archives = Vec::new();
     for archive in &plan.plugins {
         let name = PluginArchiveName::parse(&archive.file)
             .filter(|it| it.fits(platform, &plan.target) && ctx.mode() == UpgradeMode::Native);
@@ -78,26 +82,27 @@ fn plugin_archives(ctx: &Context) -> Result<Vec<(PluginArchiveName, &Package)>, 
             );
             StepError::new(Code::PluginMismatch, text)
         })?;
-        all.push((name, archive));
+        archives.push((name, archive));
     }
-    Ok(all)
+    Ok(archives)
 }
 
 async fn ensure_file(
     host: &HostSteps,
     ctx: &Context,
-    wanted: &Package,
+    package: &Package,
 ) -> Result<PathBuf, StepError> {
     let folder = &ctx.installation().package_dir;
-    let path = folder.join(&wanted.file);
+    let path = folder.join(&package.file);
     if path.is_regular_file() {
         return Ok(path);
     }
+
     files::create_dirs_durably(&*host.disk, folder, 0o755)
         .map_err(|e| file_error(ctx, Code::PackageMissing, &e))?;
-    let needs = [space_requirement(&path, "package", wanted.bytes)];
-    ensure_space(host, ctx, &needs)?;
-    ctx.fetch_package(wanted, &path).await?;
+    let requirements = [space_requirement(&path, "package", package.bytes)];
+    ensure_space(host, ctx, &requirements)?;
+    ctx.fetch_package(package, &path).await?;
     Ok(path)
 }
 
@@ -108,27 +113,34 @@ pub(in crate::steps) fn inspect_package(
     path: &Path,
 ) -> Result<Inspection, StepError> {
     let control = reporting_control(ctx, ctx.plan().package.bytes);
-    let failed = |e: crate::packages::Error| package_error(ctx, &e);
-    let (target, expected) = (&ctx.plan().target, &ctx.plan().package.sha256);
-    let known = host.nodes(ctx).cached_inspection(path, target);
+    let to_step_error = |e: crate::packages::Error| package_error(ctx, &e);
+    let target = &ctx.plan().target;
+    let expected = &ctx.plan().package.sha256;
+
+    let cached = host.nodes(ctx).cached_inspection(path, target);
     // A preflight has already inspected the package. If the SHA-256 is unchanged, so is the result.
-    let mut inspection = match known.filter(|it| it.sha256.eq_ignore_ascii_case(expected)) {
-        Some(known) => {
-            let hashed = files::hash_file(&*host.disk, path, &control);
-            let (sha256, _) = hashed.map_err(|e| file_error(ctx, Code::PackageCorrupt, &e))?;
-            Inspection { sha256, ..known }
+    let mut inspection = match cached.filter(|it| it.sha256.eq_ignore_ascii_case(expected)) {
+        Some(cached) => {
+            let result = files::hash_file(&*host.disk, path, &control);
+            let (sha256, _) = result.map_err(|e| file_error(ctx, Code::PackageCorrupt, &e))?;
+            Inspection { sha256, ..cached }
         }
-        None => crate::packages::inspect(&*host.disk, path, target, &control).map_err(failed)?,
+        None => {
+            crate::packages::inspect(&*host.disk, path, target, &control).map_err(to_step_error)?
+        }
     };
     if !inspection.sha256.eq_ignore_ascii_case(expected) {
-        let (path, found, expected) = (path.to_path_buf(), inspection.sha256, expected.clone());
-        return Err(failed(crate::packages::Error::Differs { path, found, expected }));
+        let path = path.to_path_buf();
+        let found = inspection.sha256;
+        let expected = expected.clone();
+        return Err(to_step_error(crate::packages::Error::Differs { path, found, expected }));
     }
+
     for (name, archive) in plugin_archives(ctx)? {
         let path = ctx.installation().package_dir.join(&archive.file);
         let control = reporting_control(ctx, archive.bytes);
         let bytes = inspect_plugin(&*host.disk, &path, &name, &archive.sha256, &control);
-        inspection.unpacked_bytes += bytes.map_err(failed)?;
+        inspection.unpacked_bytes += bytes.map_err(to_step_error)?;
     }
     Ok(inspection)
 }
@@ -141,20 +153,29 @@ pub(in crate::steps) fn unpack_package(
 ) -> Result<StagedPackage, StepError> {
     let Interlock { open, held } = installation_interlock(ctx);
     // If the host agent exited while swapping executables, the only one may be in the old tree.
-    let kept = old_tree(ctx).join(&ctx.installation().executable);
-    let executable = [held, kept].into_iter().find(|path| path.is_regular_file()).unwrap_or(open);
+    let retired = old_tree(ctx).join(&ctx.installation().executable);
+    let executable =
+        [held, retired].into_iter().find(|path| path.is_regular_file()).unwrap_or(open);
     let owner = Owner::from_file(&executable)
         .map_err(|e| process_error(&e, "find the installation's owner"))?;
+
     let control = reporting_control(ctx, total).with_rate_limit(UNPACK_PACE);
     let installation = ctx.installation();
     let overlay = |(name, _): (PluginArchiveName, _)| {
         PluginOverlay::new(&installation.server_dir, &installation.package_dir, &name)
     };
     let plugins: Vec<PluginOverlay> = plugin_archives(ctx)?.into_iter().map(overlay).collect();
+
     let owner = (owner.uid, owner.gid);
-    let how = UnpackOptions { disk: &*host.disk, control: &control, owner, plugins: &plugins };
-    StagedPackage::create(&how, package, &staging_digest(ctx), &ctx.plan().target, &stage_dir(ctx))
-        .map_err(|e| package_error(ctx, &e))
+    let options = UnpackOptions { disk: &*host.disk, control: &control, owner, plugins: &plugins };
+    StagedPackage::create(
+        &options,
+        package,
+        &staging_digest(ctx),
+        &ctx.plan().target,
+        &stage_dir(ctx),
+    )
+    .map_err(|e| package_error(ctx, &e))
 }
 
 pub(in crate::steps) fn space_requirement(
@@ -168,14 +189,14 @@ pub(in crate::steps) fn space_requirement(
 pub(in crate::steps) fn ensure_space(
     host: &HostSteps,
     ctx: &Context,
-    needs: &[SpaceRequirement],
+    requirements: &[SpaceRequirement],
 ) -> Result<(), StepError> {
     let floor = ctx.plan().policy.free_floor_bytes;
-    let short = find_shortages(&*host.disk, needs, floor)
+    let shortages = find_shortages(&*host.disk, requirements, floor)
         .map_err(|e| file_error(ctx, Code::DiskTooSmall, &e))?;
-    if short.is_empty() {
+    if shortages.is_empty() {
         return Ok(());
     }
-    let text: Vec<String> = short.iter().map(ToString::to_string).collect();
-    Err(StepError::new(Code::DiskTooSmall, text.join("; ")))
+    let descriptions: Vec<String> = shortages.iter().map(ToString::to_string).collect();
+    Err(StepError::new(Code::DiskTooSmall, descriptions.join("; ")))
 }

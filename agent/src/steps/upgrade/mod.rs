@@ -62,19 +62,20 @@ pub(super) struct UpgradeStep;
 impl HostStep for UpgradeStep {
     async fn precheck(host: &HostSteps, ctx: &Context) -> Result<Precheck, StepError> {
         wait_for_server_volume(ctx).await?;
-        let this = host.clone();
+        let steps = host.clone();
         ctx.run_blocking(move |ctx| {
             ensure_nothing_runs(ctx)?;
             // The package is unpacked again in `execute`.
-            if ctx.is_backup_suspect() && this.open_staged(ctx)?.is_none() {
+            if ctx.is_backup_suspect() && steps.open_staged(ctx)?.is_none() {
                 return Ok(Precheck::Ready);
             }
-            let staged = staged_for_upgrade(&this, ctx)?;
+
+            let staged = staged_for_upgrade(&steps, ctx)?;
             let is_done = match ctx.mode() {
-                UpgradeMode::Native => is_native_done(&this, ctx, &staged)?,
-                UpgradeMode::Script => is_script_done(&this, ctx, &staged)?,
+                UpgradeMode::Native => is_native_done(&steps, ctx, &staged)?,
+                UpgradeMode::Script => is_script_done(&steps, ctx, &staged)?,
             };
-            let is_done = is_done && changed_metadata(&this, ctx)?.is_empty();
+            let is_done = is_done && changed_metadata(&steps, ctx)?.is_empty();
             Ok(if is_done { Precheck::AlreadyDone } else { Precheck::Ready })
         })
         .await
@@ -82,7 +83,7 @@ impl HostStep for UpgradeStep {
 
     async fn execute(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
         ensure_nothing_runs(ctx)?;
-        let backed_up = back_up_again(host, ctx).await?;
+        let backup_summary = back_up_again(host, ctx).await?;
         if !is_interlocked(host, ctx)? {
             if installation_interlock(ctx).state() == InterlockState::Both {
                 return Err(installation_interlock(ctx).duplicate_executable_error());
@@ -92,46 +93,47 @@ impl HostStep for UpgradeStep {
         }
         ensure_staged_for_retry(host, ctx).await?;
 
-        let this = host.clone();
+        let steps = host.clone();
         ctx.run_blocking(move |ctx| {
-            let has_begun = has_operations(&this, ctx)? || has_script_started(ctx)?;
+            let has_begun = has_operations(&steps, ctx)? || has_script_started(ctx)?;
             if has_begun { Ok(()) } else { record_kept_files(ctx) }
         })
         .await?;
 
         let summary = match ctx.mode() {
             UpgradeMode::Native => {
-                let this = host.clone();
+                let steps = host.clone();
                 ctx.run_blocking(move |ctx| {
-                    let staged = staged_for_upgrade(&this, ctx)?;
-                    run_native(&this, ctx, &staged)
+                    let staged = staged_for_upgrade(&steps, ctx)?;
+                    run_native(&steps, ctx, &staged)
                 })
                 .await?
             }
             UpgradeMode::Script => run_script(host, ctx).await?,
         };
-        Ok(if backed_up.is_empty() {
+        Ok(if backup_summary.is_empty() {
             summary
         } else {
-            format!("{backed_up}; {}", summary.0).into()
+            format!("{backup_summary}; {}", summary.0).into()
         })
     }
 
     async fn verify(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
-        let this = host.clone();
+        let steps = host.clone();
         ctx.run_blocking(move |ctx| {
             ensure_nothing_runs(ctx)?;
-            let staged = staged_for_upgrade(&this, ctx)?;
-            let kept = match ctx.mode() {
-                UpgradeMode::Native => native_notes(&this, ctx)?.kept,
+            let staged = staged_for_upgrade(&steps, ctx)?;
+            let skipped_paths = match ctx.mode() {
+                UpgradeMode::Native => native_notes(&steps, ctx)?.kept,
                 UpgradeMode::Script => {
-                    sync_software(&this, ctx, &staged, Code::UpgradeFailed)?;
+                    sync_software(&steps, ctx, &staged, Code::UpgradeFailed)?;
                     Vec::new()
                 }
             };
-            match check_installed(&this, ctx, &staged, &kept)? {
+
+            match check_installed(&steps, ctx, &staged, &skipped_paths)? {
                 InstallCheck::Matches(summary) => {
-                    Ok(join_summaries([summary, describe_edits(&this, ctx)?]))
+                    Ok(join_summaries([summary, describe_edits(&steps, ctx)?]))
                 }
                 InstallCheck::Differs(why) => {
                     let message = format!("{why}{}", script::output_excerpt(ctx));
@@ -145,30 +147,32 @@ impl HostStep for UpgradeStep {
     async fn undo(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
         wait_for_server_volume(ctx).await?;
         ensure_staged_for_undo(host, ctx).await?;
-        let this = host.clone();
+
+        let steps = host.clone();
         ctx.run_blocking(move |ctx| {
-            if is_old_version_running(&this, ctx)? {
-                remove_empty_old_tree(&this, ctx)?;
+            if is_old_version_running(&steps, ctx)? {
+                remove_empty_old_tree(&steps, ctx)?;
                 return Ok("the old version runs again, and equals the backup".into());
             }
+
             ensure_nothing_runs(ctx)?;
             let summary = match ctx.mode() {
                 UpgradeMode::Native => {
-                    let count = undo_native(&this, ctx)?;
-                    remove_empty_old_tree(&this, ctx)?;
+                    let count = undo_native(&steps, ctx)?;
+                    remove_empty_old_tree(&steps, ctx)?;
                     format!("{count} operations taken back")
                 }
-                UpgradeMode::Script => undo_script(&this, ctx)?,
+                UpgradeMode::Script => undo_script(&steps, ctx)?,
             };
-            verify_rollback(&this, ctx).map_err(|error| with_start_hint(ctx, error))?;
-            Ok(format!("{done}; software and metadata equal the backup", done = summary).into())
+            verify_rollback(&steps, ctx).map_err(|error| with_start_hint(ctx, error))?;
+            Ok(format!("{summary}; software and metadata equal the backup").into())
         })
         .await
     }
 }
 
-/// Whether the old software cannot be started: the executable is held, or it is in neither place because a replacement
-/// was interrupted between moving the old one out and the new one in.
+/// Whether the old software cannot be started: the executable is held, or it is in neither place
+/// because a replacement was interrupted between moving the old one out and the new one in.
 fn is_interlocked(host: &HostSteps, ctx: &Context) -> Result<bool, StepError> {
     Ok(match installation_interlock(ctx).state() {
         InterlockState::On => true,
@@ -181,7 +185,8 @@ fn is_interlocked(host: &HostSteps, ctx: &Context) -> Result<bool, StepError> {
     })
 }
 
-/// The staged package, without outdated plugins and without what would land on the site's own or kept files.
+/// The staged package, without outdated plugins and without what would land on the site's own or
+/// kept files.
 fn staged_for_upgrade(host: &HostSteps, ctx: &Context) -> Result<StagedPackage, StepError> {
     let mut staged = require_staged(host, ctx)?;
     staged.skip_outdated_plugins(&ctx.installation().server_dir);
@@ -203,7 +208,7 @@ fn check_installed(
     host: &HostSteps,
     ctx: &Context,
     staged: &StagedPackage,
-    kept: &[String],
+    skipped_paths: &[String],
 ) -> Result<InstallCheck, StepError> {
     if let Some(why) = changed_kept_files(ctx)? {
         return Ok(InstallCheck::Differs(why));
@@ -213,7 +218,7 @@ fn check_installed(
     let interlock = installation_interlock(ctx);
     let executable =
         if interlock.state() == InterlockState::On { interlock.held } else { interlock.open };
-    let expected = expected_entries(&staged.entries, &installation.executable, kept);
+    let expected = expected_entries(&staged.entries, &installation.executable, skipped_paths);
     let (mut binary, mut others) = (Vec::new(), Vec::new());
     for (path, entry) in expected {
         if path.as_os_str() == installation.executable.as_str() {
@@ -222,6 +227,7 @@ fn check_installed(
             others.push(TreeEntry { path: encode_path(&path), ..entry });
         }
     }
+
     let control = cancellable_control(ctx);
     let options = CompareOptions {
         workers: downtime_workers(),
@@ -230,6 +236,7 @@ fn check_installed(
     let to_step_error = |e| file_error(ctx, Code::UpgradeFailed, &e);
     let others_result = options.run(&installation.server_dir, &others).map_err(to_step_error)?;
     let binary_result = options.run(&executable, &binary).map_err(to_step_error)?;
+
     let mut differences: Vec<String> = others_result
         .differences
         .iter()
@@ -240,58 +247,67 @@ fn check_installed(
     if mode & 0o100 == 0 {
         differences.push(format!("{} is not executable", display_path(&executable)));
     }
+
     if differences.is_empty() {
         let files = others_result.files + binary_result.files;
         return Ok(InstallCheck::Matches(format!("{files} files equal the package")));
     }
-    let more = differences.len().saturating_sub(LISTED_DIFFERENCES_MAX);
+    let unlisted = differences.len().saturating_sub(LISTED_DIFFERENCES_MAX);
     differences.truncate(LISTED_DIFFERENCES_MAX);
-    let more = if more > 0 { format!(" and {more} more") } else { String::new() };
-    Ok(InstallCheck::Differs(format!("not as in the package: {}{more}", differences.join("; "))))
+    let suffix = if unlisted > 0 { format!(" and {unlisted} more") } else { String::new() };
+    Ok(InstallCheck::Differs(format!("not as in the package: {}{suffix}", differences.join("; "))))
 }
 
-/// Whether somebody has started the old version, with all of its software in place. That it runs proves more than its
-/// metadata could, which it has changed since; the undo of `quiesce` then queries every node.
+/// Whether somebody has started the old version, with all of its software in place. That it runs
+/// proves more than its metadata could, which it has changed since; the undo of `quiesce` then
+/// queries every node.
 fn is_old_version_running(host: &HostSteps, ctx: &Context) -> Result<bool, StepError> {
-    let (running, interlock) = (installation_processes(ctx)?, installation_interlock(ctx));
-    if running.is_empty() || interlock.state() != InterlockState::Off {
+    let processes = installation_processes(ctx)?;
+    let interlock = installation_interlock(ctx);
+    if processes.is_empty() || interlock.state() != InterlockState::Off {
         return Ok(false);
     }
     if has_operations(host, ctx)? || has_retired_files(ctx)? {
         return Ok(false);
     }
+
     let executable = interlock.open.realpath().unwrap_or(interlock.open);
-    let is_old = |it: &InstallationProcess| {
-        !it.identity.executable_deleted && Path::new(&it.identity.executable) == executable
+    let is_old = |process: &InstallationProcess| {
+        !process.identity.executable_deleted
+            && Path::new(&process.identity.executable) == executable
     };
-    if !running.iter().all(is_old) {
+    if !processes.iter().all(is_old) {
         return Ok(false);
     }
+
     let Some(backup) = open_manifest(host, ctx)? else { return Ok(false) };
     Ok(compare_with_backup(host, ctx, &backup, &is_replaced, Code::UndoFailed).is_ok())
 }
 
-/// Adds recovery advice if somebody has put the executable back, and so may have run the old version.
+/// Adds recovery advice if somebody has put the executable back, and so may have run the old
+/// version.
 fn with_start_hint(ctx: &Context, mut error: StepError) -> StepError {
     if installation_interlock(ctx).state() == InterlockState::Off {
         error.message.push_str(
-                ". Its executable is in its place again: if the old version has run since, start every node of \
-                 this host with it, then retry. If one cannot start any more, end all of them and retry: then the \
-                 upgrade continues",
-            );
+            ". Its executable is in its place again: if the old version has run since, start \
+             every node of this host with it, then retry. If one cannot start any more, end all \
+             of them and retry: then the upgrade continues",
+        );
     }
     error
 }
 
-/// After an undo, verifies that the software matches the backup and that no metadata has changed (S12).
+/// After an undo, verifies that the software matches the backup and that no metadata has changed
+/// (S12).
 fn verify_rollback(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
     let Some(backup) = open_manifest(host, ctx)? else {
         let message = "there is no good backup of this sequence to compare with";
         return Err(StepError::new(Code::UndoFailed, message));
     };
     // The site's own script, which Grayfin ran, may have changed the old version's configuration.
-    let by_script = has_script_started(ctx)?;
-    let is_compared = |part: &BackupSource| is_replaced(part) || (by_script && part.id == "config");
+    let has_script_run = has_script_started(ctx)?;
+    let is_compared =
+        |part: &BackupSource| is_replaced(part) || (has_script_run && part.id == "config");
     compare_with_backup(host, ctx, &backup, &is_compared, Code::UndoFailed)?;
     if mutant_active("metadata-unchanged") {
         return Ok(());
@@ -299,43 +315,45 @@ fn verify_rollback(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
     compare_with_backup(host, ctx, &backup, &BackupSource::is_metadata, Code::UndoImpossible)
 }
 
-/// Whether Grayfin replaces anything in this part. Configuration and scripts belong to the site, which may change them,
-/// and write logs next to them, while the host is down.
+/// Whether Grayfin replaces anything in this part. Configuration and scripts belong to the site,
+/// which may change them, and write logs next to them, while the host is down.
 fn is_replaced(part: &BackupSource) -> bool {
     matches!(part.id.as_str(), "software" | "executable")
 }
 
-/// Ensures that the package is staged when an operator retries. If it is not intact, the files installed from it are
-/// rolled back, and it is unpacked again.
+/// Ensures that the package is staged when an operator retries. If it is not intact, the files
+/// installed from it are rolled back, and it is unpacked again.
 async fn ensure_staged_for_retry(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
     if !ctx.is_backup_suspect() {
         return Ok(());
     }
-    let this = host.clone();
+    let steps = host.clone();
     let is_intact = ctx.run_blocking(move |ctx| {
-        let is_intact = is_stage_intact(&this, ctx)?;
+        let is_intact = is_stage_intact(&steps, ctx)?;
         if !is_intact && ctx.mode() == UpgradeMode::Native {
-            undo_native(&this, ctx)?;
-            remove_empty_old_tree(&this, ctx)?;
+            undo_native(&steps, ctx)?;
+            remove_empty_old_tree(&steps, ctx)?;
         }
         Ok(is_intact)
     });
     if is_intact.await? { Ok(()) } else { unpack_again(host, ctx).await }
 }
 
-/// Only the package shows which files the site's script installed. A rollback needs that, so a missing package is
-/// unpacked again.
+/// Only the package shows which files the site's script installed. A rollback needs that, so a
+/// missing package is unpacked again.
 async fn ensure_staged_for_undo(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
-    let this = host.clone();
+    let steps = host.clone();
     let is_missing = ctx.run_blocking(move |ctx| {
         let is_needed = ctx.mode() == UpgradeMode::Script && has_script_started(ctx)?;
-        Ok(is_needed && installation_processes(ctx)?.is_empty() && this.open_staged(ctx)?.is_none())
+        Ok(is_needed
+            && installation_processes(ctx)?.is_empty()
+            && steps.open_staged(ctx)?.is_none())
     });
     if is_missing.await? { unpack_again(host, ctx).await } else { Ok(()) }
 }
 
-/// Whether all files of the package that are not installed yet are still staged and unmodified. In script mode the zip
-/// must exist too.
+/// Whether all files of the package that are not installed yet are still staged and unmodified. In
+/// script mode the zip must exist too.
 fn is_stage_intact(host: &HostSteps, ctx: &Context) -> Result<bool, StepError> {
     let Some(mut staged) = host.open_staged(ctx)? else { return Ok(false) };
     match ctx.mode() {
@@ -349,6 +367,7 @@ fn is_stage_intact(host: &HostSteps, ctx: &Context) -> Result<bool, StepError> {
             }
         }
     }
+
     match StagedPackage::verify(&staged, &*host.disk, &cancellable_control(ctx)) {
         Ok(_) => Ok(true),
         Err(Error::Invalid(_)) => Ok(false),
@@ -370,8 +389,8 @@ struct OperationsHeader {
     notes: DiffNotes,
 }
 
-/// The ledger's digest of the stored list, which is trusted only if it matches. An empty digest revokes earlier
-/// records.
+/// The ledger's digest of the stored list, which is trusted only if it matches. An empty digest
+/// revokes earlier records.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 struct OperationsRecord {
     digest: String,
@@ -397,6 +416,7 @@ fn is_native_done(
     {
         return Ok(false);
     }
+
     // Only the fsyncs are left to do.
     apply(&*host.disk, &paths, &list.operations, &mut |_| true)
         .map_err(|e| operation_error(ctx, &e, Code::UpgradeFailed))?;
@@ -415,11 +435,12 @@ fn run_native(
         None => record_operations(host, ctx, staged)?,
     };
     fail_point("step.upgrade.listed");
+
     let paths = upgrade_paths(ctx);
     let total = list.operations.len() as u64;
-    apply(disk, &paths, &list.operations, &mut |number| {
+    apply(disk, &paths, &list.operations, &mut |index| {
         fail_point("step.upgrade.operation");
-        ctx.report_progress(number as u64, total, "files");
+        ctx.report_progress(index as u64, total, "files");
         ctx.check_cancelled().is_ok()
     })
     .map_err(|e| operation_error(ctx, &e, Code::UpgradeFailed))?;
@@ -470,6 +491,7 @@ fn has_retired_files(ctx: &Context) -> Result<bool, StepError> {
     if !old_dir.is_directory() {
         return Ok(false);
     }
+
     let entries = crate::files::walk(&old_dir, &|_| false);
     let entries = entries.map_err(|e| file_error(ctx, Code::UndoFailed, &e))?;
     // The list may be complete, or a temporary file left by a crash while it was written.
@@ -485,15 +507,17 @@ fn load_operations(host: &HostSteps, ctx: &Context) -> Result<Option<OperationLi
     let records: Vec<OperationsRecord> = ctx.read_journal(Step::Upgrade, &JOURNAL)?;
     let Some(record) = records.last().filter(|it| !it.digest.is_empty()) else { return Ok(None) };
     let path = old_tree(ctx).join(OPERATIONS_FILE);
-    // Rolled back and removed, by an undo that failed later on, or by a host agent that exited before recording it. The
-    // comparison with the backup, or with the package, confirms this.
+    // Rolled back and removed, by an undo that failed later on, or by a host agent that exited
+    // before recording it. The comparison with the backup, or with the package, confirms this.
     if !path.entry_exists() && !has_retired_files(ctx)? {
         return Ok(None);
     }
+
     let unusable_error = |why: String| {
         let message = format!(
-            "the list of operations {} is not usable: {why}. Without it nobody knows what is replaced already: \
-                 `grayfin help GF0509`, at its end, says how to put the host in order by hand",
+            "the list of operations {} is not usable: {why}. Without it nobody knows what is \
+             replaced already: `grayfin help GF0509`, at its end, says how to put the host in \
+             order by hand",
             display_path(&path)
         );
         StepError::new(Code::UpgradeFailed, message)
@@ -516,25 +540,27 @@ fn record_operations(
     let disk = &*host.disk;
     let to_step_error = |e: &crate::files::Error| file_error(ctx, Code::UpgradeFailed, e);
     if !ctx.read_journal(Step::Upgrade, &JOURNAL)?.is_empty() {
-        // An earlier list was rolled back. Revoke its record, or a crash before the next one would leave a list that
-        // does not match the ledger.
+        // An earlier list was rolled back. Revoke its record, or a crash before the next one would
+        // leave a list that does not match the ledger.
         ctx.append_journal(&JOURNAL, &OperationsRecord::default())?;
     }
     remove_empty_old_tree(host, ctx)?;
-    let untouched = [captured_site_paths(ctx)?, kept_paths(ctx)?].concat();
-    let change = plan_operations(host, ctx, staged, &untouched)?;
+
+    let protected_paths = [captured_site_paths(ctx)?, kept_paths(ctx)?].concat();
+    let diff = plan_operations(host, ctx, staged, &protected_paths)?;
     let old_dir = old_tree(ctx);
     create_dir_durably(disk, &old_dir, 0o755).map_err(|e| to_step_error(&e))?;
     let header = OperationsHeader {
         token: ctx.token().0,
         sha256: staged.sha256.clone(),
-        notes: change.notes.clone(),
+        notes: diff.notes.clone(),
     };
-    let digest = write_manifest(disk, &old_dir.join(OPERATIONS_FILE), &header, &change.operations)
+    let digest = write_manifest(disk, &old_dir.join(OPERATIONS_FILE), &header, &diff.operations)
         .map_err(|e| to_step_error(&e))?;
-    let count = change.operations.len();
+
+    let count = diff.operations.len();
     ctx.append_journal(&JOURNAL, &OperationsRecord { digest, count })?;
-    Ok(OperationList { notes: change.notes, operations: change.operations })
+    Ok(OperationList { notes: diff.notes, operations: diff.operations })
 }
 
 fn operation_error(ctx: &Context, error: &OperationError, code: Code) -> StepError {

@@ -1,9 +1,10 @@
 //! Script mode: runs the site's own upgrade script, and works around its pitfalls.
 //!
-//! The vendor's script asks three questions, needs bash and a terminal type, reports success while nodes run, exits 0
-//! on several failures, deletes the package, and leaves a new executable without its executable bit. Sites change it,
-//! or write their own. So it gets a copy of the package, its answers and a `TERM`; it runs under a supervisor with a
-//! timeout; and whatever it prints, the result is verified on disk.
+//! The vendor's script asks three questions, needs bash and a terminal type, reports success while
+//! nodes run, exits 0 on several failures, deletes the package, and leaves a new executable without
+//! its executable bit. Sites change it, or write their own. So it gets a copy of the package, its
+//! answers and a `TERM`; it runs under a supervisor with a timeout; and whatever it prints, the
+//! result is verified on disk.
 
 use std::{
     collections::BTreeSet,
@@ -53,8 +54,8 @@ const JOURNAL: Key<ScriptRecord> = Key::new("script");
 /// Time reserved from the step's timeout for verification and cleanup after the script.
 const MARGIN: Duration = Duration::from_secs(20);
 
-/// How long processes that the script leaves running may take to exit. Some scripts start the nodes, which then flush
-/// their data.
+/// How long processes that the script leaves running may take to exit. Some scripts start the
+/// nodes, which then flush their data.
 const LEFTOVER_EXIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How many characters of the script's output an error quotes.
@@ -83,32 +84,35 @@ pub(super) fn is_script_done(
 }
 
 pub(super) async fn run_script(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
-    let this = host.clone();
-    let program = ctx.run_blocking(move |ctx| prepare_script(&this, ctx)).await?;
+    let steps = host.clone();
+    let program = ctx.run_blocking(move |ctx| prepare_script(&steps, ctx)).await?;
     let answers = format!("y\n2\n{}\n", ctx.plan().target);
-    // The policy's timeout applies to the script alone; the step's is longer, for the work around it.
+    // The policy's timeout applies to the script alone; the step's is longer, for the work around
+    // it.
     let policy_timeout = Duration::from_millis(ctx.plan().policy.upgrade_timeout_ms);
     let timeout =
         ctx.remaining().saturating_sub(MARGIN).min(policy_timeout).max(Duration::from_secs(1));
+
     let mut helper = host.helper(ctx);
     helper.patience = LEFTOVER_EXIT_TIMEOUT;
     let outcome = ctx.with_deadline(helper.run(&program, &answers, timeout)).await?;
     let outcome = outcome.map_err(|e| script_error(&e))?;
     fail_point("step.upgrade.script_ran");
+
     ensure_nothing_runs(ctx)?;
     let output = output_tail(&outcome.output);
     if !outcome.succeeded() {
-        let message =
-            format!("the upgrade script ended with {}: {said}", outcome.status, said = output);
+        let message = format!("the upgrade script ended with {}: {output}", outcome.status);
         return Err(StepError::new(Code::ScriptFailed, message));
     }
-    let this = host.clone();
+
+    let steps = host.clone();
     ctx.run_blocking(move |ctx| {
         // Best effort: only used for the error message of `verify`.
         drop(write_durably(&RealDisk, &script_log_file(ctx), output.as_bytes(), 0o600));
-        restore_package(&this, ctx).map_err(|e| file_error(ctx, Code::UpgradeFailed, &e))?;
-        adopt_executable(&this, ctx, &output)?;
-        restore_kept_files(&this, ctx)
+        restore_package(&steps, ctx).map_err(|e| file_error(ctx, Code::UpgradeFailed, &e))?;
+        adopt_executable(&steps, ctx, &output)?;
+        restore_kept_files(&steps, ctx)
     })
     .await?;
     Ok("the upgrade script ended well".into())
@@ -116,12 +120,12 @@ pub(super) async fn run_script(host: &HostSteps, ctx: &Context) -> Result<StepSu
 
 /// The script overwrites the site's edits, so they are copied back from the backup.
 fn restore_kept_files(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
-    let kept = kept_paths(ctx)?;
-    if !kept.is_empty()
+    let kept_files = kept_paths(ctx)?;
+    if !kept_files.is_empty()
         && let Some(backup) = open_backup(host, ctx)?
     {
         // The script may have removed their directories too.
-        let is_kept = |path: &Path| kept.iter().any(|it| it.starts_with(path));
+        let is_kept = |path: &Path| kept_files.iter().any(|it| it.starts_with(path));
         restore_software(host, ctx, &backup, &is_kept)
             .map_err(|e| file_error(ctx, Code::UpgradeFailed, &e))?;
     }
@@ -139,12 +143,14 @@ fn prepare_script(host: &HostSteps, ctx: &Context) -> Result<Program, StepError>
     let installation = ctx.installation();
     let dir = script_dir(ctx);
     let to_step_error = |e: FilesError| file_error(ctx, Code::UpgradeFailed, &e);
+
     // With leftovers, the script's unzip would show a prompt that nobody sees.
     remove_tree(disk, &script_unpack_dir(ctx)).map_err(to_step_error)?;
     // An interrupted earlier run may already have copied its executable, or more.
     restore_executable(host, ctx).map_err(to_step_error)?;
     let script = installation.upgrade_script.to_string_lossy().into_owned();
     let owner = script_account(ctx, &["bash".to_owned(), script])?;
+
     restore_package(host, ctx).map_err(to_step_error)?;
     let package = packages::find(&installation.package_dir, &ctx.plan().target)
         .map_err(|e| StepError::new(e.code(), error_chain(&e)))?;
@@ -154,8 +160,10 @@ fn prepare_script(host: &HostSteps, ctx: &Context) -> Result<Program, StepError>
     if !has_script_started(ctx)? {
         ctx.append_journal(&JOURNAL, &ScriptRecord { package_was_there: target_exists })?;
     }
+
     if target_exists && is_same_file(&package.path, &target) {
-        // Some sites store their packages next to the script, which deletes the package that it unpacks.
+        // Some sites store their packages next to the script, which deletes the package that it
+        // unpacks.
         source = saved_package_path(ctx);
         rename_durably(disk, &target, &source).map_err(to_step_error)?;
     } else if target_exists {
@@ -164,17 +172,20 @@ fn prepare_script(host: &HostSteps, ctx: &Context) -> Result<Program, StepError>
             .map_err(FilesError::with_context("remove", &target))
             .map_err(to_step_error)?;
     }
+
     let attributes =
         Attributes { mode: 0o644, uid: owner.uid, gid: owner.gid, ..Attributes::default() };
     write_script_package(host, ctx, &source, &target, &attributes)?;
+
     let script = installation.upgrade_script.file_name().unwrap_or_default();
     let command = ["bash".to_owned(), script.to_string_lossy().into_owned()];
     let program = site_program(installation, owner, &command, &dir).with_env("LC_ALL", "C");
     Ok(Program { umask: Some(0o022), ..program })
 }
 
-/// Writes the zip that the script unpacks. It is a plain copy where possible, since a site's script may compare its
-/// checksum. Otherwise it is repacked: the script knows only the vendor's layout, and installs everything in it.
+/// Writes the zip that the script unpacks. It is a plain copy where possible, since a site's script
+/// may compare its checksum. Otherwise it is repacked: the script knows only the vendor's layout,
+/// and installs everything in it.
 fn write_script_package(
     host: &HostSteps,
     ctx: &Context,
@@ -182,17 +193,20 @@ fn write_script_package(
     target: &Path,
     attributes: &Attributes,
 ) -> Result<(), StepError> {
-    let (disk, control) = (&*host.disk, cancellable_control(ctx));
+    let disk = &*host.disk;
+    let control = cancellable_control(ctx);
     let to_step_error = |e: FilesError| file_error(ctx, Code::UpgradeFailed, &e);
     let mut staged = require_staged(host, ctx)?;
     let mut skipped = staged.skip_outdated_plugins(&ctx.installation().server_dir);
     skipped.extend(staged.skip(&captured_site_paths(ctx)?));
+
     // A package that can no longer be opened is copied, so that the checksum reports what is wrong.
     if !skipped.is_empty()
         || packages::has_vendor_layout(disk, source).is_ok_and(|is_vendor_layout| !is_vendor_layout)
     {
         return staged.repack(disk, &control, target, attributes).map_err(to_step_error);
     }
+
     let digest =
         Copier::new(disk, &control).copy_file(source, target, attributes).map_err(to_step_error)?;
     if !digest.eq_ignore_ascii_case(&ctx.plan().package.sha256) {
@@ -202,15 +216,14 @@ fn write_script_package(
     Ok(())
 }
 
-/// The script has put the new executable in the old one's place. Moves the new one into the interlock, and the old one
-/// into the old tree.
+/// The script has put the new executable in the old one's place. Moves the new one into the
+/// interlock, and the old one into the old tree.
 fn adopt_executable(host: &HostSteps, ctx: &Context, output: &str) -> Result<(), StepError> {
     let interlock = installation_interlock(ctx);
     if interlock.state() != InterlockState::Both {
         let message = format!(
-            "the upgrade script ended, but there is no new {}; it said: {said}",
-            display_path(&interlock.open),
-            said = output
+            "the upgrade script ended, but there is no new {}; it said: {output}",
+            display_path(&interlock.open)
         );
         return Err(StepError::new(Code::ScriptFailed, message));
     }
@@ -218,8 +231,8 @@ fn adopt_executable(host: &HostSteps, ctx: &Context, output: &str) -> Result<(),
         .map_err(|e| file_error(ctx, Code::UpgradeFailed, &e))
 }
 
-/// First moves the new executable away from where it could be started. It gets its executable bit only behind the
-/// interlock.
+/// First moves the new executable away from where it could be started. It gets its executable bit
+/// only behind the interlock.
 fn swap_executables(
     host: &HostSteps,
     interlock: &Interlock,
@@ -229,6 +242,7 @@ fn swap_executables(
     let lstat = |path: &Path| path.lstat().map_err(FilesError::with_context("inspect", path));
     let attributes = Attributes::read(&interlock.held, &lstat(&interlock.held)?)
         .map_err(FilesError::with_context("read the attributes of", &interlock.held))?;
+
     let incoming = incoming_path(interlock);
     rename_durably(disk, &interlock.open, &incoming)?;
     // `cp` gives a new file the zip's mode, which has no executable bit.
@@ -236,12 +250,14 @@ fn swap_executables(
     let attributes = Attributes { mode: attributes.mode | 0o111, mtime_ns, ..attributes };
     disk.set_attributes(&incoming, &attributes, OwnerPolicy::WhereAllowed)
         .map_err(FilesError::with_context("set owner and mode of", &incoming))?;
+
     create_dir_durably(disk, old_dir, 0o755)?;
     rename_durably(disk, &interlock.held, &old_dir.join(BINARY))?;
     rename_durably(disk, &incoming, &interlock.held)
 }
 
-/// Fsyncs what the script wrote and removed, including the changes of an interrupted earlier run. Nothing else does.
+/// Fsyncs what the script wrote and removed, including the changes of an interrupted earlier run.
+/// Nothing else does.
 pub(super) fn sync_software(
     host: &HostSteps,
     ctx: &Context,
@@ -255,6 +271,7 @@ pub(super) fn sync_software(
             software_entries(&backup).filter(|e| matches!(e.kind, FileKind::File { .. }));
         names.extend(old_files.filter_map(|entry| entry.relative_path()));
     }
+
     let server_dir = &ctx.installation().server_dir;
     let mut files: Vec<PathBuf> = names.iter().map(|name| server_dir.join(name)).collect();
     files.extend([installation_interlock(ctx).held, old_tree(ctx).join(BINARY)]);
@@ -262,6 +279,7 @@ pub(super) fn sync_software(
         files.iter().flat_map(|path| path.ancestors().skip(1)).map(Path::to_path_buf).collect();
     // The copy of the package was removed from here.
     dirs.insert(script_dir(ctx));
+
     // The old tree may have been removed too, which its parent directory records.
     let old_dir = old_tree(ctx);
     let is_ours = |dir: &Path| {
@@ -282,6 +300,7 @@ pub(super) fn undo_script(host: &HostSteps, ctx: &Context) -> Result<String, Ste
         let message = "there is no good backup of this sequence to restore the software from";
         return Err(StepError::new(Code::UndoFailed, message));
     };
+
     let staged = staged_for_upgrade(host, ctx)?;
     let restore = || -> Result<_, FilesError> {
         restore_executable(host, ctx)?;
@@ -296,6 +315,7 @@ pub(super) fn undo_script(host: &HostSteps, ctx: &Context) -> Result<String, Ste
         Ok((restored, removed))
     };
     let (restored, removed) = restore().map_err(|e| file_error(ctx, Code::UndoFailed, &e))?;
+
     remove_empty_old_tree(host, ctx)?;
     sync_software(host, ctx, &staged, Code::UndoFailed)?;
     Ok(format!("{restored} files restored from the backup, {removed} removed"))
@@ -308,8 +328,8 @@ fn saved_package_path(ctx: &Context) -> PathBuf {
 
 /// Moves the original package back, whatever became of the copy.
 fn restore_package(host: &HostSteps, ctx: &Context) -> Result<(), FilesError> {
-    let (saved, original) =
-        (saved_package_path(ctx), script_dir(ctx).join(&ctx.plan().package.file));
+    let saved = saved_package_path(ctx);
+    let original = script_dir(ctx).join(&ctx.plan().package.file);
     if saved.lstat().is_err() {
         return Ok(());
     }
@@ -345,23 +365,27 @@ fn restore_software(
     let control = cancellable_control(ctx);
     let copier = Copier { owners: OwnerPolicy::Exact, ..Copier::new(&*host.disk, &control) };
     let mut restored = 0;
-    for (number, copied) in backup.present_parts().filter(|(_, p)| p.part.id == "software") {
-        let root = copied.part.path();
-        let source = backup.copy_path(copied);
-        let mut entries = backup.entries(number);
+    for (index, copy) in backup.present_parts().filter(|(_, p)| p.part.id == "software") {
+        let root = copy.part.path();
+        let source = backup.copy_path(copy);
+        let mut entries = backup.entries(index);
         entries.retain(|entry| entry.relative_path().is_none_or(|path| is_selected(&path)));
-        let compared = CompareOptions::new(&*host.disk, &control).run(&root, &entries)?;
+        let comparison = CompareOptions::new(&*host.disk, &control).run(&root, &entries)?;
         let differing: BTreeSet<PathBuf> =
-            compared.differences.into_iter().map(|d| d.path).collect();
+            comparison.differences.into_iter().map(|d| d.path).collect();
+
         let mut recreated_dirs: Vec<PathBuf> = Vec::new();
         for entry in &entries {
             let Some(relative) = entry.relative_path() else { continue };
             let target = root.join(&relative);
             // If a link had replaced a directory, the comparison followed the link.
-            let is_gone = recreated_dirs.iter().any(|dir| target.starts_with(dir));
-            if relative.as_os_str().is_empty() || !is_gone && !differing.contains(&target) {
+            let is_in_recreated_dir = recreated_dirs.iter().any(|dir| target.starts_with(dir));
+            if relative.as_os_str().is_empty()
+                || !is_in_recreated_dir && !differing.contains(&target)
+            {
                 continue;
             }
+
             let is_dir = target.lstat().is_ok_and(|metadata| metadata.is_dir());
             if entry.kind == FileKind::Folder && !is_dir {
                 recreated_dirs.push(target.clone());
@@ -369,6 +393,7 @@ fn restore_software(
             restore_entry(host, &copier, &source.join(&relative), &target, entry)?;
             restored += 1;
         }
+
         for entry in entries.iter().rev().filter(|e| e.kind == FileKind::Folder) {
             let Some(relative) = entry.relative_path() else { continue };
             let path = join_relative(&root, &relative);
@@ -412,12 +437,12 @@ fn restore_entry(
             copier.copy_file(source, &temp_file, &entry.attributes)?;
             host.disk.rename_over(&temp_file, target).map_err(io_error("put back", target))
         }
-        FileKind::Link { target: points_to } => {
+        FileKind::Link { target: link_target } => {
             remove_tree(&*host.disk, target)?;
-            let points_to = decode_path(points_to).unwrap_or_default();
+            let link_target = decode_path(link_target).unwrap_or_default();
             host.disk
                 .create_with_attributes(
-                    NewEntry::Link(&points_to),
+                    NewEntry::Link(&link_target),
                     target,
                     &entry.attributes,
                     OwnerPolicy::Exact,
@@ -437,6 +462,7 @@ fn remove_new_files(
 ) -> Result<usize, FilesError> {
     let old_paths: BTreeSet<String> = software_entries(backup).map(|entry| entry.path).collect();
     let server_dir = &ctx.installation().server_dir;
+
     let mut removed = 0;
     let mut dirs = BTreeSet::new();
     for (path, _) in expected_entries(&staged.entries, BINARY, &[]) {
@@ -454,11 +480,12 @@ fn remove_new_files(
         }
         dirs.extend(path.ancestors().skip(1).map(Path::to_path_buf));
     }
+
     let dir_entries = staged.entries.iter().filter(|e| e.kind == FileKind::Folder);
     dirs.extend(dir_entries.filter_map(|e| {
         e.relative_path()?.strip_prefix(packages::TOP).ok().map(Path::to_path_buf)
     }));
-    for dir in dirs.iter().rev().filter(|f| !f.as_os_str().is_empty()) {
+    for dir in dirs.iter().rev().filter(|dir| !dir.as_os_str().is_empty()) {
         let is_work_dir = dir.starts_with("clusterDemo");
         if !is_work_dir && !old_paths.contains(&encode_path(dir)) {
             // A non-empty directory stays, and the comparison with the backup reports it.
@@ -487,18 +514,18 @@ fn incoming_path(interlock: &Interlock) -> PathBuf {
 
 /// The entries of a backup's software part.
 fn software_entries(backup: &Backup) -> impl Iterator<Item = TreeEntry> {
-    let parts = backup.present_parts().filter(|(_, copied)| copied.part.id == "software");
-    parts.flat_map(|(number, _)| backup.entries(number))
+    let parts = backup.present_parts().filter(|(_, copy)| copy.part.id == "software");
+    parts.flat_map(|(index, _)| backup.entries(index))
 }
 
-/// Names the timeout setting if the script timed out: a site's own script may check and copy far more than the
-/// vendor's.
+/// Names the timeout setting if the script timed out: a site's own script may check and copy far
+/// more than the vendor's.
 fn script_error(error: &ProcessError) -> StepError {
     let mut step_error = process_error(error, "drive the upgrade script");
     if matches!(error, ProcessError::Timeout { .. }) {
         step_error.message.push_str(
-            ". If it only needs longer: end the rollout, set a larger `upgrade_timeout_ms` in `coordinator.toml`, \
-             restart the coordinators, and start it again",
+            ". If it only needs longer: end the rollout, set a larger `upgrade_timeout_ms` in \
+             `coordinator.toml`, restart the coordinators, and start it again",
         );
     }
     step_error
@@ -512,9 +539,7 @@ fn script_log_file(ctx: &Context) -> PathBuf {
 pub(super) fn output_excerpt(ctx: &Context) -> String {
     let output = read_owned_file(&script_log_file(ctx), OUTPUT_BYTES_MAX).ok().flatten();
     let output = output.map(|output| String::from_utf8_lossy(&output).into_owned());
-    output
-        .map(|output| format!("; the upgrade script said: {said}", said = output))
-        .unwrap_or_default()
+    output.map(|output| format!("; the upgrade script said: {output}")).unwrap_or_default()
 }
 
 /// The end of the script's output, on one line.

@@ -147,7 +147,7 @@ pub(crate) async fn serve(config: &Path) -> Result<(), serve::Error> {
     let world = config.parent().unwrap().join("world");
     let hands = Backends {
         executor: Arc::new(host::Host::open(&world)),
-        look: Arc::new(Looker { world: world.clone() }),
+        prober: Arc::new(Looker { world: world.clone() }),
         canary: |_: &Arc<Ledger>, _: mpsc::Sender<v1::CanaryReport>| Bird(host::Host::open(&world)),
     };
     serve::serve(Arc::new(settings), generation, hands).await

@@ -1,8 +1,9 @@
 //! In-place restore: puts parts of a backup back where they belong, while nothing can be started.
 //!
-//! Everything is first restored next to its destination, which is slow but disturbs nothing. Then the interlock is
-//! engaged, with a marker of what is to be done, and directories are only renamed. If the marker is found after a crash
-//! or a power loss, nothing is started: the restore has to be repeated.
+//! Everything is first restored next to its destination, which is slow but disturbs nothing. Then
+//! the interlock is engaged, with a marker of what is to be done, and directories are only renamed.
+//! If the marker is found after a crash or a power loss, nothing is started: the restore has to be
+//! repeated.
 
 use std::path::PathBuf;
 
@@ -35,46 +36,52 @@ pub struct RestoreContext<'a> {
     pub open: &'a dyn Fn(&BackupStore<'_>, &str) -> Result<Backup, Error>,
 }
 
-/// Restores parts of a backup (all but software, if none are named) where they belong; returns their
-/// paths. What was there is moved aside. Refused without an open lock, while the host agent works
-/// under it, and while a process of the installation runs.
+/// Restores parts of a backup (all but software, if none are named) where they belong; returns
+/// their paths. What was there is moved aside. Refused without an open lock, while the host agent
+/// works under it, and while a process of the installation runs.
 pub fn restore_in_place(
-    how: &RestoreContext<'_>,
+    ctx: &RestoreContext<'_>,
     name: &str,
     parts: &[String],
 ) -> Result<Vec<PathBuf>, StepError> {
-    let failed = |e: &Error| StepError::new(e.code(), error_chain(e));
-    let refused = |why: &str| failed(&Error::Refused { name: name.into(), why: why.into() });
-    if how.at_work {
-        return Err(refused(
+    let to_step_error = |e: &Error| StepError::new(e.code(), error_chain(e));
+    let refusal = |why: &str| to_step_error(&Error::Refused { name: name.into(), why: why.into() });
+    if ctx.at_work {
+        return Err(refusal(
             "the host agent works on this host: wait until its sequence has ended",
         ));
     }
-    let lock = Interlock::for_installation(how.installation);
-    let before = lock.interrupted_restore()?;
-    let store = BackupStore { disk: how.disk, folder: &how.installation.backup_dir };
-    let running = how.running_processes()?;
-    let allowed = RestorePreconditions { lock: how.lock, running: &running };
-    let all = allowed.check(name).and_then(|_| {
-        let backup = (how.open)(&store, name)?;
-        store.stage_restore(&backup, parts, allowed, how.control)
+
+    let interlock = Interlock::for_installation(ctx.installation);
+    let interrupted = interlock.interrupted_restore()?;
+    let store = BackupStore { disk: ctx.disk, folder: &ctx.installation.backup_dir };
+    let running = ctx.running_processes()?;
+    let preconditions = RestorePreconditions { lock: ctx.lock, running: &running };
+    let copies = preconditions.check(name).and_then(|_| {
+        let backup = (ctx.open)(&store, name)?;
+        store.stage_restore(&backup, parts, preconditions, ctx.control)
     });
-    let all = all.map_err(|e| failed(&e))?;
-    let note = RestoreMarker {
+    let copies = copies.map_err(|e| to_step_error(&e))?;
+
+    let marker = RestoreMarker {
         backup: name.to_owned(),
-        parts: all.iter().map(|one| one.id.clone()).collect(),
-        held_before: before
-            .as_ref()
-            .map_or_else(|| lock.state() != InterlockState::Off, |before| before.held_before),
+        parts: copies.iter().map(|copy| copy.id.clone()).collect(),
+        held_before: interrupted.as_ref().map_or_else(
+            || interlock.state() != InterlockState::Off,
+            |previous| previous.held_before,
+        ),
     };
-    if before.is_some_and(|before| before.parts.iter().any(|part| !note.parts.contains(part))) {
-        how.discard(&all)?;
+    if interrupted
+        .is_some_and(|previous| previous.parts.iter().any(|part| !marker.parts.contains(part)))
+    {
+        ctx.discard(&copies)?;
         // Its error names the parts and the command.
-        return lock.ensure_no_partial_restore().map(|()| Vec::new());
+        return interlock.ensure_no_partial_restore().map(|()| Vec::new());
     }
+
     fail_point("restore.beside");
-    how.swap_in(&store, &lock, &note, &all)?;
-    Ok(all.into_iter().map(|one| one.path).collect())
+    ctx.swap_in(&store, &interlock, &marker, &copies)?;
+    Ok(copies.into_iter().map(|copy| copy.path).collect())
 }
 
 impl std::fmt::Debug for RestoreContext<'_> {
@@ -87,36 +94,41 @@ impl RestoreContext<'_> {
     fn swap_in(
         &self,
         store: &BackupStore<'_>,
-        lock: &Interlock,
-        note: &RestoreMarker,
-        all: &[RestoredCopy],
+        interlock: &Interlock,
+        marker: &RestoreMarker,
+        copies: &[RestoredCopy],
     ) -> Result<(), StepError> {
-        let again = lock.interrupted_restore()?.is_some();
-        lock.begin_restore(self.disk, note)?;
+        let is_retry = interlock.interrupted_restore()?.is_some();
+        interlock.begin_restore(self.disk, marker)?;
         fail_point("restore.locked");
+
         // A process that started before the interlock is seen now; none can start after it.
         let running = self.running_processes()?;
         if !running.is_empty() {
-            if !again {
-                lock.end_restore(self.disk, note)?;
+            if !is_retry {
+                interlock.end_restore(self.disk, marker)?;
             }
-            self.discard(all)?;
+            self.discard(copies)?;
             let text = format!("{} run by now: end them", running.join(", "));
             return Err(StepError::new(Code::ProcessAppeared, text));
         }
-        store.swap_in(all).map_err(|e| StepError::new(Code::RestoreUnfinished, error_chain(&e)))?;
+
+        store
+            .swap_in(copies)
+            .map_err(|e| StepError::new(Code::RestoreUnfinished, error_chain(&e)))?;
         fail_point("restore.swapped");
-        lock.end_restore(self.disk, note)
+        interlock.end_restore(self.disk, marker)
     }
 
     fn running_processes(&self) -> Result<Vec<String>, StepError> {
-        let found = server_processes(&self.installation.server_dir, &self.installation.executable);
-        let found = found.map_err(|e| StepError::new(e.code(), error_chain(&e)))?;
-        Ok(found.iter().map(InstallationProcess::describe).collect())
+        let processes =
+            server_processes(&self.installation.server_dir, &self.installation.executable);
+        let processes = processes.map_err(|e| StepError::new(e.code(), error_chain(&e)))?;
+        Ok(processes.iter().map(InstallationProcess::describe).collect())
     }
 
-    fn discard(&self, all: &[RestoredCopy]) -> Result<(), StepError> {
-        let gone = all.iter().try_for_each(|one| one.discard(self.disk));
-        gone.map_err(|e| StepError::new(Code::RestoreRefused, error_chain(&e)))
+    fn discard(&self, copies: &[RestoredCopy]) -> Result<(), StepError> {
+        let result = copies.iter().try_for_each(|copy| copy.discard(self.disk));
+        result.map_err(|e| StepError::new(Code::RestoreRefused, error_chain(&e)))
     }
 }

@@ -1,5 +1,5 @@
-//! Replacing the software entry by entry, so that it can be completed or taken back after a crash at
-//! any point.
+//! Replacing the software entry by entry, so that it can be completed or taken back after a crash
+//! at any point.
 //!
 //! The whole list of operations is made and durable before the first one. Each moves one name
 //! within one file system, never over an existing name; so what is on disk says for each operation
@@ -11,13 +11,13 @@
 //! | retire a file | it is in the old tree | it is not, and in its place |
 //! | place a file | it left the staged package and is in its place | it is in the staged package, or nowhere |
 //!
-//! Somebody may have removed the staged package by the time an operator has the list taken back. That is no reason to
-//! keep a host down: a package can be unpacked again, the old software cannot.
+//! Somebody may have removed the staged package by the time an operator has the list taken back.
+//! That is no reason to keep a host down: a package can be unpacked again, the old software cannot.
 //!
-//! A name is used twice, by the file that goes and by the one that comes. So that even a file system
-//! that forgets changes in any order cannot lose one of them, all that goes is durable before
-//! anything comes, in both directions. An operation that is found done counts as just done: whoever did
-//! it may have ended before it was durable.
+//! A name is used twice, by the file that goes and by the one that comes. So that even a file
+//! system that forgets changes in any order cannot lose one of them, all that goes is durable
+//! before anything comes, in both directions. An operation that is found done counts as just done:
+//! whoever did it may have ended before it was durable.
 
 use std::{
     collections::BTreeSet,
@@ -35,7 +35,8 @@ use crate::files::{
 /// How many directories are fsynced concurrently.
 const SYNCED_AT_ONCE: usize = 16;
 
-/// One file operation. Paths are encoded and relative to the installation's directory, `from` to the staged package's.
+/// One file operation. Paths are encoded and relative to the installation's directory, `from` to
+/// the staged package's.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "do", rename_all = "snake_case")]
 pub(in crate::steps) enum Operation {
@@ -43,7 +44,8 @@ pub(in crate::steps) enum Operation {
     MakeFolder { path: String, attributes: Attributes },
     /// Moves a file of the old software into the old tree.
     Retire { path: String },
-    /// Moves a file of the new software into place, with the owner and mode of the file that it replaces.
+    /// Moves a file of the new software into place, with the owner and mode of the file that it
+    /// replaces.
     Place { path: String, from: String, attributes: Attributes },
 }
 
@@ -66,24 +68,25 @@ pub(in crate::steps) struct UpgradePaths {
 #[derive(Debug, Default)]
 struct DirtyDirs {
     /// Directories that gained an entry.
-    into: BTreeSet<PathBuf>,
+    destinations: BTreeSet<PathBuf>,
     /// Directories that lost an entry.
-    from: BTreeSet<PathBuf>,
+    sources: BTreeSet<PathBuf>,
 }
 
 impl DirtyDirs {
     fn record_move(&mut self, from: &Path, to: &Path) {
-        self.into.extend(to.parent().map(Path::to_path_buf));
-        self.from.extend(from.parent().map(Path::to_path_buf));
+        self.destinations.extend(to.parent().map(Path::to_path_buf));
+        self.sources.extend(from.parent().map(Path::to_path_buf));
     }
 
-    /// The fsync order: destinations before sources, or a power loss in between could leave a file in neither. An
-    /// installation's directory is both: old files left it for the old tree, and new ones came from the package.
+    /// The fsync order: destinations before sources, or a power loss in between could leave a file
+    /// in neither. An installation's directory is both: old files left it for the old tree, and
+    /// new ones came from the package.
     fn sync_order(&self) -> [Vec<&PathBuf>; 3] {
         [
-            self.into.difference(&self.from).collect(),
-            self.into.intersection(&self.from).collect(),
-            self.from.difference(&self.into).collect(),
+            self.destinations.difference(&self.sources).collect(),
+            self.destinations.intersection(&self.sources).collect(),
+            self.sources.difference(&self.destinations).collect(),
         ]
     }
 }
@@ -110,34 +113,34 @@ impl UpgradePaths {
     }
 
     fn parse_relative(text: &str) -> Result<PathBuf, OperationError> {
-        let bad = || OperationError::BadPath(text.to_owned());
-        let path = decode_path(text).ok_or_else(bad)?;
-        let plain = path.components().all(|c| matches!(c, std::path::Component::Normal(_)));
-        if plain && !path.as_os_str().is_empty() { Ok(path) } else { Err(bad()) }
+        let bad_path = || OperationError::BadPath(text.to_owned());
+        let path = decode_path(text).ok_or_else(bad_path)?;
+        let is_plain = path.components().all(|c| matches!(c, std::path::Component::Normal(_)));
+        if is_plain && !path.as_os_str().is_empty() { Ok(path) } else { Err(bad_path()) }
     }
 }
 
-/// Applies the operations, skipping those that are done. `each` is called before each one with its index, and returns
-/// whether to continue. Everything is durable after `Ok`.
+/// Applies the operations, skipping those that are done. `each` is called before each one with its
+/// index, and returns whether to continue. Everything is durable after `Ok`.
 pub(in crate::steps) fn apply(
     disk: &dyn Disk,
     paths: &UpgradePaths,
     operations: &[Operation],
     each: &mut dyn FnMut(usize) -> bool,
 ) -> Result<(), OperationError> {
-    let mut number = 0;
-    for placing in [false, true] {
-        let mut touched = DirtyDirs::default();
-        let wave = operations.iter().filter(|o| matches!(o, Operation::Place { .. }) == placing);
+    let mut index = 0;
+    for is_placing in [false, true] {
+        let mut dirty_dirs = DirtyDirs::default();
+        let wave = operations.iter().filter(|o| matches!(o, Operation::Place { .. }) == is_placing);
         for operation in wave {
-            if !each(number) {
-                sync_dirs(disk, &touched)?;
+            if !each(index) {
+                sync_dirs(disk, &dirty_dirs)?;
                 return Err(OperationError::Stopped);
             }
-            number += 1;
-            apply_one(disk, paths, operation, &mut touched)?;
+            index += 1;
+            apply_one(disk, paths, operation, &mut dirty_dirs)?;
         }
-        sync_dirs(disk, &touched)?;
+        sync_dirs(disk, &dirty_dirs)?;
     }
     Ok(())
 }
@@ -146,13 +149,14 @@ fn apply_one(
     disk: &dyn Disk,
     paths: &UpgradePaths,
     operation: &Operation,
-    touched: &mut DirtyDirs,
+    dirty_dirs: &mut DirtyDirs,
 ) -> Result<(), OperationError> {
     match operation {
         Operation::MakeFolder { path, attributes } => {
             let path = paths.server.join(UpgradePaths::parse_relative(path)?);
             if !path.is_directory() {
-                // Created together with its attributes: a rerun after a crash only checks that it exists.
+                // Created together with its attributes: a rerun after a crash only checks that it
+                // exists.
                 disk.create_with_attributes(
                     NewEntry::Folder,
                     &path,
@@ -161,128 +165,133 @@ fn apply_one(
                 )
                 .map_err(io_context("create", &path))?;
             }
-            touched.into.extend(path.parent().map(Path::to_path_buf));
+            dirty_dirs.destinations.extend(path.parent().map(Path::to_path_buf));
             Ok(())
         }
         Operation::Retire { path } => {
             let path = UpgradePaths::parse_relative(path)?;
-            let (here, there) = (paths.current_path(&path), paths.old.join(&path));
-            match (exists(&here)?, exists(&there)?) {
+            let installed = paths.current_path(&path);
+            let retired = paths.old.join(&path);
+            match (exists(&installed)?, exists(&retired)?) {
                 (_, true) => {
-                    create_parent_dirs(disk, &paths.old, &there, touched)?;
-                    touched.record_move(&here, &there);
+                    create_parent_dirs(disk, &paths.old, &retired, dirty_dirs)?;
+                    dirty_dirs.record_move(&installed, &retired);
                     Ok(())
                 }
                 (true, false) => {
-                    create_parent_dirs(disk, &paths.old, &there, touched)?;
-                    move_file(disk, &here, &there, touched)
+                    create_parent_dirs(disk, &paths.old, &retired, dirty_dirs)?;
+                    move_file(disk, &installed, &retired, dirty_dirs)
                 }
-                (false, false) => Err(missing_file_error(&here)),
+                (false, false) => Err(missing_file_error(&installed)),
             }
         }
         Operation::Place { path, from, attributes } => {
-            let here = paths.stage.join(UpgradePaths::parse_relative(from)?);
-            let there = paths.current_path(&UpgradePaths::parse_relative(path)?);
-            match (exists(&here)?, exists(&there)?) {
+            let staged = paths.stage.join(UpgradePaths::parse_relative(from)?);
+            let installed = paths.current_path(&UpgradePaths::parse_relative(path)?);
+            match (exists(&staged)?, exists(&installed)?) {
                 (false, true) => {
-                    touched.record_move(&here, &there);
+                    dirty_dirs.record_move(&staged, &installed);
                     Ok(())
                 }
                 (true, false) => {
-                    disk.set_attributes(&here, attributes, OwnerPolicy::WhereAllowed)
-                        .map_err(io_context("set owner and mode of", &here))?;
-                    move_file(disk, &here, &there, touched)
+                    disk.set_attributes(&staged, attributes, OwnerPolicy::WhereAllowed)
+                        .map_err(io_context("set owner and mode of", &staged))?;
+                    move_file(disk, &staged, &installed, dirty_dirs)
                 }
-                (true, true) => Err(occupied_path_error(&there)),
-                (false, false) => Err(missing_file_error(&here)),
+                (true, true) => Err(occupied_path_error(&installed)),
+                (false, false) => Err(missing_file_error(&staged)),
             }
         }
     }
 }
 
-/// Undoes the operations in reverse order, skipping those that never happened. Everything is durable after `Ok`.
+/// Undoes the operations in reverse order, skipping those that never happened. Everything is
+/// durable after `Ok`.
 pub(in crate::steps) fn roll_back(
     disk: &dyn Disk,
     paths: &UpgradePaths,
     operations: &[Operation],
 ) -> Result<(), OperationError> {
     let never_placed = unretired_paths(paths, operations)?;
-    for placing in [true, false] {
-        let mut touched = DirtyDirs::default();
+    for is_placing in [true, false] {
+        let mut dirty_dirs = DirtyDirs::default();
         for operation in operations.iter().rev() {
-            let is_wanted = match operation {
-                Operation::Place { path, .. } => placing && !never_placed.contains(path.as_str()),
-                Operation::MakeFolder { .. } | Operation::Retire { .. } => !placing,
+            let is_in_wave = match operation {
+                Operation::Place { path, .. } => {
+                    is_placing && !never_placed.contains(path.as_str())
+                }
+                Operation::MakeFolder { .. } | Operation::Retire { .. } => !is_placing,
             };
-            if is_wanted {
-                undo_one(disk, paths, operation, &mut touched)?;
+            if is_in_wave {
+                undo_one(disk, paths, operation, &mut dirty_dirs)?;
             }
         }
-        sync_dirs(disk, &touched)?;
+        sync_dirs(disk, &dirty_dirs)?;
     }
     Ok(())
 }
 
-/// The paths at which the old file still is, or is again. Without the staged package, which somebody may have removed,
-/// nothing else distinguishes it from the new one.
+/// The paths at which the old file still is, or is again. Without the staged package, which
+/// somebody may have removed, nothing else distinguishes it from the new one.
 fn unretired_paths<'a>(
     paths: &UpgradePaths,
     operations: &'a [Operation],
 ) -> Result<BTreeSet<&'a str>, OperationError> {
-    let mut found = BTreeSet::new();
+    let mut unretired = BTreeSet::new();
     for operation in operations {
         if let Operation::Retire { path } = operation
             && !exists(&paths.old.join(UpgradePaths::parse_relative(path)?))?
         {
-            found.insert(path.as_str());
+            unretired.insert(path.as_str());
         }
     }
-    Ok(found)
+    Ok(unretired)
 }
 
 fn undo_one(
     disk: &dyn Disk,
     paths: &UpgradePaths,
     operation: &Operation,
-    touched: &mut DirtyDirs,
+    dirty_dirs: &mut DirtyDirs,
 ) -> Result<(), OperationError> {
     match operation {
         Operation::Place { path, from, .. } => {
-            let there = paths.stage.join(UpgradePaths::parse_relative(from)?);
-            let here = paths.current_path(&UpgradePaths::parse_relative(path)?);
-            match (exists(&here)?, exists(&there)?) {
+            let staged = paths.stage.join(UpgradePaths::parse_relative(from)?);
+            let installed = paths.current_path(&UpgradePaths::parse_relative(path)?);
+            match (exists(&installed)?, exists(&staged)?) {
                 (_, true) | (false, false) => {
-                    touched.record_move(&here, &there);
+                    dirty_dirs.record_move(&installed, &staged);
                     Ok(())
                 }
                 (true, false) => {
-                    if !there.parent().is_some_and(Path::is_dir) {
+                    if !staged.parent().is_some_and(Path::is_dir) {
                         if !paths.stage.is_directory() {
                             let root = &paths.stage;
                             disk.create_dir(root, 0o755).map_err(io_context("create", root))?;
                         }
-                        create_parent_dirs(disk, &paths.stage, &there, touched)?;
+                        create_parent_dirs(disk, &paths.stage, &staged, dirty_dirs)?;
                     }
-                    move_file(disk, &here, &there, touched)
+                    move_file(disk, &installed, &staged, dirty_dirs)
                 }
             }
         }
         Operation::Retire { path } => {
             let path = UpgradePaths::parse_relative(path)?;
-            let (there, here) = (paths.current_path(&path), paths.old.join(&path));
-            match (exists(&here)?, exists(&there)?) {
+            let installed = paths.current_path(&path);
+            let retired = paths.old.join(&path);
+            match (exists(&retired)?, exists(&installed)?) {
                 (false, true) => {
-                    touched.record_move(&here, &there);
+                    dirty_dirs.record_move(&retired, &installed);
                     Ok(())
                 }
-                (true, false) => move_file(disk, &here, &there, touched),
-                (true, true) => Err(occupied_path_error(&there)),
-                (false, false) => Err(missing_file_error(&here)),
+                (true, false) => move_file(disk, &retired, &installed, dirty_dirs),
+                (true, true) => Err(occupied_path_error(&installed)),
+                (false, false) => Err(missing_file_error(&retired)),
             }
         }
         Operation::MakeFolder { path, .. } => {
             let path = paths.server.join(UpgradePaths::parse_relative(path)?);
-            touched.into.extend(path.parent().map(Path::to_path_buf));
+            dirty_dirs.destinations.extend(path.parent().map(Path::to_path_buf));
             match disk.remove_dir(&path) {
                 Ok(()) => Ok(()),
                 // The directory is not empty, or was never created.
@@ -298,7 +307,8 @@ pub(in crate::steps) fn placed_files(
     paths: &UpgradePaths,
     operations: &[Operation],
 ) -> Result<BTreeSet<String>, OperationError> {
-    let (mut placed, never_placed) = (BTreeSet::new(), unretired_paths(paths, operations)?);
+    let mut placed = BTreeSet::new();
+    let never_placed = unretired_paths(paths, operations)?;
     for operation in operations {
         if let Operation::Place { path, from, .. } = operation
             && !never_placed.contains(path.as_str())
@@ -320,7 +330,7 @@ pub(in crate::steps) fn is_fully_applied(
     operations: &[Operation],
 ) -> Result<bool, OperationError> {
     for operation in operations {
-        let done = match operation {
+        let is_applied = match operation {
             Operation::MakeFolder { path, .. } => {
                 paths.server.join(UpgradePaths::parse_relative(path)?).is_directory()
             }
@@ -329,7 +339,7 @@ pub(in crate::steps) fn is_fully_applied(
             }
             Operation::Place { path, from, .. } => is_placed(paths, path, from)?,
         };
-        if !done {
+        if !is_applied {
             return Ok(false);
         }
     }
@@ -344,10 +354,10 @@ fn move_file(
     disk: &dyn Disk,
     from: &Path,
     to: &Path,
-    touched: &mut DirtyDirs,
+    dirty_dirs: &mut DirtyDirs,
 ) -> Result<(), OperationError> {
     disk.rename(from, to).map_err(io_context("move", from))?;
-    touched.record_move(from, to);
+    dirty_dirs.record_move(from, to);
     Ok(())
 }
 
@@ -356,7 +366,7 @@ fn create_parent_dirs(
     disk: &dyn Disk,
     root: &Path,
     path: &Path,
-    touched: &mut DirtyDirs,
+    dirty_dirs: &mut DirtyDirs,
 ) -> Result<(), OperationError> {
     let mut folders: Vec<&Path> =
         path.ancestors().skip(1).take_while(|folder| *folder != root).collect();
@@ -365,14 +375,15 @@ fn create_parent_dirs(
         if !folder.is_directory() {
             disk.create_dir(folder, 0o755).map_err(io_context("create", folder))?;
         }
-        touched.into.extend(folder.parent().map(Path::to_path_buf));
+        dirty_dirs.destinations.extend(folder.parent().map(Path::to_path_buf));
     }
     Ok(())
 }
 
-/// Fsyncs the directories, several at a time, so that the file system's journal commits them together.
-fn sync_dirs(disk: &dyn Disk, touched: &DirtyDirs) -> Result<(), OperationError> {
-    for folders in touched.sync_order() {
+/// Fsyncs the directories, several at a time, so that the file system's journal commits them
+/// together.
+fn sync_dirs(disk: &dyn Disk, dirty_dirs: &DirtyDirs) -> Result<(), OperationError> {
+    for folders in dirty_dirs.sync_order() {
         let folders: Vec<&PathBuf> =
             folders.into_iter().filter(|folder| folder.is_directory()).collect();
         parallel_for_each(&folders, SYNCED_AT_ONCE, |_, folder| {

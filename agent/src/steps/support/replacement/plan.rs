@@ -21,8 +21,8 @@ use crate::{
     steps::support::replacement::operations::{Operation, UpgradePaths, retire_operation},
 };
 
-/// Directories to which sites add their own files. Links and mounts there are kept and reported. So are files that a
-/// new package no longer ships, since a node may load them at startup.
+/// Directories to which sites add their own files. Links and mounts there are kept and reported. So
+/// are files that a new package no longer ships, since a node may load them at startup.
 const SITES_OWN: [&str; 4] = ["plugins", "modules", "dict", "tzdb"];
 
 /// Names listed in a report; the rest is counted.
@@ -44,8 +44,8 @@ pub(in crate::steps) struct DiffNotes {
     pub(in crate::steps) kept: Vec<String>,
     /// Files that only the old package had.
     pub(super) retired: Vec<String>,
-    /// Other files, and entire directories, that the new package lacks: the site's own, plugins that it may use, or
-    /// files of the old package if that is unavailable.
+    /// Other files, and entire directories, that the new package lacks: the site's own, plugins
+    /// that it may use, or files of the old package if that is unavailable.
     pub(super) unknown: Vec<String>,
     /// The old package was available for comparison.
     pub(super) old_known: bool,
@@ -55,18 +55,23 @@ impl DiffNotes {
     /// A human-readable line.
     pub(in crate::steps) fn summary(&self) -> String {
         let mut text = format!("{} files unchanged", self.unchanged);
-        for (what, list) in [
+        for (label, files) in [
             ("kept because a link or mount is in their place", &self.kept),
             ("retired because only the old package has them", &self.retired),
             ("left alone although the new package does not have them", &self.unknown),
         ] {
-            if list.is_empty() {
+            if files.is_empty() {
                 continue;
             }
-            let shown: Vec<&str> = list.iter().take(SHOWN_MAX).map(String::as_str).collect();
-            let more = if list.len() > SHOWN_MAX { ", …" } else { "" };
-            text.push_str(&format!("; {} {what} ({}{more})", list.len(), shown.join(", ")));
+            let examples: Vec<&str> = files.iter().take(SHOWN_MAX).map(String::as_str).collect();
+            let ellipsis = if files.len() > SHOWN_MAX { ", …" } else { "" };
+            text.push_str(&format!(
+                "; {} {label} ({}{ellipsis})",
+                files.len(),
+                examples.join(", ")
+            ));
         }
+
         if !self.old_known {
             text.push_str("; the old package is not there, so nothing was retired for its sake");
         }
@@ -89,9 +94,9 @@ pub(in crate::steps) enum DiffError {
     },
 }
 
-/// Digests of the installed files, read during the dry run before the nodes stopped. An unmodified file is not hashed
-/// again for the operation list. Nothing is proven by this: afterwards every file is read and compared with the
-/// package.
+/// Digests of the installed files, read during the dry run before the nodes stopped. An unmodified
+/// file is not hashed again for the operation list. Nothing is proven by this: afterwards every
+/// file is read and compared with the package.
 #[derive(Debug, Default)]
 pub(in crate::steps) struct DigestCache(Mutex<BTreeMap<PathBuf, (FileStamp, String)>>);
 
@@ -131,8 +136,9 @@ pub(in crate::steps) struct DiffInput<'a> {
 impl DiffInput<'_> {
     /// Computes the operation list. Changes nothing.
     pub(in crate::steps) fn diff(&self) -> Result<UpgradeDiff, DiffError> {
-        let mut change = UpgradeDiff::default();
-        change.notes.old_known = self.old_names.is_some();
+        let mut diff = UpgradeDiff::default();
+        diff.notes.old_known = self.old_names.is_some();
+
         let mut new_names = BTreeSet::new();
         for entry in self.entries {
             let Some(path) = self.installed_path(entry) else { continue };
@@ -140,20 +146,21 @@ impl DiffInput<'_> {
                 None => {}
                 Some(_) if is_site_owned(&path) => {
                     if entry.kind != FileKind::Folder {
-                        change.notes.kept.push(encode_path(&path));
+                        diff.notes.kept.push(encode_path(&path));
                     }
                     new_names.insert(path);
                     continue;
                 }
-                Some(what) => {
-                    return Err(DiffError::InTheWay { path: encode_path(&path), what });
+                Some(obstacle) => {
+                    return Err(DiffError::InTheWay { path: encode_path(&path), what: obstacle });
                 }
             }
-            self.plan_entry(&path, entry, &mut change)?;
+            self.plan_entry(&path, entry, &mut diff)?;
             new_names.insert(path);
         }
-        self.plan_leftovers(&new_names, &mut change)?;
-        Ok(change)
+
+        self.plan_leftovers(&new_names, &mut diff)?;
+        Ok(diff)
     }
 
     /// Where a package entry is installed; `None` if an upgrade never touches it.
@@ -173,49 +180,52 @@ impl DiffInput<'_> {
         &self,
         path: &Path,
         entry: &TreeEntry,
-        change: &mut UpgradeDiff,
+        diff: &mut UpgradeDiff,
     ) -> Result<(), DiffError> {
-        let here = self.current_path(path);
-        let there = metadata_if_exists(&here)?;
+        let installed = self.current_path(path);
+        let existing = metadata_if_exists(&installed)?;
         match &entry.kind {
             FileKind::Folder => {
-                if there.is_none() {
+                if existing.is_none() {
                     let attributes = entry.attributes.clone();
                     let path = encode_path(path);
-                    change.operations.push(Operation::MakeFolder { path, attributes });
+                    diff.operations.push(Operation::MakeFolder { path, attributes });
                 }
             }
             FileKind::File { size, sha256 } => {
                 let mut attributes = entry.attributes.clone();
-                if let Some(metadata) = &there {
-                    let same =
-                        metadata.len() == *size && self.has_digest(&here, metadata, sha256)?;
-                    let runs = *path != *self.paths.executable || metadata.mode() & 0o111 != 0;
-                    if same && runs {
-                        change.notes.unchanged += 1;
+                if let Some(metadata) = &existing {
+                    let is_same =
+                        metadata.len() == *size && self.has_digest(&installed, metadata, sha256)?;
+                    let has_usable_mode =
+                        *path != *self.paths.executable || metadata.mode() & 0o111 != 0;
+                    if is_same && has_usable_mode {
+                        diff.notes.unchanged += 1;
                         return Ok(());
                     }
-                    let old = Attributes::read(&here, metadata)
-                        .map_err(FilesError::with_context("read the attributes of", &here))?;
+
+                    let old = Attributes::read(&installed, metadata)
+                        .map_err(FilesError::with_context("read the attributes of", &installed))?;
                     attributes = Attributes { mtime_ns: attributes.mtime_ns, ..old };
-                    change.operations.push(retire_operation(path));
+                    diff.operations.push(retire_operation(path));
                 }
+
                 if *path == *self.paths.executable {
                     attributes.mode |= 0o111 & (attributes.mode >> 2 | 0o100);
                 }
-                change.operations.push(Operation::Place {
+                diff.operations.push(Operation::Place {
                     path: encode_path(path),
                     from: entry.path.clone(),
                     attributes,
                 });
             }
             FileKind::Link { target } => {
-                if here.link_target().is_ok_and(|found| encode_path(&found) == *target) {
-                    change.notes.unchanged += 1;
+                if installed.link_target().is_ok_and(|actual| encode_path(&actual) == *target) {
+                    diff.notes.unchanged += 1;
                     return Ok(());
                 }
-                change.operations.extend(there.map(|_| retire_operation(path)));
-                change.operations.push(Operation::Place {
+                diff.operations.extend(existing.map(|_| retire_operation(path)));
+                diff.operations.push(Operation::Place {
                     path: encode_path(path),
                     from: entry.path.clone(),
                     attributes: entry.attributes.clone(),
@@ -234,55 +244,61 @@ impl DiffInput<'_> {
         metadata: &Metadata,
         sha256: &String,
     ) -> Result<bool, FilesError> {
-        let quick = self.quick.get(sha256);
-        let expected = quick.unwrap_or(sha256);
+        let blake3 = self.quick.get(sha256);
+        let expected = blake3.unwrap_or(sha256);
         let stamp = FileStamp::from_metadata(metadata);
-        if let Some((_, known)) = self.hashed.lock().get(file).filter(|(then, _)| *then == stamp) {
-            return Ok(known == expected);
+        if let Some((_, cached)) =
+            self.hashed.lock().get(file).filter(|(cached_stamp, _)| *cached_stamp == stamp)
+        {
+            return Ok(cached == expected);
         }
-        let hash = if quick.is_some() { blake3_file } else { hash_file };
+
+        let hash = if blake3.is_some() { blake3_file } else { hash_file };
         let (digest, _) = hash(self.disk, file, self.control)?;
         let is_same = digest == *expected;
         self.hashed.lock().insert(file.to_owned(), (stamp, digest));
         Ok(is_same)
     }
 
-    /// Handles files that are not in the new package: those of the old one are retired, others are only listed. A
-    /// directory that neither package has is listed as one entry: a site may store data there, in millions of files.
+    /// Handles files that are not in the new package: those of the old one are retired, others are
+    /// only listed. A directory that neither package has is listed as one entry: a site may
+    /// store data there, in millions of files.
     fn plan_leftovers(
         &self,
-        new: &BTreeSet<PathBuf>,
-        change: &mut UpgradeDiff,
+        new_names: &BTreeSet<PathBuf>,
+        diff: &mut UpgradeDiff,
     ) -> Result<(), DiffError> {
-        let work = self.work_dir.strip_prefix(&self.paths.server).ok();
-        let names = new.iter().chain(self.old_names.into_iter().flatten());
-        let known: BTreeSet<&Path> = names.flat_map(|name| name.ancestors()).collect();
-        let skip = |path: &Path| {
+        let work_dir = self.work_dir.strip_prefix(&self.paths.server).ok();
+        let names = new_names.iter().chain(self.old_names.into_iter().flatten());
+        let package_paths: BTreeSet<&Path> = names.flat_map(|name| name.ancestors()).collect();
+        let is_skipped = |path: &Path| {
             NEVER.iter().any(|never| path == Path::new(never))
-                || work == Some(path)
-                || self.site_paths.iter().any(|own| own == path)
+                || work_dir == Some(path)
+                || self.site_paths.iter().any(|site_path| site_path == path)
                 || path.as_os_str().as_encoded_bytes().starts_with(OWN_PREFIX.as_bytes())
                 || *path == *self.paths.executable
-                || path.parent().is_some_and(|folder| !known.contains(folder))
+                || path.parent().is_some_and(|folder| !package_paths.contains(folder))
         };
+
         // It may be a link to another disk.
         let server = self
             .paths
             .server
             .realpath()
             .map_err(FilesError::with_context("inspect", &self.paths.server))?;
-        for found in crate::files::walk(&server, &skip)? {
-            let path = found.relative;
-            let is_own_folder = found.metadata.is_dir() && !known.contains(&*path);
-            if !(found.metadata.is_file() || is_own_folder) || new.contains(&path) {
+        for entry in crate::files::walk(&server, &is_skipped)? {
+            let path = entry.relative;
+            let is_site_dir = entry.metadata.is_dir() && !package_paths.contains(&*path);
+            if !(entry.metadata.is_file() || is_site_dir) || new_names.contains(&path) {
                 continue;
             }
-            let stays = is_site_owned(&path) || self.ancestor_obstacle(&path)?.is_some();
-            if !stays && self.old_names.is_some_and(|old| old.contains(&path)) {
-                change.notes.retired.push(encode_path(&path));
-                change.operations.push(retire_operation(&path));
+
+            let is_protected = is_site_owned(&path) || self.ancestor_obstacle(&path)?.is_some();
+            if !is_protected && self.old_names.is_some_and(|old| old.contains(&path)) {
+                diff.notes.retired.push(encode_path(&path));
+                diff.operations.push(retire_operation(&path));
             } else {
-                change.notes.unknown.push(encode_path(&path));
+                diff.notes.unknown.push(encode_path(&path));
             }
         }
         Ok(())
@@ -294,19 +310,21 @@ impl DiffInput<'_> {
         path: &Path,
         entry: &TreeEntry,
     ) -> Result<Option<&'static str>, DiffError> {
-        if let Some(what) = self.ancestor_obstacle(path)? {
-            return Ok(Some(what));
+        if let Some(obstacle) = self.ancestor_obstacle(path)? {
+            return Ok(Some(obstacle));
         }
         let Some(metadata) = metadata_if_exists(&self.current_path(path))? else { return Ok(None) };
+
         let is_dir = metadata.is_dir();
         let wants_dir = entry.kind == FileKind::Folder;
-        // A link that points inside the installation is assumed to come from an earlier package; any other belongs to
-        // the site.
+        // A link that points inside the installation is assumed to come from an earlier package;
+        // any other belongs to the site.
         let is_vendors_link = matches!(entry.kind, FileKind::Link { .. })
             && self
                 .current_path(path)
                 .link_target()
                 .is_ok_and(|target| is_contained_link(path, &target));
+
         Ok(match () {
             () if is_vendors_link => None,
             () if metadata.file_type().is_symlink() => Some("a link"),
@@ -320,8 +338,8 @@ impl DiffInput<'_> {
 
     /// Finds a link, file or mount among the ancestors of `path`.
     fn ancestor_obstacle(&self, path: &Path) -> Result<Option<&'static str>, DiffError> {
-        for above in path.ancestors().skip(1).filter(|p| !p.as_os_str().is_empty()) {
-            let Some(metadata) = metadata_if_exists(&self.paths.server.join(above))? else {
+        for ancestor in path.ancestors().skip(1).filter(|p| !p.as_os_str().is_empty()) {
+            let Some(metadata) = metadata_if_exists(&self.paths.server.join(ancestor))? else {
                 continue;
             };
             if metadata.file_type().is_symlink() {
@@ -330,7 +348,7 @@ impl DiffInput<'_> {
             if !metadata.is_dir() {
                 return Ok(Some("below a file"));
             }
-            if self.is_other_volume(above, &metadata)? {
+            if self.is_other_volume(ancestor, &metadata)? {
                 return Ok(Some("below a mount"));
             }
         }
@@ -360,7 +378,7 @@ impl DiffInput<'_> {
 }
 
 fn is_site_owned(path: &Path) -> bool {
-    SITES_OWN.iter().any(|own| path.starts_with(own))
+    SITES_OWN.iter().any(|dir| path.starts_with(dir))
 }
 
 fn metadata_if_exists(path: &Path) -> Result<Option<Metadata>, FilesError> {
@@ -378,12 +396,12 @@ fn metadata_if_exists(path: &Path) -> Result<Option<Metadata>, FilesError> {
     }
 }
 
-/// The package's files and links as they should be installed, for comparison by hash: the path relative to the
-/// installation, and the entry.
+/// The package's files and links as they should be installed, for comparison by hash: the path
+/// relative to the installation, and the entry.
 pub(in crate::steps) fn expected_entries(
     entries: &[TreeEntry],
     executable: &str,
-    kept: &[String],
+    skipped_paths: &[String],
 ) -> Vec<(PathBuf, TreeEntry)> {
     entries
         .iter()
@@ -391,8 +409,8 @@ pub(in crate::steps) fn expected_entries(
         .filter_map(|entry| {
             let relative = entry.relative_path()?;
             let path = relative.strip_prefix(TOP).ok()?.to_path_buf();
-            let never = NEVER.iter().any(|never| path.starts_with(never));
-            if never || kept.contains(&encode_path(&path)) {
+            let is_excluded = NEVER.iter().any(|is_excluded| path.starts_with(is_excluded));
+            if is_excluded || skipped_paths.contains(&encode_path(&path)) {
                 return None;
             }
             let path = if path == Path::new(BINARY) { PathBuf::from(executable) } else { path };

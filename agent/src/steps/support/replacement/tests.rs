@@ -237,7 +237,8 @@ fn exactly_the_software_is_replaced() {
     }
 }
 
-/// Packages differ in the plugins that they bring. A node whose jobs use one that is gone does not start.
+/// Packages differ in the plugins that they bring. A node whose jobs use one that is gone does not
+/// start.
 #[test]
 fn a_plugin_that_the_new_package_does_not_bring_any_more_stays() {
     let fixture = Scene::new();

@@ -1,8 +1,9 @@
-//! Starts a controller or a DolphinDB agent and waits until it responds: retries, backoff and progress reports.
+//! Starts a controller or a DolphinDB agent and waits until it responds: retries, backoff and
+//! progress reports.
 //!
-//! The cause of a failed start may be transient: a port becomes free, a volume is mounted, somebody corrects a file. So
-//! attempts are spread over minutes. But a start command that exited with an error has started nothing, so its node is
-//! not waited for.
+//! The cause of a failed start may be transient: a port becomes free, a volume is mounted, somebody
+//! corrects a file. So attempts are spread over minutes. But a start command that exited with an
+//! error has started nothing, so its node is not waited for.
 
 use std::{fs::File, io::BufReader, net::IpAddr, time::Duration};
 
@@ -31,9 +32,9 @@ use crate::{
     },
 };
 
-/// How long a node's process may take to appear after its start command has exited without an error. The vendor's
-/// scripts return immediately and the process is their child; others delegate the start. A second start meanwhile could
-/// bring up two nodes on the same files.
+/// How long a node's process may take to appear after its start command has exited without an
+/// error. The vendor's scripts return immediately and the process is their child; others delegate
+/// the start. A second start meanwhile could bring up two nodes on the same files.
 const APPEAR: Duration = Duration::from_secs(30);
 
 /// Interval between probes of whether a node's port is free.
@@ -46,18 +47,19 @@ enum WaitOutcome {
     Silent(String),
 }
 
-/// Whether a responding controller has come up. Its start marker shows that, but the text differs between versions, so
-/// it is enough that it names a leader and does not report that it is not ready.
-fn has_started(look: &NodeSelfReport) -> bool {
-    let names_leader = matches!(look.leader, Some(Observed::Known(_)));
-    look.start_marker != Observed::Known(false)
-        || names_leader && look.ready != Observed::Known(false)
+/// Whether a responding controller has come up. Its start marker shows that, but the text differs
+/// between versions, so it is enough that it names a leader and does not report that it is not
+/// ready.
+fn has_started(report: &NodeSelfReport) -> bool {
+    let names_leader = matches!(report.leader, Some(Observed::Known(_)));
+    report.start_marker != Observed::Known(false)
+        || names_leader && report.ready != Observed::Known(false)
 }
 
 /// Spreads the attempts to start a node over its timeout.
 #[derive(Debug)]
 pub(crate) struct RetrySchedule {
-    begun: Instant,
+    started_at: Instant,
     limit: Duration,
     backoff: Backoff,
 }
@@ -65,14 +67,15 @@ pub(crate) struct RetrySchedule {
 impl RetrySchedule {
     /// Starts the schedule. `limit` is the timeout of one start.
     pub(crate) fn new(ctx: &Context, limit: Duration) -> Self {
-        Self { begun: ctx.now(), limit, backoff: Backoff::starting_at(limit / 300) }
+        Self { started_at: ctx.now(), limit, backoff: Backoff::starting_at(limit / 300) }
     }
 
-    /// The minimum time for which retries continue. It is longer while the port is in use, since a later attempt may
-    /// succeed, and during an undo: what blocks the old version may be transient, and an undo is not repeated.
-    pub(super) fn remaining(&self, ctx: &Context, taken: bool) -> Duration {
-        let all = if taken || ctx.is_undo() { self.limit } else { self.limit / 4 };
-        all.saturating_sub(ctx.now().duration_since(self.begun)).min(ctx.remaining())
+    /// The minimum time for which retries continue. It is longer while the port is in use, since a
+    /// later attempt may succeed, and during an undo: what blocks the old version may be
+    /// transient, and an undo is not repeated.
+    pub(super) fn remaining(&self, ctx: &Context, is_port_taken: bool) -> Duration {
+        let total = if is_port_taken || ctx.is_undo() { self.limit } else { self.limit / 4 };
+        total.saturating_sub(ctx.now().duration_since(self.started_at)).min(ctx.remaining())
     }
 
     /// Each delay is longer than the one before.
@@ -81,8 +84,9 @@ impl RetrySchedule {
     }
 }
 
-/// Starts one node and waits until it responds. If it dies, retries for at least `start_attempts` attempts and a
-/// quarter of the start timeout. Never starts it again while the previous command, or a child of it, is alive.
+/// Starts one node and waits until it responds. If it dies, retries for at least `start_attempts`
+/// attempts and a quarter of the start timeout. Never starts it again while the previous command,
+/// or a child of it, is alive.
 pub(super) async fn start_with_retries(
     host: &HostSteps,
     ctx: &Context,
@@ -91,26 +95,29 @@ pub(super) async fn start_with_retries(
 ) -> Result<(), StepError> {
     let alias = &spec.spec.alias;
     let limit = Duration::from_millis(ctx.plan().policy.start_timeout_ms);
-    let (attempts, mut pace) = (ctx.plan().policy.start_attempts, RetrySchedule::new(ctx, limit));
+    let min_attempts = ctx.plan().policy.start_attempts;
+    let mut schedule = RetrySchedule::new(ctx, limit);
     let mut command = last_command(ctx, alias);
     let mut attempt = 1_u32;
+
     loop {
         // Checked before the process: a command that has just exited has spawned it by then.
-        let goes_on = pending_start(ctx, spec, command.as_ref()).await?;
-        let mut refused = None;
-        if find_node_process(host, ctx, &spec.spec).await?.is_none() && goes_on.is_none() {
+        let pending = pending_start(ctx, spec, command.as_ref()).await?;
+        let mut launch_error = None;
+        if find_node_process(host, ctx, &spec.spec).await?.is_none() && pending.is_none() {
             if attempt == 1 {
                 ctx.report_node(alias, node_state::STARTING);
             }
             match launch_node(host, ctx, spec).await {
-                Ok(begun) => command = begun,
+                Ok(session) => command = session,
                 Err(error) => {
                     ctx.check_cancelled()?;
-                    refused = Some(error.message);
+                    launch_error = Some(error.message);
                 }
             }
         }
-        let why = match refused {
+
+        let why = match launch_error {
             Some(why) => why,
             None => {
                 let limit = limit.min(ctx.remaining());
@@ -124,9 +131,10 @@ pub(super) async fn start_with_retries(
                         format!("{why}{}", log_excerpt(host, ctx, &spec.spec).await)
                     }
                     WaitOutcome::Silent(why) => {
-                        let said = log_excerpt(host, ctx, &spec.spec).await;
+                        let excerpt = log_excerpt(host, ctx, &spec.spec).await;
                         let text = format!(
-                            "`{alias}` is not there after {}, the limit `start_timeout_ms`: {why}{said}",
+                            "`{alias}` is not there after {}, the limit `start_timeout_ms`: \
+                             {why}{excerpt}",
                             format_duration(millis(limit))
                         );
                         return Err(StepError::new(Code::StartFailed, text));
@@ -134,15 +142,17 @@ pub(super) async fn start_with_retries(
                 }
             }
         };
-        let taken = find_port_owner(ctx, &spec.spec).await?;
-        let left = pace.remaining(ctx, taken.is_some());
-        let why = taken.iter().fold(why, |why, whose| format!("{why}; {whose}"));
-        if left.is_zero() && attempt >= attempts {
+
+        let port_owner = find_port_owner(ctx, &spec.spec).await?;
+        let remaining = schedule.remaining(ctx, port_owner.is_some());
+        let why = port_owner.iter().fold(why, |why, owner| format!("{why}; {owner}"));
+        if remaining.is_zero() && attempt >= min_attempts {
             let text = format!("`{alias}` did not start in {attempt} attempts; the last: {why}");
-            return Err(StepError::new(start_failure_code(taken.is_some()), text));
+            return Err(StepError::new(start_failure_code(port_owner.is_some()), text));
         }
-        ctx.report_start_failure(alias, &why, left);
-        wait_before_retry(ctx, spec, pace.next_delay(), taken.is_some()).await?;
+
+        ctx.report_start_failure(alias, &why, remaining);
+        wait_before_retry(ctx, spec, schedule.next_delay(), port_owner.is_some()).await?;
         attempt = attempt.saturating_add(1);
     }
 }
@@ -152,13 +162,13 @@ async fn wait_before_retry(
     ctx: &Context,
     spec: &LaunchSpec,
     pause: Duration,
-    taken: bool,
+    is_port_taken: bool,
 ) -> Result<(), StepError> {
-    let until = ctx.now() + pause;
-    while ctx.now() < until {
-        let left = until.duration_since(ctx.now());
-        ctx.with_deadline(tokio::time::sleep(left.min(PORT_PAUSE))).await?;
-        if taken && find_port_owner(ctx, &spec.spec).await?.is_none() {
+    let deadline = ctx.now() + pause;
+    while ctx.now() < deadline {
+        let remaining = deadline.duration_since(ctx.now());
+        ctx.with_deadline(tokio::time::sleep(remaining.min(PORT_PAUSE))).await?;
+        if is_port_taken && find_port_owner(ctx, &spec.spec).await?.is_none() {
             break;
         }
     }
@@ -174,116 +184,127 @@ async fn wait_until_responsive(
     limit: Duration,
 ) -> Result<WaitOutcome, StepError> {
     let deadline = ctx.now() + limit;
-    let (mut poller, mut still) = (host.log_poller(ctx).await?, StartProgress::new(ctx, limit));
-    let mut seen: Option<ProcessIdentity> = None;
+    let mut poller = host.log_poller(ctx).await?;
+    let mut progress = StartProgress::new(ctx, limit);
+    let mut last_process: Option<ProcessIdentity> = None;
     let mut why = "it does not answer".to_owned();
     // When the start command was last seen running, and whether its last output was reported.
-    let (mut went_on, mut told) = (ctx.now(), false);
+    let mut last_pending_at = ctx.now();
+    let mut is_reported = false;
+
     loop {
-        let goes_on = match seen {
+        let pending = match last_process {
             Some(_) => None,
             None => pending_start(ctx, spec, command).await?,
         };
         let node = local_node(host, ctx, &spec.spec).await?;
-        match (&node.process, &seen) {
-            (Some(now), _) => {
-                seen = Some(now.clone());
-                let look = ctx.with_deadline(host.nodes(ctx).probe_node(ctx, &node, marks)).await?;
+
+        match (&node.process, &last_process) {
+            (Some(process), _) => {
+                last_process = Some(process.clone());
+                let report =
+                    ctx.with_deadline(host.nodes(ctx).probe_node(ctx, &node, marks)).await?;
                 // Step `join` evaluates the responses, and waits for data nodes.
-                let is_up = spec.spec.role != NodeRole::Controller || has_started(&look);
-                match &look.version {
-                    _ if look.answered && is_up => return Ok(WaitOutcome::Answers),
-                    Observed::Unknown(text) if !look.answered => why.clone_from(text),
+                let is_up = spec.spec.role != NodeRole::Controller || has_started(&report);
+                match &report.version {
+                    _ if report.answered && is_up => return Ok(WaitOutcome::Answers),
+                    Observed::Unknown(text) if !report.answered => why.clone_from(text),
                     Observed::Known(_) | Observed::Unknown(_) => {
                         "it is not ready yet".clone_into(&mut why);
                     }
                 }
             }
-            (None, Some(before)) => {
-                let text = format!("process {} exited on its own", before.pid);
+            (None, Some(previous)) => {
+                let text = format!("process {} exited on its own", previous.pid);
                 return Ok(WaitOutcome::Died(text));
             }
-            (None, None) => match &goes_on {
-                Some(what) => {
-                    (went_on, told) = (ctx.now(), false);
-                    why = format!("it has no process yet: {what}");
+            (None, None) => match &pending {
+                Some(activity) => {
+                    (last_pending_at, is_reported) = (ctx.now(), false);
+                    why = format!("it has no process yet: {activity}");
                 }
                 None if has_start_failed(ctx, spec).await? => {
                     return Ok(WaitOutcome::Died(
                         "its start command ended with an error".to_owned(),
                     ));
                 }
-                None if went_on.elapsed() > APPEAR || has_failed(ctx, &node) => {
+                None if last_pending_at.elapsed() > APPEAR || has_failed(ctx, &node) => {
                     return Ok(WaitOutcome::Died("no process of it appeared".to_owned()));
                 }
-                None if !std::mem::replace(&mut told, true) => {
-                    // Something else may still start the node. But its log may already show why that will fail.
-                    let said = log_excerpt(host, ctx, &spec.spec).await;
-                    why = format!("it has no process, and its start command has ended{said}");
-                    if !said.is_empty() {
-                        ctx.report_node(&spec.spec.alias, &format!("is not there yet{said}"));
+                None if !std::mem::replace(&mut is_reported, true) => {
+                    // Something else may still start the node. But its log may already show why
+                    // that will fail.
+                    let excerpt = log_excerpt(host, ctx, &spec.spec).await;
+                    why = format!("it has no process, and its start command has ended{excerpt}");
+                    if !excerpt.is_empty() {
+                        ctx.report_node(&spec.spec.alias, &format!("is not there yet{excerpt}"));
                     }
                 }
                 None => {}
             },
         }
+
         if ctx.now() >= deadline {
-            return Ok(if seen.is_some() || goes_on.is_some() {
+            return Ok(if last_process.is_some() || pending.is_some() {
                 WaitOutcome::Silent(why)
             } else {
                 WaitOutcome::Died("no process of it appeared".to_owned())
             });
         }
-        still.report_if_due(ctx, [(&node, why.as_str())]);
+        progress.report_if_due(ctx, [(&node, why.as_str())]);
         poller.pause(ctx).await?;
     }
 }
 
 // Finds the process that holds the port of a node that does not start.
 //
-// It need not be a server: while a node is down, any outgoing connection of the host may get its port, if the kernel
-// uses it as an ephemeral port.
+// It need not be a server: while a node is down, any outgoing connection of the host may get its
+// port, if the kernel uses it as an ephemeral port.
 
-/// Describes the process that holds a node's port; `None` if it is free. A closed connection has no owner and does not
-/// block the port.
+/// Describes the process that holds a node's port; `None` if it is free. A closed connection has no
+/// owner and does not block the port.
 pub(super) async fn find_port_owner(
     ctx: &Context,
     spec: &NodeSpec,
 ) -> Result<Option<String>, StepError> {
     let spec = spec.clone();
-    let has = ctx.run_blocking(move |_| {
-        Ok(conflicting_sockets(&spec).map(|all| describe_port_owner(spec.port, &all)))
+    let lookup = ctx.run_blocking(move |_| {
+        Ok(conflicting_sockets(&spec).map(|inodes| describe_port_owner(spec.port, &inodes)))
     });
-    has.await
+    lookup.await
 }
 
 /// The inodes of the sockets that block a node's port; `None` if there are none.
 fn conflicting_sockets(spec: &NodeSpec) -> Option<Vec<u64>> {
-    let mut all = Vec::new();
+    let mut inodes = Vec::new();
     for table in ["/proc/self/net/tcp", "/proc/self/net/tcp6"] {
         let Ok(file) = File::open(table) else { continue };
-        all.extend(tcp_sockets(BufReader::new(file)).filter_map(|it| conflicting_inode(&it, spec)));
+        inodes.extend(
+            tcp_sockets(BufReader::new(file)).filter_map(|it| conflicting_inode(&it, spec)),
+        );
     }
-    (!all.is_empty()).then_some(all)
+    (!inodes.is_empty()).then_some(inodes)
 }
 
 fn conflicting_inode(socket: &TcpNetEntry, spec: &NodeSpec) -> Option<u64> {
     if socket.local_address.port() != spec.port {
         return None;
     }
-    let (address, inode) = (socket.local_address.ip().to_canonical(), socket.inode);
+    let address = socket.local_address.ip().to_canonical();
+    let inode = socket.inode;
     // A host name may resolve to any address of the host.
-    let own = spec.address.parse::<IpAddr>().is_ok_and(|own| own != address);
-    (inode != 0 && (address.is_unspecified() || !own)).then_some(inode)
+    let is_other_address =
+        spec.address.parse::<IpAddr>().is_ok_and(|is_other_address| is_other_address != address);
+    (inode != 0 && (address.is_unspecified() || !is_other_address)).then_some(inode)
 }
 
 fn describe_port_owner(port: u16, sockets: &[u64]) -> String {
     let mut pids = process::pids().unwrap_or_default().into_iter();
-    let has_one = |pid: &u32| {
-        socket_inodes(*pid).is_some_and(|own| own.iter().any(|inode| sockets.contains(inode)))
+    let owns_socket = |pid: &u32| {
+        socket_inodes(*pid).is_some_and(|inodes| inodes.iter().any(|inode| sockets.contains(inode)))
     };
-    match pids.find(has_one).map(describe) {
-        Some(whose) => format!("its port {port} is taken by {whose}: end it, or wait"),
+    match pids.find(owns_socket).map(describe) {
+        Some(owner) => format!("its port {port} is taken by {owner}: end it, or wait"),
         None => format!("its port {port} is taken by a process that Grayfin does not see"),
     }
 }

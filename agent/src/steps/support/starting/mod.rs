@@ -1,5 +1,5 @@
-//! Starts nodes, each as it ran before: controllers and the DolphinDB agent by their commands, data and compute nodes
-//! through the leader.
+//! Starts nodes, each as it ran before: controllers and the DolphinDB agent by their commands, data
+//! and compute nodes through the leader.
 
 pub(in crate::steps) mod attempts;
 
@@ -42,8 +42,8 @@ use crate::{
     threads::allow_blocking,
 };
 
-/// Whether a node that reports version `answered` may be running `wanted`. Some servers do not report their build
-/// variant.
+/// Whether a node that reports version `answered` may be running `wanted`. Some servers do not
+/// report their build variant.
 pub(in crate::steps) fn is_version_match(answered: &DdbVersion, wanted: &DdbVersion) -> bool {
     answered.has_same_numbers(wanted)
         && (answered.variant().is_empty() || answered.has_same_variant(wanted))
@@ -59,20 +59,21 @@ pub(in crate::steps) fn environment_file(ctx: &Context, alias: &NodeAlias) -> Pa
     ctx.work_dir().join(format!("environment-{alias}.json"))
 }
 
-/// Interval between requests to the leader to start nodes that have not appeared, if it may have accepted the first.
-/// The DolphinDB agent has to connect first, which takes a heartbeat or two.
+/// Interval between requests to the leader to start nodes that have not appeared, if it may have
+/// accepted the first. The DolphinDB agent has to connect first, which takes a heartbeat or two.
 const ASK_AGAIN: Duration = Duration::from_secs(3);
 
-/// Minimum retry interval if the request was rejected, because there is no leader or the agent is not connected yet. A
-/// node that was started despite the rejection has a process by then.
+/// Minimum retry interval if the request was rejected, because there is no leader or the agent is
+/// not connected yet. A node that was started despite the rejection has a process by then.
 const NOT_TAKEN_AGAIN: Duration = Duration::from_millis(20);
 
-/// Above the minimum, the interval is the elapsed time divided by this, up to [`ASK_AGAIN`]. It is a quarter of that
-/// once a node of this host has written to its log, as when it has found the leader.
+/// Above the minimum, the interval is the elapsed time divided by this, up to [`ASK_AGAIN`]. It is
+/// a quarter of that once a node of this host has written to its log, as when it has found the
+/// leader.
 const NOT_TAKEN_PART: u32 = 8;
 
-/// A node that has been alive this long has bound its port, though it may load for long before it responds. A node
-/// whose port is in use exits almost immediately.
+/// A node that has been alive this long has bound its port, though it may load for long before it
+/// responds. A node whose port is in use exits almost immediately.
 const SETTLED: Duration = Duration::from_secs(5);
 
 /// How long data nodes stay down while their controller's temporary settings cannot be reapplied.
@@ -80,15 +81,16 @@ const SET_AGAIN_MAX: Duration = Duration::from_secs(30);
 
 /// Whether a node runs the currently installed executable.
 pub(in crate::steps) fn runs_installed_executable(ctx: &Context, node: &LocalNode) -> bool {
-    let open = installation_interlock(ctx).open;
-    let real = open.realpath().unwrap_or(open);
+    let executable = installation_interlock(ctx).open;
+    let real_path = executable.realpath().unwrap_or(executable);
     node.process.as_ref().is_some_and(|process| {
-        !process.executable_deleted && std::path::Path::new(&process.executable) == real
+        !process.executable_deleted && std::path::Path::new(&process.executable) == real_path
     })
 }
 
 fn specs_to_start(ctx: &Context) -> Result<Vec<LaunchSpec>, StepError> {
-    let (mut specs, skipped) = (launch_specs(ctx)?, skipped_by_undo(ctx)?);
+    let mut specs = launch_specs(ctx)?;
+    let skipped = skipped_by_undo(ctx)?;
     specs.retain(|it| !skipped.contains(&it.spec.alias));
     Ok(specs)
 }
@@ -99,39 +101,43 @@ pub(in crate::steps) async fn start_controlling_nodes(
     ctx: &Context,
 ) -> Result<(), StepError> {
     wait_for_volumes(ctx).await?;
-    let how = specs_to_start(ctx)?;
+    let specs = specs_to_start(ctx)?;
     let marks = log_marks(ctx)?;
-    let wave = |role| how.iter().filter(move |one| one.spec.role == role);
-    for one in wave(NodeRole::Controller) {
-        start_with_retries(host, ctx, one, &marks).await?;
+    let with_role = |role| specs.iter().filter(move |launch| launch.spec.role == role);
+
+    for controller in with_role(NodeRole::Controller) {
+        start_with_retries(host, ctx, controller, &marks).await?;
     }
-    let agents = async {
-        for one in wave(NodeRole::DdbAgent) {
-            start_with_retries(host, ctx, one, &marks).await?;
+
+    let start_agents = async {
+        for agent in with_role(NodeRole::DdbAgent) {
+            start_with_retries(host, ctx, agent, &marks).await?;
         }
         Ok(())
     };
-    let Some(one) = wave(NodeRole::Controller).next() else { return agents.await };
-    reapply_settings(ctx, &one.spec.alias).await?;
-    // Once a controller responds, the metadata have changed anyway. Writing the intent here spares the data nodes,
-    // which come next, the wait for it.
-    let (noted, started) = tokio::join!(record_start_intent(ctx), agents);
-    noted.and(started)
+    let Some(controller) = with_role(NodeRole::Controller).next() else {
+        return start_agents.await;
+    };
+    reapply_settings(ctx, &controller.spec.alias).await?;
+    // Once a controller responds, the metadata have changed anyway. Writing the intent here spares
+    // the data nodes, which come next, the wait for it.
+    let (intent_result, start_result) = tokio::join!(record_start_intent(ctx), start_agents);
+    intent_result.and(start_result)
 }
 
-/// A restarted controller has lost the settings that suspend recovery while this host is down and keep it from starting
-/// nodes. They are reapplied before anything else on the host runs. If that fails, the data nodes are delayed only for
-/// a limited time: they matter more.
+/// A restarted controller has lost the settings that suspend recovery while this host is down and
+/// keep it from starting nodes. They are reapplied before anything else on the host runs. If that
+/// fails, the data nodes are delayed only for a limited time: they matter more.
 async fn reapply_settings(ctx: &Context, alias: &NodeAlias) -> Result<(), StepError> {
-    let until = ctx.now() + SET_AGAIN_MAX.min(ctx.remaining() / 4);
+    let deadline = ctx.now() + SET_AGAIN_MAX.min(ctx.remaining() / 4);
     let mut poller = Poller::default();
     loop {
-        let why = match ctx.with_deadline(timeout_at(until, ctx.reapply_settings())).await? {
+        let why = match ctx.with_deadline(timeout_at(deadline, ctx.reapply_settings())).await? {
             Ok(Ok(())) => return Ok(()),
             Ok(Err(why)) => why,
             Err(_) => "it does not answer".to_owned(),
         };
-        if ctx.now() >= until {
+        if ctx.now() >= deadline {
             ctx.report_node(alias, &format!("runs without its temporary settings: {why}"));
             return Ok(());
         }
@@ -139,8 +145,9 @@ async fn reapply_settings(ctx: &Context, alias: &NodeAlias) -> Result<(), StepEr
     }
 }
 
-/// Starts a controller or DolphinDB agent as it ran before: through its unit, or with the configured command as the
-/// owner, with its previous environment, limits, umask and cgroup. Returns the command's process session.
+/// Starts a controller or DolphinDB agent as it ran before: through its unit, or with the
+/// configured command as the owner, with its previous environment, limits, umask and cgroup.
+/// Returns the command's process session.
 async fn launch_node(
     host: &HostSteps,
     ctx: &Context,
@@ -148,62 +155,75 @@ async fn launch_node(
 ) -> Result<Option<ProcessSession>, StepError> {
     let alias = &spec.spec.alias;
     installation_interlock(ctx).ensure_no_partial_restore()?;
-    let failed = |e: crate::process::Error| process_error(&e, &format!("start `{alias}`"));
+    let start_error = |e: crate::process::Error| process_error(&e, &format!("start `{alias}`"));
+
     if !spec.unit.is_empty() {
         record_start(ctx, alias, None);
-        let started = ctx.with_deadline(installation_systemctl(ctx).start(&spec.unit)).await?;
-        let Err(error) = started else { return Ok(None) };
+        let result = ctx.with_deadline(installation_systemctl(ctx).start(&spec.unit)).await?;
+        let Err(error) = result else { return Ok(None) };
         if matches!(error, crate::process::Error::Timeout { .. }) {
-            // Systemd continues the start: some start commands only return when the node is ready, minutes later.
+            // Systemd continues the start: some start commands only return when the node is ready,
+            // minutes later.
             return Ok(None);
         }
-        let (unit, why) = (&spec.unit, grayfin_proto::client::error_chain(&error));
-        let said = log_excerpt(host, ctx, &spec.spec).await;
+
+        let unit = &spec.unit;
+        let why = grayfin_proto::client::error_chain(&error);
+        let excerpt = log_excerpt(host, ctx, &spec.spec).await;
         let text = format!(
-            "`{unit}` of `{alias}` does not start: {why}{said}; see `journalctl -u {unit}`"
+            "`{unit}` of `{alias}` does not start: {why}{excerpt}; see `journalctl -u {unit}`"
         );
         return Err(StepError::new(Code::StartFailed, text));
     }
+
     let installation = ctx.installation();
     let command = start_command(installation, spec.spec.role);
     let environment = load_environment(ctx, spec);
     let program = spec.program(command, &installation.work_dir, environment, &installation.path);
-    let _changing = ctx.begin_change(&installation.work_dir)?;
-    let started = ctx.with_deadline(run_command(host, ctx, alias, &program)).await?;
-    started.map(Some).map_err(failed)
+    let _change_guard = ctx.begin_change(&installation.work_dir)?;
+    let result = ctx.with_deadline(run_command(host, ctx, alias, &program)).await?;
+    result.map(Some).map_err(start_error)
 }
 
-/// Starts data and compute nodes: through their unit if they have one, else through the leader, retrying until they
-/// appear.
+/// Starts data and compute nodes: through their unit if they have one, else through the leader,
+/// retrying until they appear.
 pub(in crate::steps) async fn start_worker_nodes(
     host: &HostSteps,
     ctx: &Context,
 ) -> Result<(), StepError> {
     record_start_intent(ctx).await?;
-    let how = specs_to_start(ctx)?;
-    let working = how.iter().filter(|one| is_worker_role(one.spec.role));
+    let launches = specs_to_start(ctx)?;
+    let workers = launches.iter().filter(|launch| is_worker_role(launch.spec.role));
     let (by_unit, by_leader): (Vec<&LaunchSpec>, Vec<&LaunchSpec>) =
-        working.partition(|one| !one.unit.is_empty());
+        workers.partition(|launch| !launch.unit.is_empty());
+
     // Concurrently: each may load for minutes.
-    let mut starting = JoinSet::new();
-    for one in by_unit {
-        let (this, ctx, one, marks) = (host.clone(), ctx.clone(), one.clone(), log_marks(ctx)?);
-        let start = async move { start_with_retries(&this, &ctx, &one, &marks).await };
-        starting.spawn(allow_blocking(start.in_current_span()));
+    let mut tasks = JoinSet::new();
+    for launch in by_unit {
+        let (steps, ctx, launch, marks) =
+            (host.clone(), ctx.clone(), launch.clone(), log_marks(ctx)?);
+        let start = async move { start_with_retries(&steps, &ctx, &launch, &marks).await };
+        tasks.spawn(allow_blocking(start.in_current_span()));
     }
-    let specs: Vec<NodeSpec> = by_leader.iter().map(|one| one.spec.clone()).collect();
-    let mut accepted = 0;
-    if let Err(error) = start_through_leader(host, ctx, &specs, &mut accepted).await {
-        return Err(if accepted == 0 { blame_login(host, ctx, error).await } else { error });
+
+    let specs: Vec<NodeSpec> = by_leader.iter().map(|launch| launch.spec.clone()).collect();
+    let mut accepted_requests = 0;
+    if let Err(error) = start_through_leader(host, ctx, &specs, &mut accepted_requests).await {
+        return Err(if accepted_requests == 0 {
+            blame_login(host, ctx, error).await
+        } else {
+            error
+        });
     }
-    while let Some(started) = starting.join_next().await {
-        started
-            .map_err(|e| StepError::new(Code::Internal, format!("a start broke off: {e}")))??;
+
+    while let Some(result) = tasks.join_next().await {
+        result.map_err(|e| StepError::new(Code::Internal, format!("a start broke off: {e}")))??;
     }
     Ok(())
 }
 
-/// For a wait that has timed out although no node has failed: names the host agent's login, if that is refused.
+/// For a wait that has timed out although no node has failed: names the host agent's login, if that
+/// is refused.
 pub(in crate::steps) async fn blame_login(
     host: &HostSteps,
     ctx: &Context,
@@ -224,22 +244,28 @@ async fn start_through_leader(
     accepted: &mut u32,
 ) -> Result<(), StepError> {
     let limit = Duration::from_millis(ctx.plan().policy.start_timeout_ms).min(ctx.remaining());
-    let (deadline, mut still) = (ctx.now() + limit, StartProgress::new(ctx, limit));
-    let mut asked_at: Option<Instant> = None;
-    let (mut again, mut after_line, mut apart) = (ASK_AGAIN, ASK_AGAIN, ASK_AGAIN);
-    let attempts = ctx.plan().policy.start_attempts.max(1);
-    let mut pace = RetrySchedule::new(ctx, limit);
+    let deadline = ctx.now() + limit;
+    let mut progress = StartProgress::new(ctx, limit);
+    let mut requested_at: Option<Instant> = None;
+    let mut delay = ASK_AGAIN;
+    let mut delay_after_log = ASK_AGAIN;
+    let mut backoff = ASK_AGAIN;
+    let min_attempts = ctx.plan().policy.start_attempts.max(1);
+    let mut schedule = RetrySchedule::new(ctx, limit);
     let mut why = String::new();
-    let (mut poller, mut up_since) = (host.log_poller(ctx).await?, None);
+    let mut poller = host.log_poller(ctx).await?;
+    let mut up_since = None;
+
     loop {
-        let (mut missing, mut up) = (Vec::new(), Vec::new());
+        let (mut missing, mut running) = (Vec::new(), Vec::new());
         for spec in specs {
             let node = local_node(host, ctx, spec).await?;
-            if live_process(&node)?.is_none() { &mut missing } else { &mut up }.push(node);
+            if live_process(&node)?.is_none() { &mut missing } else { &mut running }.push(node);
         }
+
         if missing.is_empty() {
             let since = *up_since.get_or_insert_with(|| ctx.now());
-            if are_all_responsive(host, ctx, &up).await? || since.elapsed() >= SETTLED {
+            if are_all_responsive(host, ctx, &running).await? || since.elapsed() >= SETTLED {
                 specs.iter().for_each(|spec| ctx.report_node(&spec.alias, node_state::STARTED));
                 return Ok(());
             }
@@ -247,58 +273,71 @@ async fn start_through_leader(
             continue;
         }
         up_since = None;
-        let due = asked_at.is_none_or(|at| at.elapsed() >= again);
-        let gone = due && asked_at.is_some() && missing.iter().all(|node| has_failed(ctx, node));
-        if gone || ctx.now() >= deadline {
-            let (said, taken_ports) = describe_missing(host, ctx, &missing).await?;
-            let left = pace.remaining(ctx, taken_ports > 0);
-            let in_vain = ctx.has_first_start() && *accepted >= attempts && left.is_zero();
-            if in_vain || ctx.now() >= deadline {
+
+        let is_due = requested_at.is_none_or(|at| at.elapsed() >= delay);
+        let have_all_failed =
+            is_due && requested_at.is_some() && missing.iter().all(|node| has_failed(ctx, node));
+        if have_all_failed || ctx.now() >= deadline {
+            let (details, taken_ports) = describe_missing(host, ctx, &missing).await?;
+            let remaining = schedule.remaining(ctx, taken_ports > 0);
+            let is_exhausted =
+                ctx.has_first_start() && *accepted >= min_attempts && remaining.is_zero();
+            if is_exhausted || ctx.now() >= deadline {
                 let names = format_aliases(missing.iter().map(|node| &node.spec.alias));
-                let text = format!("{names} did not start{why}{said}");
+                let text = format!("{names} did not start{why}{details}");
                 return Err(StepError::new(start_failure_code(taken_ports == missing.len()), text));
             }
+
             for node in &missing {
-                ctx.report_start_failure(&node.spec.alias, said.trim_start_matches("; "), left);
+                ctx.report_start_failure(
+                    &node.spec.alias,
+                    details.trim_start_matches("; "),
+                    remaining,
+                );
             }
-            apart = pace.next_delay().max(ASK_AGAIN);
+            backoff = schedule.next_delay().max(ASK_AGAIN);
         }
-        if due {
-            if asked_at.is_none() {
+
+        if is_due {
+            if requested_at.is_none() {
                 for node in &missing {
                     record_start(ctx, &node.spec.alias, None);
                     ctx.report_node(&node.spec.alias, node_state::STARTING);
                 }
             }
-            let wanted: Vec<NodeSpec> = missing.iter().map(|node| node.spec.clone()).collect();
-            (why, again, after_line) =
-                match ctx.with_deadline(host.nodes(ctx).request_start(ctx, &wanted)).await? {
-                    StartRequestOutcome::Accepted => {
-                        *accepted += 1;
-                        ("; the leading controller accepted the request".to_owned(), apart, apart)
-                    }
-                    StartRequestOutcome::Rejected(text) => {
-                        let pause = (still.begun.elapsed() / NOT_TAKEN_PART).min(ASK_AGAIN);
-                        let [again, after_line] =
-                            [pause, pause / 4].map(|it| it.max(NOT_TAKEN_AGAIN));
-                        (
-                            format!("; the leading controller refused the request: {text}"),
-                            again,
-                            after_line,
-                        )
-                    }
-                    StartRequestOutcome::Unknown(text) => (
-                        format!("; the leading controller did not answer the request: {text}"),
-                        ASK_AGAIN,
-                        ASK_AGAIN,
-                    ),
-                };
-            asked_at = Some(ctx.now());
+
+            let to_start: Vec<NodeSpec> = missing.iter().map(|node| node.spec.clone()).collect();
+            (why, delay, delay_after_log) = match ctx
+                .with_deadline(host.nodes(ctx).request_start(ctx, &to_start))
+                .await?
+            {
+                StartRequestOutcome::Accepted => {
+                    *accepted += 1;
+                    ("; the leading controller accepted the request".to_owned(), backoff, backoff)
+                }
+                StartRequestOutcome::Rejected(text) => {
+                    let pause = (progress.started_at.elapsed() / NOT_TAKEN_PART).min(ASK_AGAIN);
+                    let [delay, delay_after_log] =
+                        [pause, pause / 4].map(|it| it.max(NOT_TAKEN_AGAIN));
+                    (
+                        format!("; the leading controller refused the request: {text}"),
+                        delay,
+                        delay_after_log,
+                    )
+                }
+                StartRequestOutcome::Unknown(text) => (
+                    format!("; the leading controller did not answer the request: {text}"),
+                    ASK_AGAIN,
+                    ASK_AGAIN,
+                ),
+            };
+            requested_at = Some(ctx.now());
             poller.reset();
         }
-        still.report_if_due(ctx, missing.iter().map(|node| (node, "it has no process yet")));
+
+        progress.report_if_due(ctx, missing.iter().map(|node| (node, "it has no process yet")));
         if poller.pause(ctx).await? {
-            again = after_line;
+            delay = delay_after_log;
         }
     }
 }
@@ -310,8 +349,8 @@ async fn are_all_responsive(
 ) -> Result<bool, StepError> {
     let marks = log_marks(ctx)?;
     for node in nodes {
-        let look = ctx.with_deadline(host.nodes(ctx).probe_node(ctx, node, &marks)).await?;
-        if !look.answered {
+        let report = ctx.with_deadline(host.nodes(ctx).probe_node(ctx, node, &marks)).await?;
+        if !report.answered {
             return Ok(false);
         }
     }
@@ -324,15 +363,16 @@ async fn describe_missing(
     ctx: &Context,
     missing: &[LocalNode],
 ) -> Result<(String, usize), StepError> {
-    let (mut said, mut taken_ports) = (String::new(), 0);
+    let mut details = String::new();
+    let mut taken_ports = 0;
     for node in missing {
-        said.push_str(&log_excerpt(host, ctx, &node.spec).await);
-        if let Some(whose) = find_port_owner(ctx, &node.spec).await? {
-            said.push_str(&format!("; {whose}"));
+        details.push_str(&log_excerpt(host, ctx, &node.spec).await);
+        if let Some(owner) = find_port_owner(ctx, &node.spec).await? {
+            details.push_str(&format!("; {owner}"));
             taken_ports += 1;
         }
     }
-    Ok((said, taken_ports))
+    Ok((details, taken_ports))
 }
 
 async fn local_node(
@@ -340,15 +380,15 @@ async fn local_node(
     ctx: &Context,
     spec: &NodeSpec,
 ) -> Result<LocalNode, StepError> {
-    let here = host.local_nodes(ctx, |_| true).await?;
-    here.into_iter().find(|node| node.spec.alias == spec.alias).ok_or_else(|| {
-            let text = format!(
-                "`{}` is not configured for this host any more: put it back into the configuration of the cluster, and \
-                 retry",
-                spec.alias
-            );
-            StepError::new(Code::NodesDiffer, text)
-        })
+    let nodes = host.local_nodes(ctx, |_| true).await?;
+    nodes.into_iter().find(|node| node.spec.alias == spec.alias).ok_or_else(|| {
+        let text = format!(
+            "`{}` is not configured for this host any more: put it back into the configuration of \
+             the cluster, and retry",
+            spec.alias
+        );
+        StepError::new(Code::NodesDiffer, text)
+    })
 }
 
 async fn find_node_process(
@@ -365,23 +405,27 @@ pub(in crate::steps) async fn wait_for_old_version(
     ctx: &Context,
 ) -> Result<StepSummary, StepError> {
     let mut poller = host.log_poller(ctx).await?;
-    let mut still = StartProgress::new(ctx, ctx.remaining());
-    // With replaced files, the undo has got here only because an operator has brought every node up.
+    let mut progress = StartProgress::new(ctx, ctx.remaining());
+    // With replaced files, the undo has got here only because an operator has brought every node
+    // up.
     let is_started_by_hand = ctx.run_blocking(ensure_unchanged).await.is_err();
+
     loop {
         let mut waiting = Vec::new();
-        let (mut here, skipped) = (host.local_nodes(ctx, |_| true).await?, skipped_by_undo(ctx)?);
-        here.retain(|node| !skipped.contains(&node.spec.alias));
-        if here.iter().any(|node| node.process.is_none() && is_worker_role(node.spec.role)) {
+        let mut nodes = host.local_nodes(ctx, |_| true).await?;
+        let skipped = skipped_by_undo(ctx)?;
+        nodes.retain(|node| !skipped.contains(&node.spec.alias));
+        if nodes.iter().any(|node| node.process.is_none() && is_worker_role(node.spec.role)) {
             // A node may still have been shutting down when it was counted as up.
             ctx.run_blocking(ensure_unchanged).await?;
             start_worker_nodes(host, ctx).await?;
         }
-        for node in here {
-            let look =
+
+        for node in nodes {
+            let report =
                 ctx.with_deadline(host.nodes(ctx).probe_node(ctx, &node, &Value::Null)).await?;
             let alias = &node.spec.alias;
-            match (&look.version, &look.ready) {
+            match (&report.version, &report.ready) {
                 (Observed::Known(version), _)
                     if ctx.host_plan().from.as_ref().is_some_and(|from| {
                         !is_version_match(version, from) && !is_started_by_hand
@@ -399,6 +443,7 @@ pub(in crate::steps) async fn wait_for_old_version(
                 }
             }
         }
+
         if waiting.is_empty() {
             return Ok(if is_started_by_hand {
                 "every node answers, with the software that it was started with by hand"
@@ -409,15 +454,16 @@ pub(in crate::steps) async fn wait_for_old_version(
             }
             .into());
         }
-        still.report_if_due(ctx, waiting.iter().map(|(node, why)| (node, why.as_str())));
+
+        progress.report_if_due(ctx, waiting.iter().map(|(node, why)| (node, why.as_str())));
         if ctx.check_cancelled().is_err() {
             let text = format!("not up again: {}", describe_waiting(host, ctx, &waiting).await);
             return Err(StepError::new(Code::UndoFailed, text));
         }
-        if let Err(stop) = poller.pause(ctx).await {
+        if let Err(error) = poller.pause(ctx).await {
             let missing = describe_waiting(host, ctx, &waiting).await;
-            let text = format!("{}; not up again: {missing}", stop.message);
-            return Err(StepError::new(stop.code, text));
+            let text = format!("{}; not up again: {missing}", error.message);
+            return Err(StepError::new(error.code, text));
         }
     }
 }
@@ -439,8 +485,8 @@ fn live_process(node: &LocalNode) -> Result<Option<ProcessIdentity>, StepError> 
     Ok(alive.then(|| identity.clone()))
 }
 
-/// Loads the environment variables that a node ran with; empty if it did not run. The node starts even if they cannot
-/// be read.
+/// Loads the environment variables that a node ran with; empty if it did not run. The node starts
+/// even if they cannot be read.
 pub(in crate::steps) fn load_environment(
     ctx: &Context,
     spec: &LaunchSpec,
@@ -449,8 +495,8 @@ pub(in crate::steps) fn load_environment(
         return Vec::new();
     }
     let alias = &spec.spec.alias;
-    let kept = std::fs::read(environment_file(ctx, alias));
-    kept.and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)).unwrap_or_else(|error| {
+    let contents = std::fs::read(environment_file(ctx, alias));
+    contents.and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)).unwrap_or_else(|error| {
         ctx.report_node(alias, &format!("starts without the variables that it had: {error}"));
         Vec::new()
     })
@@ -463,11 +509,11 @@ async fn run_command(
     alias: &NodeAlias,
     program: &Program,
 ) -> Result<ProcessSession, crate::process::Error> {
-    let ready = host.launcher.prepare()?;
-    let family = ready.session()?;
-    record_start(ctx, alias, Some(&family));
-    ready.start(program, &output_file(ctx, alias)).await?;
-    Ok(family)
+    let launcher = host.launcher.prepare()?;
+    let session = launcher.session()?;
+    record_start(ctx, alias, Some(&session));
+    launcher.start(program, &output_file(ctx, alias)).await?;
+    Ok(session)
 }
 
 /// Describes what is still running of a node's start; `None` if it can no longer produce a process.
@@ -479,22 +525,25 @@ async fn pending_start(
     if !spec.unit.is_empty() {
         // Starting a unit is idempotent, so an unknown state is harmless here.
         let state = ctx.with_deadline(installation_systemctl(ctx).show(&spec.unit)).await?;
-        let goes_on = state.is_ok_and(|state| state.active == "activating");
-        return Ok(goes_on.then(|| format!("`{}` is activating", spec.unit)));
+        let is_activating = state.is_ok_and(|state| state.active == "activating");
+        return Ok(is_activating.then(|| format!("`{}` is activating", spec.unit)));
     }
+
     let Some(command) = command else { return Ok(None) };
-    let nodes: Vec<u32> = installation_processes(ctx)?.iter().map(|it| it.identity.pid).collect();
-    let living = command.find_live_process(&nodes);
-    let living = living.map_err(|e| process_error(&e, "inspect a start command"))?;
-    Ok(living.map(|pid| format!("its start command continues, {}", installation::describe(pid))))
+    let node_pids: Vec<u32> =
+        installation_processes(ctx)?.iter().map(|it| it.identity.pid).collect();
+    let live_pid = command.find_live_process(&node_pids);
+    let live_pid = live_pid.map_err(|e| process_error(&e, "inspect a start command"))?;
+    Ok(live_pid.map(|pid| format!("its start command continues, {}", installation::describe(pid))))
 }
 
 // Checks whether a start that failed permanently changed anything (S12).
 //
-// A shell that may not write its log, a port in use, an expired password: often the new version never ran, and the old
-// one could run again. That no process was seen proves nothing, since one may live for milliseconds. The files do prove
-// it: the interlock is engaged again, and every metadata file is compared with the backup. Data are not backed up, so
-// it must also be certain that no start of a data or compute node was requested.
+// A shell that may not write its log, a port in use, an expired password: often the new version
+// never ran, and the old one could run again. That no process was seen proves nothing, since one
+// may live for milliseconds. The files do prove it: the interlock is engaged again, and every
+// metadata file is compared with the backup. Data are not backed up, so it must also be certain
+// that no start of a data or compute node was requested.
 
 /// Persisted before data and compute nodes are started on the new version.
 pub(in crate::steps) const START_INTENT: Key<bool> = Key::new("told-to-start");
